@@ -4,7 +4,7 @@ from typing import Final
 
 # setup.py writes it into a package that it could not compile.
 REASON_FILE: Final = "interpreted.txt"
-__version__: Final = "0.3.0"
+__version__: Final = "0.4.0"
 
 
 def build() -> str:

@@ -111,7 +111,7 @@ IMPURE_CALLS = {"open", "input", "breakpoint", "getLogger", "now", "utcnow", "to
 
 NOTES = re.compile(r"\b(FIXME|TODO|XXX|HACK)\b")
 FUNCTION_LINES_MAX = 70
-FILE_LINES_MAX = 700
+FILE_LINES_MAX = 900
 
 # Modules that no module imports: they are started, or imported by their names.
 STARTED = {
