@@ -18,6 +18,7 @@ from typing import Final, final
 from amqbroker.message import Message
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.states import BLOCKED, READY, entries_in
 from amqbroker.store.backlog import SegmentPiece
 from amqbroker.store.records import FILE_HEADER_BYTES
 from amqbroker.store.segment import Segment
@@ -41,11 +42,12 @@ class Seen:
 
 @final
 class Peek:
-    """The first `count` messages of a queue."""
+    """The first `count` messages of a queue in one state; without a state, ready and blocked
+    ones."""
 
-    def __init__(self, queue: Queue, count: int) -> None:
+    def __init__(self, queue: Queue, count: int, state: str | None = None) -> None:
         self._count = count
-        self._lines = [_LinePeek(line, count) for line in queue.lines()]
+        self._lines = [_LinePeek(line, count, state) for line in queue.lines()]
 
     def next_piece(self) -> SegmentPiece | None:
         """The piece to read next; None if there is none, or if `is_in_flight`."""
@@ -79,21 +81,21 @@ class Peek:
 class _LinePeek:
     """The first messages of one line: some before those on disk, some among them, some behind."""
 
-    def __init__(self, line: Line, count: int) -> None:
+    def __init__(self, line: Line, count: int, state: str | None) -> None:
         ready = line.ready
         self.problems: list[str] = []
         self.in_flight = False
         self._count = count
-        found = ready.first(count)
-        if line.queue.groups is not None:
-            # Parked messages are before the others. Those that are only on disk are left out.
-            found = [*line.queue.groups.loaded(), *found]
+        shows_ready = state in (None, READY)
+        found = ready.first(count) if shows_ready else []
+        others = entries_in(line.queue, state or BLOCKED)
+        found += [each for each in others if each.line is line and not each.message.is_absent()]
         self._memory = [
             Seen(entry.index, entry.message, entry.redelivered, entry.deliveries) for entry in found
         ]
         self._disk: list[Seen] = []
         before = sum(1 for seen in self._memory if seen.index < ready.disk_next)
-        self._wanted = count - before if ready.on_disk > 0 else 0
+        self._wanted = count - before if shows_ready and ready.on_disk > 0 else 0
         self._outbox = line.memory.outbox
         self._backlog = line.backlog
         self._segments: list[Segment] = []

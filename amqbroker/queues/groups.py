@@ -54,6 +54,12 @@ def key_of(message: Message, name: str) -> bytes:
     return term(headers[name]).encode("utf-8", "surrogateescape")
 
 
+def key_text(key: bytes) -> str:
+    """Format a key for operators."""
+    # A string has its type and its length in front.
+    return (key[5:] if key[0] == LONG_STRING else key).decode("utf-8", "replace")
+
+
 def groups_for(queue: Queue, groups: Groups | None) -> Groups | None:
     """The groups of a queue, as its rules ask for them now; these are the ones that it had."""
     header = queue.rules.group_header
@@ -269,6 +275,11 @@ class Groups(Holder):
         """The key of a message that was taken from the queue."""
         group = self._out.get(index)
         return NO_KEY if group is None else group.key
+
+    def largest(self, count_max: int) -> list[tuple[str, int]]:
+        """List the keys with the most parked messages, each with their number."""
+        sizes = [(-len(group.parked or ()), key) for key, group in self._waiting.items()]
+        return [(key_text(key), -size) for size, key in heapq.nsmallest(count_max, sizes)]
 
     def limit_changed(self) -> None:
         """Let more messages of each key go, if the limit is higher now."""
