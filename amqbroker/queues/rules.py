@@ -44,8 +44,8 @@ _OVERFLOWS: Final = {
 class Rules:
     """The rules of one queue. Numbers are NO_LIMIT where there is none; times are milliseconds.
 
-    With a `deduplication_header` the queue drops a message whose value of this header it accepted
-    less than `cache_ttl_ms` ago. It remembers `cache_size` values at most.
+    `deduplication_header` lists the headers with the id of a message. The queue drops a message
+    whose id it accepted less than `cache_ttl_ms` ago. It remembers `cache_size` ids at most.
 
     `dead_letter_exchange` is None for a queue that has none; the empty name is the default
     exchange. `dead_letter_key` is None where dead letters keep their own routing keys.
@@ -119,7 +119,8 @@ class Rules:
         )
         wanted = arguments.get("x-message-deduplication", definition.get("message-deduplication"))
         header = arguments.get(DEDUPLICATION_HEADER, DEDUPLICATION_HEADER)
-        self.deduplication_header = str(header) if wanted is True else None
+        names = [str(name) for name in header] if isinstance(header, list) else [str(header)]
+        self.deduplication_header = names if wanted is True else None
         self.cache_ttl_ms: i64 = _or(_smaller(arguments, definition, "cache-ttl"), CACHE_TTL_MS)
         self.cache_size: i64 = _or(_smaller(arguments, definition, "cache-size"), CACHE_SIZE)
 

@@ -2,8 +2,8 @@
 again.
 
 A publisher that lost its confirm publishes again, and cannot know whether the first message is
-there. The id is the value of a header. It is remembered when its message comes in, and stays when
-the message is gone.
+there. The id is in its headers (message_ids.py). It is remembered when its message comes in, and
+stays when the message is gone.
 
 Each node that has a copy of a queue remembers for itself, since it gets the same messages. On disk
 the ids are a log of their own, beside those of the queue's lines. They are in the batch that has
@@ -12,7 +12,7 @@ their messages, and that batch is whole: a crash leaves an id with its message, 
     a record    deadline    i64: until then the id is remembered, in wall milliseconds
                 index       i64: the place of its message
                 priority    octet
-                digest      15 octets: BLAKE2b of the header's value, its type included
+                digest      15 octets: BLAKE2b of the id
 
 A log entry is a message without properties, and has records as its body. Many small entries become
 a large one.
@@ -21,7 +21,6 @@ a large one.
 from __future__ import annotations
 
 from collections import deque
-from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, final
 
 from librt.strings import BytesWriter, read_i64_be, write_i64_be
@@ -30,17 +29,23 @@ from mypy_extensions import i64
 from amqbroker import log
 from amqbroker.message import MOVED, VOLATILE, Entry, Message
 from amqbroker.queues.dead_letters import is_marked
+from amqbroker.queues.message_ids import (
+    NO_ID,
+    NUMBER_TYPES,
+    digest_of,
+    is_compound,
+    is_number,
+    normalized,
+    other_widths,
+    read_id,
+)
 from amqbroker.timers import TimerTarget
-from amqbroker.wire.properties import HEADERS, find_header, flags_of
-from amqbroker.wire.tables import checked_value_end
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.store.journal import Journal
     from amqbroker.store.queue_log import QueueLog
 
-# One more octet would cost 16 more of memory.
-DIGEST_BYTES: Final = 15
 DIGEST_AT: Final = 17
 RECORD_BYTES: Final = 32
 # Ids are in so many dictionaries: when a large one grows, the broker stands still meanwhile.
@@ -55,6 +60,8 @@ FORGET_S: Final = 1.0
 # Indexes of a log begin at the time of day, shifted by this: behind all that the queue's earlier
 # logs have given, if deduplication was off in between.
 TIME_BITS: Final = 10
+# A queue logs its dropped duplicates at most this often.
+LOG_INTERVAL_S: Final = 60.0
 
 ADDRESS: Final = b"\0\0"
 HEADER: Final = b"\0\x3c" + bytes(12)
@@ -79,11 +86,14 @@ class SeenIds(TimerTarget):
         "_entries",
         "_header",
         "_header_digest",
+        "_header_id",
         "_is_noted",
         "_known",
         "_log",
+        "_log_at",
         "_new",
         "_next_index",
+        "_number_types",
         "_old_entries",
         "_old_known",
         "_old_place",
@@ -93,12 +103,13 @@ class SeenIds(TimerTarget):
         "_small",
         "_timer_is_set",
         "_transient",
+        "_unknown_types_until",
         "_wanted",
         "dropped",
     )
 
-    def __init__(self, queue: Queue, wanted: str) -> None:
-        """`wanted` is the header with the id."""
+    def __init__(self, queue: Queue, wanted: list[str]) -> None:
+        """`wanted` are the headers with the id."""
         self._queue = queue
         self._wanted = wanted
         self._log: QueueLog | None = None
@@ -119,11 +130,18 @@ class SeenIds(TimerTarget):
         self._new = BytesWriter()
         self._transient = BytesWriter()
         self._is_noted = False
-        # The last header that was looked at, and its digest.
+        # The types in which numbers came as ids. Those of ids from the disk or from another node
+        # are unknown, until the last of their deadlines.
+        self._number_types = b""
+        self._unknown_types_until: i64 = 0
+        # The last header that was looked at, its id, and the digest of that.
         self._header = b""
+        self._header_id = NO_ID
         self._header_digest = b""
         self._timer_is_set = False
         self._said = False
+        # The time from which a dropped duplicate is logged again.
+        self._log_at = 0.0
         # Messages that were dropped, as they had come before.
         self.dropped = 0
 
@@ -142,19 +160,54 @@ class SeenIds(TimerTarget):
 
     # Messages.
 
-    def drops(self, message: Message) -> bool:
-        """Whether a message that comes has come before. Dead letters and messages that somebody
-        moves come in all the same."""
-        if message.bits & MOVED != 0 or is_marked(message.header):
+    def id_of(self, message: Message) -> bytes:
+        """Return a key that is equal for messages with equal ids. It is empty for a message that is
+        never dropped: one without an id, a dead letter, or one that an administrator moves."""
+        message_id = NO_ID if _always_comes_in(message) else self._read(message.header)
+        return normalized(message_id) if message_id else NO_ID
+
+    def is_duplicate(self, message: Message) -> bool:
+        """Whether the queue would drop this message. Nothing is counted or logged."""
+        message_id = NO_ID if _always_comes_in(message) else self._read(message.header)
+        if not message_id:
             return False
-        digest = self._digest_of(message.header)
-        if (
-            not digest
-            or self._known[digest[0] % PARTS].get(digest, 0) <= self._queue.turn.wall_ms()
-        ):
+        wall_ms = self._queue.turn.wall_ms()
+        if self._knows(self._header_digest, wall_ms):
+            return True
+        has_unknown_types = wall_ms < self._unknown_types_until
+        if is_number(message_id):
+            types = NUMBER_TYPES if has_unknown_types else self._number_types
+            for other in other_widths(message_id, types):
+                if self._knows(digest_of(other), wall_ms):
+                    return True
+        elif has_unknown_types and is_compound(message_id):
+            # Release 0.3 does not normalize the numbers in it.
+            return self._knows(digest_of(message_id), wall_ms)
+        return False
+
+    def _knows(self, digest: bytes, wall_ms: i64) -> bool:
+        return self._known[digest[0] % PARTS].get(digest, 0) > wall_ms
+
+    def drops(self, message: Message) -> bool:
+        """Whether a message that comes is a duplicate, which is then counted as dropped."""
+        if not self.is_duplicate(message):
             return False
         self.dropped += 1
+        if self._queue.turn.now >= self._log_at:
+            self._log_dropped()
         return True
+
+    def _log_dropped(self) -> None:
+        queue = self._queue
+        self._log_at = queue.turn.now + LOG_INTERVAL_S
+        vhost = "" if queue.vhost is None else queue.vhost.name
+        headers = " and ".join([f"'{name}'" for name in self._wanted])
+        queue.turn.log(
+            log.INFO,
+            f"queue '{queue.name}' in vhost '{vhost}' dropped a duplicate ({self.dropped} so far): "
+            f"it accepted a message with the same {headers} less than {queue.rules.cache_ttl_ms} "
+            "ms ago. This is logged at most once a minute",
+        )
 
     def covered(self) -> i64:
         """The journal position at which the first copies of all dropped messages are on disk."""
@@ -162,9 +215,12 @@ class SeenIds(TimerTarget):
 
     def note(self, message: Message, priority: i64, index: i64) -> None:
         """Remember a message that came in, with this index in the line of this priority."""
-        digest = self._digest_of(message.header)
-        if not digest:
+        message_id = self._read(message.header)
+        if not message_id:
             return
+        if is_number(message_id) and message_id[0] not in self._number_types:
+            self._number_types += message_id[:1]
+        digest = self._header_digest
         queue = self._queue
         deadline = int(queue.turn.wall_ms() + queue.rules.cache_ttl_ms)
         self._known[digest[0] % PARTS][digest] = deadline
@@ -181,19 +237,16 @@ class SeenIds(TimerTarget):
             self._is_noted = True
             self._queue.turn.remembering.append(self)
 
-    def _digest_of(self, header: bytes) -> bytes:
-        """The digest of a message's id; empty if it has none."""
-        if header is self._header:
-            return self._header_digest
-        digest = b""
-        if flags_of(header) & HEADERS != 0:
-            position = find_header(header, self._wanted)
-            if position >= 0:
-                value = header[position : checked_value_end(header, position)]
-                digest = blake2b(value, digest_size=DIGEST_BYTES).digest()
-        self._header = header
-        self._header_digest = digest
-        return digest
+    def _read(self, header: bytes) -> bytes:
+        """Read the id of a message. Its digest is in `_header_digest` afterwards."""
+        if header is not self._header:
+            message_id = read_id(header, self._wanted)
+            self._header = header
+            self._header_id = message_id
+            if message_id:
+                stored = normalized(message_id) if is_compound(message_id) else message_id
+                self._header_digest = digest_of(stored)
+        return self._header_id
 
     # The log.
 
@@ -260,9 +313,14 @@ class SeenIds(TimerTarget):
             place: i64 = 0
             while place < len(body):
                 digest = body[place + DIGEST_AT : place + RECORD_BYTES]
-                self._known[digest[0] % PARTS][digest] = int(read_i64_be(body, place))
+                self._adopt(digest, read_i64_be(body, place))
                 place += RECORD_BYTES
         self._forget_some()
+
+    def _adopt(self, digest: bytes, deadline: i64) -> None:
+        """Remember a digest from the disk or from another node."""
+        self._known[digest[0] % PARTS][digest] = int(deadline)
+        self._unknown_types_until = max(self._unknown_types_until, deadline)
 
     def clear(self) -> None:
         """Forget everything."""
@@ -401,9 +459,15 @@ class SeenIds(TimerTarget):
         place: i64 = 0
         while place < len(records):
             record = records[place : place + RECORD_BYTES]
-            known = self._known[record[DIGEST_AT] % PARTS]
-            if record[DIGEST_AT:] not in known:
-                known[record[DIGEST_AT:]] = int(read_i64_be(record, 0))
+            deadline = read_i64_be(record, 0)
+            # An id that came again after its time has two records.
+            if not self._knows(record[DIGEST_AT:], deadline - 1):
+                self._adopt(record[DIGEST_AT:], deadline)
                 self._new.write(record)
                 self._has_new()
             place += RECORD_BYTES
+
+
+def _always_comes_in(message: Message) -> bool:
+    """Whether this is a dead letter, or a message that an administrator moves."""
+    return message.bits & MOVED != 0 or is_marked(message.header)

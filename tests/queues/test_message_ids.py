@@ -1,0 +1,118 @@
+"""The header values that are ids, and those that are equal."""
+
+import struct
+from hashlib import blake2b
+
+import pytest
+from pamqp.commands import Basic
+
+from amqbroker.message import Message
+from amqbroker.queues.message_ids import NUMBER_TYPES, other_widths
+from amqbroker.wire.properties import with_first_entries
+from tests.core.conftest import ch, house
+from tests.queues.test_seen import HEADER, declare, ids_of, publish
+
+__all__ = ["ch", "house"]
+
+SEVENS = [
+    *(b"b\7", b"B\7", b"s\0\7", b"u\0\7", b"I\0\0\0\7", b"i\0\0\0\7"),
+    *(b"l" + bytes(7) + b"\7", b"L" + bytes(7) + b"\7"),
+]
+
+
+def with_id(value):
+    """A persistent message whose id has exactly these bytes."""
+    field = bytes([len(HEADER)]) + HEADER.encode() + value
+    return Message(0, b"\0\1q", 0, with_first_entries(b"\0\x3c" + bytes(12), field, []), b"", True)
+
+
+def array(*values):
+    items = b"".join(values)
+    return b"A" + struct.pack(">I", len(items)) + items
+
+
+def accepted(house, *values):
+    """Enqueue a message with each of these ids, and count those that come in."""
+    queue = house.queue("q")
+    before = queue.ready_count()
+    for value in values:
+        queue.enqueue(with_id(value))
+    house.run()
+    return queue.ready_count() - before
+
+
+@pytest.mark.parametrize("value", [None, "", bytearray(), [], {}])
+def test_a_null_or_empty_header_is_no_id(ch, house, value):
+    declare(ch)
+    for _ in range(3):
+        publish(ch, value)
+    assert len(ch.get_bodies("q")) == 3
+    assert ids_of(house).count() == 0
+
+
+@pytest.mark.parametrize("value", [0, False, 0.0, " "])
+def test_zero_and_false_are_ids(ch, value):
+    declare(ch)
+    for _ in range(2):
+        publish(ch, value)
+    assert len(ch.get_bodies("q")) == 1
+
+
+@pytest.mark.parametrize("first", SEVENS)
+@pytest.mark.parametrize("restarts", [False, True])
+def test_numbers_are_equal_whatever_their_width(ch, house, first, restarts):
+    declare(ch)
+    assert accepted(house, first, array(first)) == 2
+    if restarts:
+        house.restart(clean=False)
+    assert accepted(house, *SEVENS, *[array(each) for each in SEVENS]) == 0
+
+
+def test_different_numbers_with_the_same_bits_are_different(ch, house):
+    declare(ch)
+    assert accepted(house, b"b\xff", b"B\xff", b"s\xff\xff", b"u\xff\xff", b"s\0\xff") == 3
+
+
+def test_floating_point_numbers_are_equal_only_if_they_are_exactly(ch, house):
+    declare(ch)
+    singles = [b"f" + struct.pack(">f", each) for each in (0.5, 0.1)]
+    doubles = [b"d" + struct.pack(">d", each) for each in (0.5, 0.1, 1e300)]
+    assert accepted(house, *singles, *doubles) == 4
+    assert other_widths(b"b\7", b"fd") == []
+    assert other_widths(b"b\7", NUMBER_TYPES) == SEVENS[1:]
+
+
+@pytest.mark.parametrize("value", [b"s\0\7", b"S\0\0\0\1a", array(b"s\0\7")])
+def test_ids_that_release_0_3_has_stored_still_match(ch, house, value):
+    declare(ch)
+    deadline = house.queue("q").turn.wall_ms() + 5000
+    record = struct.pack(">qqB", deadline, 0, 0) + blake2b(value, digest_size=15).digest()
+    ids_of(house).learn(record)
+    assert accepted(house, value) == 0
+    house.restart(clean=True)
+    assert accepted(house, value) == 0
+
+
+def test_asking_about_a_message_changes_nothing(ch, house):
+    declare(ch)
+    seen = ids_of(house)
+    assert not seen.is_duplicate(with_id(SEVENS[0]))
+    assert accepted(house, SEVENS[0]) == 1
+    assert seen.is_duplicate(with_id(SEVENS[1]))
+    assert seen.dropped == 0
+    assert len({seen.id_of(with_id(each)) for each in SEVENS}) == 1
+    assert seen.id_of(with_id(b"b\1")) != seen.id_of(with_id(b"b\2"))
+    assert seen.id_of(with_id(b"V")) == b""
+
+
+def test_dropped_duplicates_are_logged_once_a_minute(ch, house):
+    declare(ch, **{"x-cache-ttl": 600_000})
+    ch.confirm()
+    for second in range(1, 100):
+        publish(ch, "a")
+        ch.expect(Basic.Ack)
+        house.advance(1)
+        lines = [line for line in house.log_lines if "dropped a duplicate" in line]
+        assert len(lines) == (second > 1) + (second > 61)
+    assert "queue 'q' in vhost '/' dropped a duplicate (61 so far)" in lines[1]
+    assert f"the same '{HEADER}' less than 600000 ms ago" in lines[1]
