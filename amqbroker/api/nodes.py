@@ -62,6 +62,8 @@ EXCHANGES: Final = [
 # RabbitMQ's limit of Erlang processes. Monitoring tools warn if too large a share is used.
 PROCESSES_MAX: Final = 1_048_576
 HEALTHY: Final[Item] = {"status": "ok"}
+LIVE: Final = "live"
+READY: Final = "ready"
 # Other names of the protocols of listeners, in small letters.
 PROTOCOLS: Final = {
     **dict.fromkeys(("amqp091", "amqp0.9.1", "amqp0-9-1", "amqp0_9_1"), "amqp"),
@@ -356,9 +358,26 @@ def _alarms(nodes: dict[str, Item]) -> list[Item]:
     ]
 
 
+def _check_faults(nodes: dict[str, Item]) -> None:
+    """Raise 503 if one of these nodes needs a restart."""
+    for name, facts in nodes.items():
+        if facts.get("fault"):
+            raise _failed(f"node {name}: {facts['fault']}")
+
+
+async def probe(api: Api, name: str) -> Answer:
+    """Answer a probe without a password: whether this node is `live`, or `ready`."""
+    health = await api.run("health")
+    if not health[name]:
+        raise _failed(health["reason"])
+    return Answer(HEALTHY)
+
+
 async def alarms(api: Api, _request: Request) -> Answer:
     """Whether no node has an alarm."""
-    found = _alarms(await _nodes(api))
+    nodes = await _nodes(api)
+    _check_faults(nodes)
+    found = _alarms(nodes)
     if found:
         raise _failed("There are alarms in effect in the cluster", alarms=found)
     return Answer(HEALTHY)
@@ -366,6 +385,7 @@ async def alarms(api: Api, _request: Request) -> Answer:
 
 async def local_alarms(api: Api, _request: Request) -> Answer:
     """Whether this node has no alarm."""
+    await probe(api, LIVE)
     (row,) = await api.made_here("list_nodes")
     found = _alarms({row["name"]: row["facts"]})
     if found:
@@ -373,9 +393,9 @@ async def local_alarms(api: Api, _request: Request) -> Answer:
     return Answer(HEALTHY)
 
 
-async def healthy(_api: Api, _request: Request) -> Answer:
-    """Answer that the node is healthy: it can answer."""
-    return Answer(HEALTHY)
+async def healthy(api: Api, _request: Request) -> Answer:
+    """Whether this node works, and so do all its virtual hosts."""
+    return await probe(api, LIVE)
 
 
 async def quorum_critical(api: Api, request: Request) -> Answer:
@@ -462,6 +482,7 @@ async def certificate_expiration(api: Api, request: Request) -> Answer:
 
 async def aliveness(api: Api, request: Request) -> Answer:
     """Declare a queue, publish a message and take it."""
+    await probe(api, LIVE)
     vhost = request.name("vhost")
     user = request.user.name
     await api.run("declare_queue", vhost=vhost, name=ALIVENESS, durable=False, user=user)

@@ -15,7 +15,7 @@ from urllib.parse import parse_qsl, unquote
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
-from amqbroker.api import routes
+from amqbroker.api import nodes, routes
 from amqbroker.api.access import FROM_PAGE, Logins
 from amqbroker.api.api import Api
 from amqbroker.api.bodies import read_body
@@ -27,6 +27,7 @@ from amqbroker.api.routes import Handler
 from amqbroker.api.sockets import Misdirected, Sockets
 from amqbroker.api.words import GET, POST, Answer, ApiError, Later, Request, encoded
 from amqbroker.server.control import Commands
+from amqbroker.server.health import STARTING
 from amqbroker.server.runner import Runner
 
 # Requests that are carried out at a time; the others wait.
@@ -41,6 +42,8 @@ HEADERS: Final = {"Cache-Control": "no-cache", "X-Content-Type-Options": "nosnif
 UNLOGGED: Final = ("get", "publish", "settle")
 # The request whose body has the user and the password.
 LOGIN: Final = ["login"]
+# Paths that need no password, on all listeners.
+PROBES: Final = {f"/health/{name}": name for name in (nodes.LIVE, nodes.READY)}
 
 logger = logging.getLogger("amqbroker")
 # What aiohttp says. Its lines look like all others.
@@ -77,7 +80,8 @@ class HttpServer:
 
         async def handle(request: web.BaseRequest) -> web.StreamResponse:
             with self._sockets.at_work(request):
-                return await answer(request)
+                probe = PROBES.get(request.path.rstrip("/"))
+                return await (self._answer_probe(request, probe) if probe else answer(request))
 
         return self._sockets.protocol_for(
             # Whoever waits for something hears by the cancellation when the client leaves.
@@ -97,6 +101,14 @@ class HttpServer:
             begun.cancel()
 
     # Requests.
+
+    async def _answer_probe(self, request: web.BaseRequest, name: str) -> web.StreamResponse:
+        """Answer at once, however many other requests wait: a busy node is not a dead one."""
+        try:
+            answer = await nodes.probe(self._api, name)
+        except ApiError as error:
+            answer = refused(error)
+        return await self._send(request, answer, HEADERS)
 
     async def _answer(self, request: web.BaseRequest) -> web.StreamResponse:
         path, _, query = request.raw_path.partition("?")
@@ -124,6 +136,9 @@ class HttpServer:
         if allowed and method == "OPTIONS":
             return Answer(headers={"Allow": _methods(allowed)}, octets=b"")
         check_origin(request)
+        if not self._api.runner.node.serves:
+            # A node that joins a cluster does not know the cluster's users yet.
+            raise ApiError(503, "starting", f"{STARTING}: try again", Retry_After="1")
         host = (request.remote or "").partition("%")[0]
         if parts == LOGIN and method == POST:
             form = await read_body(request, is_login=True)

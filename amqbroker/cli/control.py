@@ -12,6 +12,7 @@ import click
 
 from amqbroker.cli.client import Answer, BrokerCommand, ask, ask_long, broker_options
 from amqbroker.cli.common import shown_count, shown_size
+from amqbroker.cli.health import ask_healthy
 from amqbroker.cli.output import output_options, say, show_rows, wants_json
 
 
@@ -59,8 +60,8 @@ def backup(destination: str) -> None:
 @broker_options
 @output_options
 def ping() -> None:
-    """Check that the broker answers."""
-    answer = ask("ping")
+    """Check that the broker answers and needs no restart; exit code 69 if not."""
+    answer = ask_healthy("ping")
     say(f"amqbroker {answer.get('version')} answers")
 
 
@@ -137,6 +138,8 @@ def status_rows(answer: Answer) -> list[tuple[str, str]]:
         ("messages", f"{ready + unacked:,}: {ready:,} ready, {unacked:,} unacked"),
         ("memory", memory),
     ]
+    if answer.get("fault"):
+        rows.append(("fault", str(answer["fault"])))
     if answer.get("alarm"):
         rows.append(("alarm", f"{answer['alarm']}: publishers are blocked"))
     if answer.get("state", "ready") != "ready":

@@ -27,7 +27,7 @@ from amqbroker.cli.client import (
 from amqbroker.cli.common import fail, shown_count
 from amqbroker.cli.control import settings_rows, status_rows
 from amqbroker.cli.ctl_lists import LIST_COMMANDS
-from amqbroker.cli.health import is_reachable
+from amqbroker.cli.health import ask_healthy, is_reachable
 from amqbroker.cli.output import Row, output_options, say, show_rows, wants_json
 from amqbroker.hidden import without_secrets
 
@@ -64,10 +64,23 @@ def wait_for_startup() -> None:
 def check_running() -> None:
     """Check that the broker serves clients; exit code 69 if not, also while it joins a cluster or
     is drained."""
+    ask_healthy("ping")
     state = ask("cluster_status")["state"]
     if state != "ready":
         fail(EXIT_UNAVAILABLE, f"the node is {state}")
     say("the broker serves")
+
+
+@click.command("check_ready")
+@broker_options
+@output_options
+def check_ready() -> None:
+    """Check that the node should get clients, as /health/ready does; exit code 69 if not. After a
+    start, this includes that its replicas have caught up."""
+    answer = ask("health")
+    if not answer["ready"]:
+        fail(EXIT_UNAVAILABLE, str(answer["reason"]))
+    say("the node is ready")
 
 
 @click.command("check_local_alarms")
@@ -87,7 +100,7 @@ def check_alarms() -> None:
 
 
 def _check_alarms() -> None:
-    alarm = ask("status").get("alarm")
+    alarm = ask_healthy("status").get("alarm")
     if alarm:
         fail(EXIT_UNAVAILABLE, f"{alarm}: publishers are blocked")
     say("no alarm")
@@ -98,7 +111,7 @@ def _check_alarms() -> None:
 @output_options
 def check_virtual_hosts() -> None:
     """Check that all virtual hosts work; exit code 69 if no broker answers."""
-    count = ask("status").get("vhosts")
+    count = ask_healthy("status").get("vhosts")
     say(f"{shown_count(count if isinstance(count, int) else 0, 'virtual host')} serve")
 
 
@@ -237,6 +250,7 @@ def _is_taken(folder: Path) -> bool:
 HEALTH_COMMANDS: Final = (
     await_startup,
     check_running,
+    check_ready,
     check_local_alarms,
     check_alarms,
     check_virtual_hosts,

@@ -83,7 +83,12 @@ class Admin:
 
     async def ping(self, _arguments: Arguments) -> Result:
         """Answer with the broker's version and its commands."""
-        return {**greeting(self.commands), "running": self._node.serves}
+        return {**greeting(self.commands), "running": self._node.serves, "fault": self.failure()}
+
+    def failure(self) -> str:
+        """Why the node needs a restart; empty if it does not. All health checks fail with this."""
+        failure = self._node.journal_failure()
+        return failure and f"the journal has failed ({failure}): fix the cause and restart the node"
 
     async def status(self, _arguments: Arguments) -> Result:
         """How the broker is, in a few figures."""
@@ -112,6 +117,7 @@ class Admin:
             "disk_free_bytes": alarms.disk_free_bytes,
             "disk_free_limit_bytes": alarms.disk_free_limit,
             "alarm": counts.alarm,
+            "fault": self.failure(),
             "under_maintenance": self.under_maintenance,
             "backup_running": self._backup is not None,
         }

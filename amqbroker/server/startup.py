@@ -39,6 +39,7 @@ from amqbroker.server.control import ControlServer
 from amqbroker.server.declarations import Declarations
 from amqbroker.server.definitions import Definitions, DefinitionsError, import_file
 from amqbroker.server.guest import warn_of_guest
+from amqbroker.server.health import Health
 from amqbroker.server.leases import Leasing
 from amqbroker.server.listeners import ConfiguredError, Listeners, StartError
 from amqbroker.server.maintenance import Maintenance
@@ -192,6 +193,7 @@ async def serve(
                 start(tasks, runner.run)
                 tasks.start_soon(measuring.run)
                 tasks.start_soon(Stalled(runner).run)
+                listeners.http = await http.open(config)
                 if clustering is not None:
                     tasks.start_soon(clustering.run)
                     await control.open()
@@ -200,7 +202,6 @@ async def serve(
                     warn_of_guest(node.broker)
                     await listeners.accept()
                     await control.open()
-                    listeners.http = await http.open(config)
                     if listeners.http:
                         tasks.start_soon(statistics.run)
                     # Once the broker says that it is ready, signals are obeyed.
@@ -230,6 +231,7 @@ def add_commands(
     """Add all commands that the command line and the HTTP API may use, beside those of `admin`
     itself."""
     Maintenance(runner, listeners, admin)
+    Health(runner.node, listeners, admin)
     AlarmLimits(runner, admin.commands)
     Operations(runner, admin.commands)
     RuleOperations(runner, admin.commands)

@@ -83,6 +83,7 @@ class Statistics:
             "disk_free_bytes": status["disk_free_bytes"],
             "disk_free_limit_bytes": status["disk_free_limit_bytes"],
             "disk_alarm": bool(broker.alarms.disk_is_short()),
+            "fault": status["fault"],
             "files_open": files,
             "files_max": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
             "under_maintenance": status["under_maintenance"],

@@ -73,6 +73,7 @@ def test_ping_says_who_answers(house: House) -> None:
         "protocol": 1,
         "commands": ["backup", "cancel-backup", "environment", "ping", "shutdown", "status"],
         "running": True,
+        "fault": "",
     }
 
 

@@ -8,7 +8,7 @@ import click
 
 from amqbroker.cli.client import EXIT_UNAVAILABLE, ask, timeout_or
 from amqbroker.cli.endangered import CLASSIC, QUORUM, endangered, is_only_node, wait_for_copies
-from amqbroker.cli.health import is_reachable
+from amqbroker.cli.health import ask_healthy, is_reachable
 from amqbroker.cli.rabbitmq.command import Call, Command, Run, ToolError, arguments
 from amqbroker.cli.rabbitmq.nodes import (
     alarm_lines,
@@ -45,6 +45,7 @@ def _runs(call: Call) -> tuple[bool, str]:
 
 
 def _running(call: Call) -> str:
+    ask_healthy("ping")
     runs, text = _runs(call)
     if not runs:
         raise _refuse(text)
@@ -72,7 +73,7 @@ def _alarms(call: Call) -> Document:
 
 
 def _check_alarms(call: Call) -> Document:
-    alarms = alarm_lines(node_alarms(call, ask("status")))
+    alarms = alarm_lines(node_alarms(call, ask_healthy("status")))
     if alarms:
         raise _refuse("\n".join([f"Node {call.node} reported alarms:", "", *alarms]))
     return Document(f"Node {call.node} reported no alarms, local or clusterwide", OK)
@@ -89,7 +90,7 @@ def _health_check(call: Call) -> str:
 
 
 def _check_virtual_hosts(call: Call) -> Document:
-    ask("status")
+    ask_healthy("status")
     return Document(f"Node {call.node} reported all vhosts as running", OK)
 
 

@@ -9,6 +9,7 @@ import click
 
 from amqbroker.cli.client import EXIT_TIMEOUT, ask, ask_rows, data_dir, greeting, timeout_or
 from amqbroker.cli.ctl_health import LOOK_S, WAIT_S, shutdown, wait_for_startup
+from amqbroker.cli.health import ask_healthy
 from amqbroker.cli.rabbitmq.command import Banner, Call, Command, ToolError, arguments
 from amqbroker.cli.rabbitmq.output import Document, Rows
 from amqbroker.cli.rabbitmq.plugins import enabled_plugins
@@ -244,7 +245,7 @@ def _environment(_call: Call) -> Document:
 
 
 def _ping(_call: Call) -> str:
-    ask("ping")
+    ask_healthy("ping")
     return "Ping succeeded"
 
 

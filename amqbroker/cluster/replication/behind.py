@@ -1,0 +1,35 @@
+"""Finds the replicas on this node that are still catching up with their leaders."""
+
+from __future__ import annotations
+
+from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.cluster.replication.policies import copies_of
+from amqbroker.core.broker import Broker
+from amqbroker.queues.queue import Queue
+
+
+def queues_behind(broker: Broker, nodes: Nodes) -> list[Queue]:
+    """The queues whose replica on this node is not in sync, or is about to be created.
+
+    A queue without a running node in sync is left out: there is nobody to catch up with.
+    """
+    found: list[Queue] = []
+    for queue in broker.queues_by_id.values():
+        placement = queue.placement
+        if queue.deleted or placement is None or nodes.own_id in placement.in_sync:
+            continue
+        if not any(nodes.is_up(node) for node in placement.in_sync):
+            continue
+        if nodes.own_id in placement.copies or _needs_replica(broker, nodes, queue):
+            found.append(queue)
+    return found
+
+
+def _needs_replica(broker: Broker, nodes: Nodes, queue: Queue) -> bool:
+    """Whether the controller has yet to assign a replica that this node could get."""
+    wanted, placement = copies_of(broker, queue), queue.placement
+    if wanted is None or placement is None:
+        return False
+    if wanted.names:
+        return nodes.is_named(nodes.own_id, wanted.names)
+    return wanted.count == 0 or len(placement.copies) < wanted.count
