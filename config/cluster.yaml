@@ -9,6 +9,8 @@ listeners: ["127.0.0.1:5672"]
 cluster:
   name: east
   node: a
+  # Durable classic queues, such as Celery's, are replicated like quorum queues. The default is one copy.
+  copies: 3
   # openssl rand -hex 32 makes one of your own.
   secret: "change me: whoever knows this is a node"
   zookeeper:

@@ -89,10 +89,13 @@ def let_lead(member: str, force: bool) -> None:
 def take_over(force: bool) -> None:
     """Let this node go on alone when those that know more will not return.
 
-    Without --force it only says what would be lost.
+    Without --force it only says what would be lost. It also names the queues that will refuse
+    publishes while the node is alone.
     """
-    queues = ask("take_over", force=force)["queues"]
-    say(f"this node is the controller, and leads {queues} more queues")
+    result = ask("take_over", force=force)
+    say(f"this node is the controller, and leads {result['queues']} more queues")
+    if result.get("warning"):
+        say(str(result["warning"]))
 
 
 @click.command("check_if_node_is_quorum_critical")
@@ -108,7 +111,10 @@ def check_if_node_is_quorum_critical() -> None:
 @output_options
 def check_if_node_is_mirror_sync_critical() -> None:
     """Check that classic mirrored queues can do without this node; exit code 69 and their names if
-    not."""
+    not.
+
+    Durable queues whose only copy is on this node are named, too.
+    """
     _check_copies(CLASSIC)
 
 
@@ -121,7 +127,10 @@ def _check_copies(kind: str) -> None:
         why = "too few other nodes have all their messages"
         if not coordinator_answers:
             why = "ZooKeeper does not answer, so no other node can lead them"
-        lines = [each["readable_name"] for each in queues]
+        lines = [
+            each["readable_name"] + (" has its only copy here" if each["only_copy"] else "")
+            for each in queues
+        ]
         fail(EXIT_UNAVAILABLE, f"{len(lines)} {kind} queues need this node: {why}", *lines)
     say(f"{kind} queues can do without this node")
 

@@ -26,7 +26,8 @@ class Placement:
     `leader` leads in this `term`, and only the `life` of its process that was known then: a leader
     that starts again needs another term. `copies` are the nodes that are to have the messages, the
     leader among them, and those in `in_sync` have all that was ever confirmed: any of them may
-    lead. There were `most_in_sync` at once.
+    lead. There were `most_in_sync` at once; a queue that is mirrored from its declaration on begins
+    with the number of its copies.
     """
 
     __slots__ = ("copies", "in_sync", "leader", "life", "most_in_sync", "term", "version")

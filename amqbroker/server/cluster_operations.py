@@ -7,7 +7,7 @@ from typing import Final, final
 
 from amqbroker.cluster.cluster import Cluster
 from amqbroker.cluster.others import OtherNodes
-from amqbroker.cluster.replication.endangered import endangered_queues
+from amqbroker.cluster.replication.endangered import endangered_queues, has_one_copy, refusing_alone
 from amqbroker.core.broker import Broker
 from amqbroker.core.following import follow
 from amqbroker.queues.arguments import queue_type
@@ -116,7 +116,7 @@ class ClusterOperations:
         return self._coordination.answers() and not self._cluster.election.is_stuck
 
     async def endangered(self, _arguments: Arguments) -> Result:
-        """The mirrored queues that need this node. While ZooKeeper does not answer these are all
+        """The durable queues that need this node. While ZooKeeper does not answer these are all
         that it has: no other node can become their leader."""
         answers = self._coordinator_answers()
         queues = endangered_queues(self._runner.node.broker, self._others.nodes, can_change=answers)
@@ -127,6 +127,7 @@ class ClusterOperations:
                     "name": queue.name,
                     "vhost": "" if queue.vhost is None else queue.vhost.name,
                     "type": queue_type(queue.arguments),
+                    "only_copy": has_one_copy(queue),
                 }
                 for queue in queues
             ],
@@ -192,7 +193,33 @@ class ClusterOperations:
         return {"queues": queues}
 
 
+def refusal_warning(broker: Broker, node: str) -> str:
+    """Tell an operator which queues refuse publishes if this node goes on alone, and how to change
+    that. Empty if none does."""
+    refusing = refusing_alone(broker, node)
+    queues = [queue for queue in refusing if not queue.delays]
+    exchanges = {queue.rules.dead_letter_exchange or "" for queue in refusing if queue.delays}
+    which: list[str] = []
+    if queues:
+        which.append(f"{len(queues)} queues ({_shown(queues)})")
+    if exchanges:
+        which.append(f"{len(exchanges)} delayed-message exchanges ({_first(list(exchanges))})")
+    if not which:
+        return ""
+    return (
+        f"While this node is alone, {' and '.join(which)} refuse publishes, because a confirm "
+        "needs more than one copy. To change that, start another node, remove the absent nodes "
+        "with `amqbroker ctl forget_cluster_node NODE`, or give the queues a policy with "
+        '`"min-in-sync": 1`. A `min-in-sync` that a policy sets still applies after nodes are '
+        "removed"
+    )
+
+
 def _shown(queues: list[Queue]) -> str:
     """The first names of these."""
-    names = ", ".join(sorted(queue.name for queue in queues)[:NAMES_SHOWN])
-    return f"{names}, ..." if len(queues) > NAMES_SHOWN else names
+    return _first([queue.name for queue in queues])
+
+
+def _first(names: list[str]) -> str:
+    shown = ", ".join(sorted(names)[:NAMES_SHOWN])
+    return f"{shown}, ..." if len(names) > NAMES_SHOWN else shown

@@ -29,7 +29,7 @@ from amqbroker.core.configured import differences
 from amqbroker.core.definitions import KeyReader
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.queue import Queue
-from amqbroker.server.cluster_operations import ClusterOperations
+from amqbroker.server.cluster_operations import ClusterOperations, refusal_warning
 from amqbroker.server.control import (
     FAILED,
     FLAG,
@@ -270,13 +270,14 @@ class Clustering:
             raise CommandError(REFUSED, f"{what}: use let_lead")
         await self._must_have_definitions()
         names = [each.name for each in register.members.values() if each.id != election.me.id]
+        warning = refusal_warning(self._runner.node.broker, others.home)
         if not arguments.flag("force"):
             what = (
                 f"this node may lack the last definitions and messages, which are on: "
                 f"{', '.join(sorted(names))}. They are lost if this node takes over. If these "
                 "nodes cannot return, say --force"
             )
-            raise CommandError(REFUSED, what)
+            raise CommandError(REFUSED, f"{what}. {warning}" if warning else what)
 
         def take_over(broker: Broker) -> int:
             election.take_over(self._runner.now)
@@ -294,7 +295,7 @@ class Clustering:
             others.placements.lead_alone(others.home)
 
         self._runner.administer(lead)
-        return {"queues": queues}
+        return {"queues": queues, "warning": warning}
 
     def _turn_ended(self) -> None:
         self._everywhere.flush()

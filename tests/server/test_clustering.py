@@ -608,3 +608,21 @@ def test_a_node_with_data_of_its_own(pair, watched):
     other = pair.start("alone", wait=False)
     assert other.wait() == 1
     assert other.find_log("the data folder has definitions of its own")
+
+
+def test_a_node_names_the_queues_that_depend_on_it_or_on_others(cluster):
+    first, second, third = cluster.start_all("abc")
+    ch = first.channel()
+    ch.declare_queue("alone", durable=True)
+    ch.declare_queue("orders", durable=True, arguments=QUORUM)
+    said = run(first, "check_if_node_is_mirror_sync_critical", code=69)
+    assert "queue 'alone' in vhost '/' has its only copy here" in said
+    run(second, "check_if_node_is_mirror_sync_critical")
+    waited = invoke(str(first.data_dir), "-t", "1", "await_online_synchronized_mirror")
+    assert waited.exit_code == 0, waited.output
+    for node in (second, third):
+        node.stop(signal.SIGKILL)
+    for words, code in ((["take_over"], 69), (["take_over", "--force"], 0)):
+        said = run(first, *words, code=code)
+        assert "1 queues (orders) refuse publishes" in said
+        assert "forget_cluster_node" in said

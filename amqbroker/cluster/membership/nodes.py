@@ -38,6 +38,12 @@ class Nodes:
         register = self.election.register
         return register is not None and node in register.members
 
+    def absent(self) -> list[str]:
+        """The ids of the nodes that have left the cluster and were not forgotten, sorted."""
+        register = self.election.register
+        away = [] if register is None else sorted(register.away)
+        return [node for node in away if self.is_known(node)]
+
     def is_known(self, node: str) -> bool:
         """Whether a node that is no member may come back."""
         election = self.election

@@ -5,6 +5,10 @@ Whoever is in sync may lead, and nobody else. If the leader is gone, or has star
 others begins a new term. A node that is gone is taken off the list of those in sync, but never the
 last one: while that is away the queue waits.
 
+A placement names as many nodes as the queue is configured to have copies, if the cluster has so
+many. Absent nodes fill the places that no running node can take. So the default of `min-in-sync`
+and the reports of missing copies do not change with the length of an outage.
+
 A queue that was mirrored once keeps its placement, with one copy if it is to have no more: the
 numbers of its terms must go on.
 """
@@ -32,7 +36,7 @@ from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.settings import Settings
 
-# A copy on a node that is gone is made anew elsewhere after this time.
+# A copy on a node that is gone is made anew after this time, if another node can take it.
 REPLACE_S: Final = 60.0
 NEVER: Final = float("inf")
 
@@ -168,9 +172,10 @@ class Placements:
             return None
         members = self._nodes.members()
         nodes = self._choose(copies, leader, [leader], members, self._loads.of(members))
+        nodes = self._fill(copies, nodes, [])
         # Nobody has any messages of it: all are in sync.
         in_sync = [node for node in nodes if self._nodes.life_of(node) != 0]
-        return Placement(1, 0, leader, self._nodes.life_of(leader), in_sync, nodes)
+        return Placement(1, 0, leader, self._nodes.life_of(leader), in_sync, nodes, len(nodes))
 
     # Questions of leaders and mirrors.
 
@@ -341,7 +346,7 @@ class Placements:
             # Its leader goes on, and others begin to get what it has.
             nodes = self._choose(copies, queue.leader, [queue.leader], members, loads)
             leader = queue.leader
-            return Placement(1, 0, leader, life_of(leader), [leader], nodes)
+            return Placement(1, 0, leader, life_of(leader), [leader], self._fill(copies, nodes, []))
         names = [] if copies is None else copies.names
         present = [
             node
@@ -358,6 +363,7 @@ class Placements:
                 return None
             leader = self.next_leader(able, leader, loads)
         nodes = self._choose(copies or Copies(1), leader, present, members, loads)
+        nodes = self._fill(copies or Copies(1), nodes, placement.copies)
         if not all(node in placement.in_sync for node in nodes):
             # Nobody lets go of what others do not have yet.
             nodes += [each for each in placement.in_sync if each in present and each not in nodes]
@@ -415,3 +421,19 @@ class Placements:
         free.sort(key=lambda node: (loads.get(node, 0), node))
         nodes = [*kept, *free]
         return nodes[: copies.count] if copies.count > 0 else nodes
+
+    def _fill(self, copies: Copies, chosen: list[str], before: list[str]) -> list[str]:
+        """Add absent nodes to the chosen ones until the queue has its number of copies. Those that
+        had a copy `before` come first."""
+        if 0 < copies.count <= len(chosen):
+            return chosen
+        nodes = self._nodes
+        absent = nodes.absent()
+        filled = list(chosen)
+        for node in [*[each for each in before if each in absent], *absent]:
+            if copies.names and not nodes.is_named(node, copies.names):
+                continue
+            # A node that got a new disk is known twice, under one name.
+            if all(nodes.name_of(node) != nodes.name_of(each) for each in filled):
+                filled.append(node)
+        return filled[: copies.count] if copies.count > 0 else filled

@@ -57,7 +57,8 @@ class Reports:
             self._broker.log(
                 log.WARNING,
                 f"{_queues(count)} led by this node refuse publishes: too few nodes have all "
-                "messages. Start the nodes that are down (`amqbroker ctl cluster_status`)",
+                "messages. Start the nodes that are down (`amqbroker ctl cluster_status`), or "
+                "remove those that will not return (`amqbroker ctl forget_cluster_node`)",
             )
         else:
             self._broker.log(

@@ -23,10 +23,13 @@ def test_those_with_too_few_other_copies(dead):
     ch = channel(cluster, "b")
     for name in ("one", "two"):
         ch.declare_queue(name, durable=True)
+    ch.declare_queue("transient")
+    ch.declare_queue("exclusive", durable=True, exclusive=True)
+    channel(cluster, "a").declare_queue("elsewhere", durable=True)
     ch.declare_queue("quorum", durable=True, arguments=QUORUM)
     cluster.advance(2.0)
     if dead:
         cluster.nodes[dead].stop()
         cluster.advance(2.0)
-    assert endangered(cluster, can_change=False) == ["quorum", "two"]
-    assert endangered(cluster, can_change=True) == (["quorum", "two"] if dead else [])
+    assert endangered(cluster, can_change=False) == ["one", "quorum", "two"]
+    assert endangered(cluster, can_change=True) == (["one", "quorum", "two"] if dead else ["one"])

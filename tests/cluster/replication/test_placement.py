@@ -1,9 +1,14 @@
 """The controller decides which nodes have queues; test_mirrored.py tests it with clients."""
 
+import pytest
+from pamqp.commands import Basic
+
+from amqbroker.cluster.replication.placement import REPLACE_S
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import declared, in_sync
-from tests.cluster.test_sessions import broker, channel, queue
+from amqbroker.server.cluster_operations import refusal_warning
+from tests.cluster.nodes import ClusterNode, MemoryCluster
+from tests.cluster.test_mirrored import QUORUM, bodies, declared, in_sync
+from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
 
 
 def test_a_decision_that_came_to_nothing_is_forgotten():
@@ -86,3 +91,103 @@ def test_the_last_node_in_sync_leads_what_is_left_if_it_has_lost_messages():
     cluster.advance(1.0)
     assert queue(cluster, "a").placement.term == placement.term + 1
     channel(cluster, "c").fill("q", b"m")
+
+
+# Absent nodes count among the copies of a queue, however long they are away.
+
+POLICIES = [
+    {"ha-mode": "all"},
+    {"ha-mode": "exactly", "ha-params": 5},
+    {"ha-mode": "nodes", "ha-params": ["node-a", "node-b", "node-c"]},
+]
+
+
+def lose(cluster, names):
+    """Stop these nodes, and wait until their copies are due to be replaced."""
+    for name in names:
+        cluster.nodes[name].stop()
+        cluster.advance(1.0)
+    cluster.advance(REPLACE_S + 5.0)
+
+
+def is_confirmed(cluster, body=b"m"):
+    ch = channel(cluster, "a")
+    ch.confirm()
+    ch.publish(body, key="q", properties=PERSISTENT)
+    return isinstance(ch.expect((Basic.Ack, Basic.Nack)), Basic.Ack)
+
+
+def copy_nodes(cluster):
+    return "".join(sorted(queue(cluster, "a").placement.copies))
+
+
+def lacking(cluster):
+    return broker(cluster, "a").others.statuses.of("a").lacking
+
+
+def test_a_quorum_queue_never_confirms_with_one_disk_of_three():
+    cluster = MemoryCluster()
+    declared(cluster, "a")
+    lose(cluster, "c")
+    assert is_confirmed(cluster, b"1")
+    assert (copy_nodes(cluster), lacking(cluster)) == ("abc", 1)
+    lose(cluster, "b")
+    assert not is_confirmed(cluster)
+    cluster.nodes["c"].start()
+    cluster.advance(3.0)
+    assert is_confirmed(cluster, b"2")
+    assert bodies(cluster, "c") == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("policy", [None, *POLICIES])
+def test_a_queue_that_is_declared_on_the_last_node_waits_for_a_second_one(policy):
+    cluster = MemoryCluster()
+    if policy:
+        set_policy(cluster.administered, "/", "ha", "^q", policy)
+    lose(cluster, "bc")
+    channel(cluster, "a").declare_queue("q", durable=True, arguments={} if policy else QUORUM)
+    assert not is_confirmed(cluster)
+    cluster.nodes["b"].start()
+    cluster.advance(3.0)
+    assert is_confirmed(cluster)
+    assert (copy_nodes(cluster), in_sync(cluster), lacking(cluster)) == ("abc", "ab", 1)
+
+
+@pytest.mark.parametrize("remedy", ["forget", "policy"])
+def test_an_operator_lets_the_last_node_confirm(remedy):
+    cluster = MemoryCluster()
+    ch = declared(cluster, "a")
+    arguments = {"x-delayed-type": "direct"}
+    ch.declare_exchange("later", "x-delayed-message", durable=True, arguments=arguments)
+    ch.declare_queue("classic", durable=True)
+    lose(cluster, "bc")
+    home = broker(cluster, "a")
+    warning = refusal_warning(home, "a")
+    assert "1 queues (q) and 1 delayed-message exchanges (later) refuse publishes" in warning
+    if remedy == "forget":
+        for node in "bc":
+            home.others.nodes.forget(node)
+    else:
+        set_policy(home, "/", "alone", "^q", {"min-in-sync": 1})
+    cluster.advance(2.0)
+    assert is_confirmed(cluster)
+    if remedy == "forget":
+        assert (copy_nodes(cluster), lacking(cluster), refusal_warning(home, "a")) == ("a", 0, "")
+
+
+def test_a_node_that_joins_takes_the_place_of_an_absent_one():
+    cluster = MemoryCluster()
+    declared(cluster, "a")
+    lose(cluster, "c")
+    cluster.nodes["d"] = ClusterNode(cluster, "d")
+    cluster.nodes["d"].now = cluster.now
+    cluster.advance(5.0)
+    assert (copy_nodes(cluster), in_sync(cluster), lacking(cluster)) == ("abd", "abd", 0)
+
+
+def test_one_node_of_two_confirms_alone():
+    cluster = MemoryCluster("ab", front="b")
+    declared(cluster, "a")
+    lose(cluster, "b")
+    assert is_confirmed(cluster)
+    assert lacking(cluster) == 1

@@ -59,7 +59,8 @@ def test_queues_that_refuse_publishes_have_one_line(cluster):
         cluster.advance(5.0)
     assert said(cluster) == [
         "2 queues led by this node refuse publishes: too few nodes have all messages. Start the "
-        "nodes that are down (`amqbroker ctl cluster_status`)"
+        "nodes that are down (`amqbroker ctl cluster_status`), or remove those that will not "
+        "return (`amqbroker ctl forget_cluster_node`)"
     ]
     for node in "ac":
         cluster.nodes[node].start()
@@ -70,12 +71,12 @@ def test_queues_that_refuse_publishes_have_one_line(cluster):
 
 
 def test_queues_that_need_a_node(cluster):
-    assert needed(cluster, "b", can_change=True) == []
-    assert needed(cluster, "b", can_change=False) == ["m", "q1", "q2"]
+    assert needed(cluster, "b", can_change=True) == ["alone"]
+    assert needed(cluster, "b", can_change=False) == ["alone", "m", "q1", "q2"]
     cluster.nodes["c"].stop()
     cluster.advance(5.0)
-    for node in "ab":
-        assert needed(cluster, node, can_change=True) == ["q1", "q2"]
+    assert needed(cluster, "a", can_change=True) == ["q1", "q2"]
+    assert needed(cluster, "b", can_change=True) == ["alone", "q1", "q2"]
     cluster.nodes["a"].stop()
     cluster.advance(5.0)
-    assert needed(cluster, "b", can_change=True) == ["m", "q1", "q2"]
+    assert needed(cluster, "b", can_change=True) == ["alone", "m", "q1", "q2"]
