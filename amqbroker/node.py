@@ -38,6 +38,7 @@ from amqbroker.queues.expiry import clock_was_set
 from amqbroker.queues.memory import ReadRequest
 from amqbroker.queues.paging import messages_read
 from amqbroker.queues.queue import last_served
+from amqbroker.queues.watermark import advance_watermarks
 from amqbroker.sessions import connection_methods
 from amqbroker.sessions.blocking import Watch
 from amqbroker.sessions.client import CLOSING, DONE, Client
@@ -320,6 +321,8 @@ class Node:
         broker.now = now
         if self._others is not None and self._others.progress():
             self._look_again()
+        elif broker.turn.uncommitted:
+            advance_watermarks(broker.turn)
         if broker.alarms.are_new:
             self._alarm_watch.alarms_changed()
         if broker.halted and not broker.must_publishers_wait():
@@ -417,6 +420,8 @@ class Node:
     def _look_again(self) -> None:
         """Look again at everyone who waits for the journal, or for other nodes."""
         broker = self._broker
+        if broker.turn.uncommitted:
+            advance_watermarks(broker.turn)
         reached = broker.reached()
         if self._journal.changed:
             self._journal.forget(reached)

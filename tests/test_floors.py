@@ -130,6 +130,8 @@ TESTED_BY = {
     "api/routes.py": "api/test_access.py",
     "api/samples.py": "api/test_nodes.py",
     "api/words.py": "api/test_server.py",
+    "queues/watermark.py": "cluster/test_watermark.py",
+    "sessions/commit_wait.py": "cluster/test_watermark.py",
     "server/attention.py": "api/test_attention.py",
     "server/declarations.py": "api/test_topology.py",
     "server/protocol.py": "server/test_connection.py",
@@ -494,7 +496,7 @@ def test_impurity_is_found(text: str) -> None:
 def test_length_words_and_print_are_found() -> None:
     body = "    pass\n" * FUNCTION_LINES_MAX
     assert size_problems(f"def f():\n{body}") == ["line 1: f has 71 lines"]
-    assert size_problems("\n" * (FILE_LINES_MAX + 1)) == ["701 lines"]
+    assert size_problems("\n" * (FILE_LINES_MAX + 1)) == ["901 lines"]
     assert word_problems("x = 1  # TO" + "DO later\n") == [
         "no docstring",
         "line 1: # TO" + "DO later",

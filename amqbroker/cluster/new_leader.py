@@ -344,6 +344,7 @@ class NewLeader:
             for index, entry in found.items():
                 places[(int(line.id), index)] = entry
         queue.role = LEADER
+        self._led.queues[queue.id].commit_inherited()
         for claim in own:
             leader_changes.settle_in(claim, places)
         for remote in claims:

@@ -27,6 +27,10 @@ class Copier:
         """Hear that the messages with these indexes are settled."""
         raise NotImplementedError
 
+    def has_stored(self, position: i64) -> bool:
+        """Whether all in-sync replicas have the messages up to this journal position on disk."""
+        raise NotImplementedError
+
     def returned(self, line: Line, entry: QueueEntry) -> None:
         """This one came back, and its deliveries count."""
         raise NotImplementedError

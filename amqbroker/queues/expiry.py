@@ -62,7 +62,7 @@ def drop_expired(queue: Queue, drops_max: i64, with_new: bool) -> i64:
     while True:
         line = queue.first_line()
         ready = line.ready
-        if ready.count == 0:
+        if ready.count == 0 or line.is_head_uncommitted():
             break
         on_disk = not line.is_loaded()
         if on_disk:
@@ -110,7 +110,7 @@ def set_head_timer(queue: Queue) -> None:
     """See to it that the queue is looked at when its first message expires."""
     line = queue.first_line()
     ready = line.ready
-    if ready.count == 0:
+    if ready.count == 0 or line.is_head_uncommitted():
         return
     if not line.is_loaded():
         backlog = line.backlog

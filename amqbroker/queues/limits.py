@@ -67,11 +67,41 @@ def refuses(queue: Queue, message: Message) -> bool:
     rules = queue.rules
     if rules.overflow == DROP_HEAD:
         return False
-    if rules.max_length != NO_LIMIT and queue.ready_count() >= rules.max_length:
+    promised = _promised(queue)
+    if rules.max_length != NO_LIMIT and queue.ready_count() - promised >= rules.max_length:
         return True
     if rules.max_length_bytes == NO_LIMIT:
         return False
-    return queue.ready_bytes() + len(message.body) > rules.max_length_bytes
+    size = queue.ready_bytes() - _promised_bytes(queue, promised)
+    return size + len(message.body) > rules.max_length_bytes
+
+
+def _promised(queue: Queue) -> i64:
+    """The number of uncommitted messages that consumers have room for. They would be delivered by
+    now without a watermark, so they take no room in the queue."""
+    watermark = queue.watermark
+    if watermark is None or watermark.count == 0 or queue.holds_back:
+        return 0
+    return queue.consumers.room(min(watermark.count, queue.ready_count()))
+
+
+def _promised_bytes(queue: Queue, promised: i64) -> i64:
+    """The size of so many uncommitted messages, by their average."""
+    watermark = queue.watermark
+    if watermark is None or promised == 0:
+        return 0
+    return watermark.body_bytes * promised // watermark.count
+
+
+def _committed_count(queue: Queue) -> i64:
+    """The ready messages that count where the queue drops its head."""
+    watermark = queue.watermark
+    return queue.ready_count() if watermark is None else queue.ready_count() - watermark.count
+
+
+def _committed_bytes(queue: Queue) -> i64:
+    watermark = queue.watermark
+    return queue.ready_bytes() if watermark is None else queue.ready_bytes() - watermark.body_bytes
 
 
 def have_room(queue: Queue, messages: list[Message]) -> bool:
@@ -80,12 +110,13 @@ def have_room(queue: Queue, messages: list[Message]) -> bool:
     if rules.overflow == DROP_HEAD:
         return True
     queue.catch_up()
-    count = queue.ready_count()
-    size = queue.ready_bytes()
+    promised = _promised(queue)
+    count = queue.ready_count() - promised
+    size = queue.ready_bytes() - _promised_bytes(queue, promised)
     # The first ones go to consumers that wait.
     room: i64 = 0
     if count == 0 and not queue.holds_back:
-        room = queue.consumers.room(len(messages))
+        room = queue.consumers.room(promised + len(messages)) - promised
     for message in messages:
         body_bytes: i64 = len(message.body)
         if rules.max_length != NO_LIMIT and count >= rules.max_length:
@@ -139,13 +170,13 @@ def drop_surplus(queue: Queue, drops_max: i64) -> i64:
     rules = queue.rules
     drops: i64 = 0
     if rules.overflow == DROP_HEAD:
-        count = queue.ready_count()
-        size = queue.ready_bytes()
+        count = _committed_count(queue)
+        size = _committed_bytes(queue)
         keep = _floor(count - queue.surplus, rules.max_length)
         keep_bytes = _floor(size - queue.surplus_bytes, rules.max_length_bytes)
         drops = _drop_down_to(queue, keep, keep_bytes, drops_max, False)
-        queue.surplus = _excess(queue.ready_count(), keep)
-        queue.surplus_bytes = _excess(queue.ready_bytes(), keep_bytes)
+        queue.surplus = _excess(_committed_count(queue), keep)
+        queue.surplus_bytes = _excess(_committed_bytes(queue), keep_bytes)
     else:
         queue.surplus = 0
         queue.surplus_bytes = 0
@@ -164,11 +195,11 @@ def _drop_down_to(
     wall_ms = queue.turn.wall_ms()
     drops: i64 = 0
     while True:
-        excess = _excess(queue.ready_count(), max_length)
-        excess_bytes = _excess(queue.ready_bytes(), max_length_bytes)
+        excess = _excess(_committed_count(queue), max_length)
+        excess_bytes = _excess(_committed_bytes(queue), max_length_bytes)
         line = queue.first_line()
         ready = line.ready
-        if (excess == 0 and excess_bytes == 0) or ready.count == 0:
+        if (excess == 0 and excess_bytes == 0) or ready.count == 0 or line.is_head_uncommitted():
             break
         if drops == drops_max:
             queue.is_overdue = True

@@ -35,6 +35,7 @@ from amqbroker.queues.arrivals import Arrivals
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.memory import NOTHING, READ_BYTES, SMALL_READ_BYTES, ReadRequest
 from amqbroker.queues.ready import Ready
+from amqbroker.queues.watermark import ALL_COMMITTED
 from amqbroker.store.backlog import Backlog
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.segment import Segment
@@ -74,6 +75,7 @@ class Line:
         "spill_down_to",
         "timed_at",
         "timed_index",
+        "uncommitted_from",
         "window",
     )
 
@@ -101,6 +103,8 @@ class Line:
         self.next_index: i64 = 0
         # All before this index has been offered to consumers.
         self.seen_index: i64 = 0
+        # The high watermark: messages from this index on are not delivered yet (watermark.py).
+        self.uncommitted_from: i64 = ALL_COMMITTED
         # The message that is being timed, if there is one, and when it or the last one came.
         self.timed_index: i64 = NOT_TIMED
         self.timed_at = 0.0
@@ -119,9 +123,19 @@ class Line:
         self.memory.hold(message)
         self.ready.append(entry)
         log = self.log
+        position: i64 = 0
         if log is not None and (message.persistent or self.keeps_all):
-            return log.append(entry)
-        return 0
+            position = log.append(entry)
+        if queue.watermark is not None:
+            queue.watermark.appended(entry, position)
+        return position
+
+    def is_head_uncommitted(self) -> bool:
+        """Whether the first ready message is above the high watermark."""
+        if self.uncommitted_from == ALL_COMMITTED or self.ready.count == 0:
+            return False
+        first = self.ready.head().index if self.is_loaded() else self.ready.disk_next
+        return first >= self.uncommitted_from
 
     def pass_on(self, message: Message, consumer: Consumer) -> i64:
         """A new message that this consumer gets at once; as `append`."""

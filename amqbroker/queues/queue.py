@@ -32,6 +32,7 @@ from amqbroker.queues.retries import count_returns
 from amqbroker.queues.rules import Rules
 from amqbroker.queues.seen import see_ids
 from amqbroker.queues.settings import Settings
+from amqbroker.queues.watermark import Watermark, update_watermark
 from amqbroker.store.journal import Journal
 from amqbroker.timers import Timer
 from amqbroker.traffic import Traffic
@@ -117,6 +118,7 @@ class Queue:
         "vhost",
         "waiting_gets",
         "wants_head",
+        "watermark",
     )
 
     def __init__(
@@ -156,10 +158,9 @@ class Queue:
         self.delays = False
         self.deleted = False
         self.dirty = False
-        # What it discarded and was not sent on yet.
         self.dying: i64 = 0
         self.dying_bytes: i64 = 0
-        # Its dead letters that full queues refuse; with too many of them it holds back its own.
+        # Beside unsent dead letters, those that full queues refuse; too many hold back deliveries.
         self.held: i64 = 0
         self.held_bytes: i64 = 0
         self.holds_back = False
@@ -167,6 +168,7 @@ class Queue:
         self.is_awaited = False
         self.reloading: Reloading | None = None
         self.retries: Retries | None = None
+        self.watermark: Watermark | None = None
         self.seen = see_ids(self, None)
         self.groups = groups_for(self, None)
         # Whether a message went straight to a consumer since the queue was last served.
@@ -204,6 +206,7 @@ class Queue:
             if self.seen is not None:
                 self.seen.close()
             self.seen = see_ids(self, self._journal)
+        update_watermark(self)
         if rules.limit_messages() and not self.has_rules:
             self.has_rules = True
             for line in self.lines():
@@ -246,6 +249,7 @@ class Queue:
         self.line.log = journal.open_queue(self.id)
         if self.seen is not None:
             self.seen.open_log(journal)
+        update_watermark(self)
         priority: i64 = 1
         while priority < self.ids():
             if self.id + priority in journal.queue_states:
@@ -278,8 +282,12 @@ class Queue:
         return made
 
     def first_line(self) -> Line:
-        """The line whose first message is the next one; an empty one if there is none."""
+        """The line whose first message is the next one; an empty one if there is none. Uncommitted
+        messages of a high priority do not hold up committed ones of a lower priority."""
         if self.levels is not None:
+            for line in self.levels:
+                if line.ready.count > 0 and not line.is_head_uncommitted():
+                    return line
             for line in self.levels:
                 if line.ready.count > 0:
                     return line
@@ -318,6 +326,7 @@ class Queue:
             and self.levels is None
             and self.dying == 0
             and not self.holds_back
+            and self.watermark is None
         ):
             consumer = self.consumers.first()
             if consumer is not None and not consumer.must_wait(publisher):
@@ -443,7 +452,7 @@ class Queue:
             if has_levels:
                 line = self.first_line()
             ready = line.ready
-            if ready.count == 0:
+            if ready.count == 0 or line.is_head_uncommitted():
                 break
             if ready.paged and not line.is_loaded():
                 # What is behind it was not offered to those who have room, either.
@@ -494,8 +503,9 @@ class Queue:
         wait; how much was done."""
         come: i64 = 0
         for line in self.lines():
-            come += line.next_index - line.seen_index
-            line.seen_index = line.next_index
+            offered = max(line.seen_index, min(line.next_index, line.uncommitted_from))
+            come += offered - line.seen_index
+            line.seen_index = offered
         drops: i64 = 0
         # As if each had come alone: what does not live on is in nobody's way.
         rules = self.rules
@@ -550,12 +560,20 @@ class Queue:
         if not self.has_spare():
             return True
         is_served = self.catch_up() if self.groups is None else self.groups.find_next(takes_all)
-        return is_served and self.first_line().is_loaded()
+        line = self.first_line()
+        if self.watermark is not None and takes_all and line.is_head_uncommitted():
+            # The commands of clients have waited for the commit already (sessions/commit_wait.py).
+            return not self.watermark.is_pending()
+        return is_served and line.is_loaded()
 
     def take(self, takes_all: bool = False) -> QueueEntry | None:
         """The next message, for somebody who asked for one; None if there is none. Who `takes_all`
         does not wait for other messages of a group."""
         if self.holds_back or not self.has_spare():
+            return None
+        if self.groups is not None:
+            self.groups.find_next(takes_all)
+        if self.first_line().is_head_uncommitted():
             return None
         if self.groups is not None and not self.groups.let_next_go(takes_all):
             return None
@@ -627,6 +645,8 @@ class Queue:
             self.reloading.let_go()
         if self.groups is not None:
             self.groups.let_go()
+        if self.watermark is not None:
+            self.watermark.reset()
         self.surplus = 0
         self.surplus_bytes = 0
         self.dying = 0
@@ -677,6 +697,8 @@ class Queue:
             self.head_timer = None
         if self.reloading is not None:
             self.reloading.give_up()
+        if self.watermark is not None:
+            self.watermark.reset()
         count = self.ready_count()
         for line in self.lines():
             line.close()

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.retries import Retries
     from amqbroker.queues.seen import SeenIds
+    from amqbroker.queues.watermark import Watermark
 
 # What a turn does for those who send, and for those who receive: some milliseconds of each.
 WORK_A_TURN: Final = 8_192
@@ -86,6 +87,8 @@ class Turn:
         self.room_is_known = False
         # Ids of messages that are to be in the next batch (seen.py).
         self.remembering: list[SeenIds] = []
+        # The watermarks of queues with uncommitted messages.
+        self.uncommitted: list[Watermark] = []
         # Queues, by id, that will discard more when dead letters go on.
         self.stalled: dict[int, Queue] = {}
         # By the queue's id: messages that wait for another attempt, and those that wait for others

@@ -20,6 +20,7 @@ from amqbroker.queues.consumers import WaitingGet
 from amqbroker.sessions import access, leader_changes, remote_sessions
 from amqbroker.sessions.ack_timeouts import TIMEOUT_ARGUMENT, watch_consumer, watch_get
 from amqbroker.sessions.channel import ON_DISK
+from amqbroker.sessions.commit_wait import waits_for_commit
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.sessions.reply_to import ReplyConsumer
 from amqbroker.sessions.tracing import trace_delivery
@@ -49,6 +50,8 @@ def consume(channel: Channel, frame: Frame) -> None:
     queue = channel.find_queue(name)
     access.check_owner(channel.client, queue, vhost.name)
     must_lead(queue)
+    if waits_for_commit(channel, queue, frame):
+        return
     arguments: Table = dict(method.arguments or {})
     resource = queue_resource(name, vhost.name)
     # In RabbitMQ's order: the values that the queue's type knows, then what it does not know.
@@ -144,9 +147,12 @@ def cancel(channel: Channel, frame: Frame) -> None:
     method = cast("m.BasicCancel", frame)
     tag = method.consumer_tag or ""
     remote_sessions.must_have(channel, tag)
+    consumer = channel.consumers.get(tag)
+    if consumer is not None and waits_for_commit(channel, consumer.queue, frame):
+        return
     channel.detached.pop(tag, None)
-    consumer = channel.consumers.pop(tag, None)
     if consumer is not None:
+        del channel.consumers[tag]
         queue = consumer.queue
         # It still gets the messages that were published before.
         queue.catch_up()
@@ -173,6 +179,8 @@ def get(channel: Channel, frame: Frame) -> None:
     queue = channel.find_queue(name)
     access.check_owner(client, queue, vhost.name)
     must_lead(queue)
+    if not _has_committed_head(queue) and waits_for_commit(channel, queue, frame):
+        return
     client.broker.queue_used(vhost, queue)
     # Administrators have no connection.
     if not queue.is_head_known(client.id == 0):
@@ -183,6 +191,12 @@ def get(channel: Channel, frame: Frame) -> None:
         queue.wake()
         return
     _answer_get(channel, queue, method.no_ack)
+
+
+def _has_committed_head(queue: Queue) -> bool:
+    """Whether basic.get takes a committed message, whatever is committed behind it."""
+    is_plain = queue.levels is None and not queue.has_rules and not queue.consumers.all
+    return is_plain and not queue.line.is_head_uncommitted()
 
 
 @final

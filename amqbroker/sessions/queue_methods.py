@@ -33,6 +33,7 @@ from amqbroker.queues.arguments import (
 from amqbroker.queues.policies import RELAXED_CHECKS, effective_definition
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions import access
+from amqbroker.sessions.commit_wait import waits_for_commit
 from amqbroker.sessions.exchange_methods import RESERVED_PREFIX, check_not_default
 from amqbroker.sessions.reply_to import node_of
 from amqbroker.wire import methods as m
@@ -44,10 +45,12 @@ if TYPE_CHECKING:
 def declare(channel: Channel, frame: Frame) -> None:
     """queue.declare."""
     method = cast("m.QueueDeclare", frame)
+    name = strip_line_ends(method.queue)
+    if not method.nowait and waits_for_commit(channel, channel.vhost.queues.get(name), frame):
+        return
     if not channel.client.proxy_for or not channel.client.id:
         # A client of another node is counted there.
         channel.client.broker.churn.queues_declared += 1
-    name = strip_line_ends(method.queue)
     if name == REPLY_QUEUE or name.startswith(REPLY_PREFIX):
         _declare_reply(channel, name, method.nowait)
         return
@@ -220,6 +223,8 @@ def purge(channel: Channel, frame: Frame) -> None:
     queue = channel.find_queue(name)
     access.check_owner(channel.client, queue, vhost.name)
     must_lead(queue)
+    if waits_for_commit(channel, queue, frame):
+        return
     count = queue.purge()
     if not method.nowait:
         channel.send(m.QueuePurgeOk(count))
@@ -241,6 +246,8 @@ def delete(channel: Channel, frame: Frame) -> None:
         return
     access.check_owner(channel.client, queue, vhost.name)
     must_lead(queue)
+    if waits_for_commit(channel, queue, frame):
+        return
     resource = queue_resource(name, vhost.name)
     queue.catch_up()
     if method.if_empty and queue.ready_count() + queue.retrying_count() > 0:

@@ -21,7 +21,7 @@ from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
-from amqbroker.cluster.replication.leader import LedQueues, Publishers
+from amqbroker.cluster.replication.leader import LedQueue, LedQueues, Publishers
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers, source_of
 from amqbroker.core.broker import Broker
 from amqbroker.core.others import Publisher
@@ -35,6 +35,8 @@ from amqbroker.wire.properties import EXPIRATION, HEADERS, flags_of
 NOBODY: Final = 0
 # Instead of a journal position, as REFUSED: the queue cannot say yet whether it refuses a publish.
 LATER: Final = -2
+# The queue has the message already.
+DUPLICATE: Final = -3
 
 
 @final
@@ -95,9 +97,13 @@ class Forwarding(Publishers):
         elif not self._takes(queue) or queue.id in self._later:
             # Until it is known who leads, and behind what waits.
             outgoing.add(None, kept, position)
-        elif self._take_own(kept, position) == REFUSED:
-            return REFUSED
         else:
+            taken = self._take_own(kept, position)
+            if taken == REFUSED:
+                return REFUSED
+            if taken == DUPLICATE and not self._broker.journal.awaits_turn:
+                # No mirror is asked, and nothing may be written at this position for a long time.
+                return self._broker.journal.covers()
             outgoing.add(None, kept, position)
         return position
 
@@ -154,6 +160,8 @@ class Forwarding(Publishers):
                     continue
                 if kept.sent_at > position and self._takes(kept.queue):
                     kept.flags |= AGAIN
+                    # It is answered at this position, even if the queue has it already.
+                    self._broker.journal.await_turn()
                     if self._take_own(kept, position) == REFUSED:
                         kept.is_refused = True
                         self._refuse(kept)
@@ -342,24 +350,23 @@ class Forwarding(Publishers):
     def _admit(
         self, queue: Queue, message: Message, source: i64, number: i64, flags: i64, publisher: int
     ) -> i64:
-        """Put a publish into a queue that this node leads, once; the position to wait for, REFUSED
-        or LATER."""
+        """Put a publish into a queue that this node leads, once; the position to wait for,
+        REFUSED, LATER or DUPLICATE."""
         # What a client of this node has just sent is new.
         is_new = publisher != NOBODY and flags & AGAIN == 0
         led = self._led.queues.get(queue.id)
-        if (not is_new and self._numbers.has(queue.id, source, number)) or (
-            queue.seen is not None and queue.seen.drops(message)
-        ):
-            if led is not None:
-                led.await_mirrors()
-            return 0
+        if not is_new and self._numbers.has(queue.id, source, number):
+            return _duplicate(led)
         must = flags & MUST_COME_IN != 0
         if led is not None and not must:
             if flags & AGAIN != 0 and led.misses_some and (led.is_short or queue.refuses(message)):
                 # A mirror that may lead next may have got it from the leader before this one.
                 return LATER
             if led.is_short:
+                # A duplicate too: the first copy may be on fewer disks than a confirm promises.
                 return REFUSED
+        if queue.seen is not None and queue.seen.drops(message):
+            return _duplicate(led)
         self._led.source = source
         self._led.number = number
         if queue.role == ELSEWHERE:
@@ -385,3 +392,10 @@ class Forwarding(Publishers):
         for number in numbers:
             packer.number(number)
         self._nodes.tell(node, kind, packer)
+
+
+def _duplicate(led: LedQueue | None) -> i64:
+    """Answer a publish that the queue has already, once all in-sync replicas have it too."""
+    if led is not None:
+        led.await_mirrors()
+    return DUPLICATE

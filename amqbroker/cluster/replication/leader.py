@@ -38,6 +38,7 @@ from amqbroker.queues.line import Line
 from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules import NO_LIMIT
+from amqbroker.queues.watermark import update_watermark
 from amqbroker.store.ranges import difference
 
 # A question without an answer is asked again after this time.
@@ -356,9 +357,12 @@ class LedQueue(Copier):
 
     def has_stored(self, position: i64) -> bool:
         """Whether all messages up to this position are on the disks of all nodes in sync."""
-        return self.missing_since == 0 and all(
-            link.their_stored >= min(link.must_store, position) for link in self._counted_links
-        )
+        if 0 < self.missing_since <= position:
+            return False
+        for link in self._counted_links:
+            if link.their_stored < min(link.must_store, position):
+                return False
+        return True
 
     def give_up(self) -> None:
         """Stop: this node leads the queue no more."""
@@ -499,6 +503,14 @@ class LedQueue(Copier):
 
     # A new leader.
 
+    def commit_inherited(self) -> None:
+        """Deliver the messages of earlier leaders only once all in-sync replicas have them. The
+        last ones may have reached this node alone."""
+        watermark = self.queue.watermark
+        if watermark is not None and self.queue.ready_count() > 0:
+            self.await_mirrors()
+            watermark.hold_all(self._all.covered())
+
     def store(self, message: Message) -> i64:
         """Take a publish before the queue is served; the position to wait for."""
         queue = self.queue
@@ -563,6 +575,10 @@ class LedQueues:
         """The journal position of this turn."""
         return self._broker.journal.position
 
+    def covered(self) -> i64:
+        """The position at which everything up to now is stored."""
+        return self._broker.journal.covers()
+
     def await_turn(self) -> None:
         """Let answers to this turn wait for what it sends to mirrors."""
         self._broker.journal.await_turn()
@@ -613,6 +629,7 @@ class LedQueues:
         led = LedQueue(self, queue, placement)
         self.queues[queue.id] = led
         queue.copier = led
+        update_watermark(queue)
         for line in queue.lines():
             attach(line, led)
         led.look()

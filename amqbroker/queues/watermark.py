@@ -1,0 +1,182 @@
+"""The high watermark of a queue: consumers get only committed messages.
+
+A message is committed when it is on the disks of this node and of all in-sync replicas, so that
+every possible next leader has it. An uncommitted message can vanish in a failure. Its publisher
+then sends it again, and the queue cannot know that a consumer has seen it already.
+
+An uncommitted message is ready and counts as such, but it is not delivered, does not expire, and
+pushes no other message out of a full queue. Those rules apply when it is committed, as if it
+arrived then.
+
+    index      7   8   9  10  11
+    position  40  40  41  43  43        all disks have reached position 41
+                        ^ watermark: 7 to 9 are delivered, 10 and 11 wait
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.arguments import QUORUM, queue_type
+from amqbroker.queues.policies import ASYNC, REPLICATION, effective_definition
+
+if TYPE_CHECKING:
+    from amqbroker.queues.consumers import WaitingGet
+    from amqbroker.queues.entry import QueueEntry
+    from amqbroker.queues.line import Line
+    from amqbroker.queues.queue import Queue
+    from amqbroker.queues.turn import Turn
+    from amqbroker.store.journal import Journal
+
+# `Line.uncommitted_from` of a line whose messages are all committed.
+ALL_COMMITTED: Final = 1 << 62
+
+
+def update_watermark(queue: Queue) -> None:
+    """Give the queue a watermark or remove it, as its type, rules and replicas require."""
+    log = queue.line.log
+    rules = queue.rules
+    is_replicated_quorum = queue.placement is not None and queue_type(queue.arguments) == QUORUM
+    if (
+        log is not None
+        and (is_replicated_quorum or queue.seen is not None)
+        and effective_definition(rules.policy, rules.operator_policy).get(REPLICATION) != ASYNC
+    ):
+        if queue.watermark is None:
+            queue.watermark = Watermark(queue, log.journal)
+    elif queue.watermark is not None:
+        queue.watermark.reset()
+        queue.watermark = None
+
+
+def advance_watermarks(turn: Turn) -> None:
+    """Release the messages that have been committed since the last call."""
+    watermarks = turn.uncommitted
+    turn.uncommitted = []
+    for watermark in watermarks:
+        watermark.advance()
+
+
+@final
+class Run:
+    """Consecutive messages of one line that are committed together, at one journal position."""
+
+    __slots__ = ("body_bytes", "count", "end", "line", "position")
+
+    def __init__(self, line: Line, position: i64) -> None:
+        self.line = line
+        self.position: i64 = position
+        # The index behind the last message.
+        self.end: i64 = 0
+        self.count: i64 = 0
+        self.body_bytes: i64 = 0
+
+
+@final
+class Watermark:
+    """The uncommitted messages of one queue, and the commands that wait for them."""
+
+    __slots__ = (
+        "_is_listed",
+        "_journal",
+        "_last",
+        "_queue",
+        "_runs",
+        "_waiting",
+        "body_bytes",
+        "count",
+    )
+
+    def __init__(self, queue: Queue, journal: Journal) -> None:
+        self._queue = queue
+        self._journal = journal
+        self._runs: deque[Run] = deque()
+        self._last: Run | None = None
+        self._waiting: deque[tuple[int, WaitingGet]] = deque()
+        self._is_listed = False
+        self.count: i64 = 0
+        self.body_bytes: i64 = 0
+
+    def appended(self, entry: QueueEntry, position: i64) -> None:
+        """Hold back a new message until all disks have reached `position`. That is 0 for a
+        transient message, which only waits for those before it."""
+        if position == 0:
+            if self._last is None:
+                return
+            position = self._last.position
+        self._add(entry.line, entry.index, 1, len(entry.message.body), position)
+
+    def _add(self, line: Line, first: i64, count: i64, body_bytes: i64, position: i64) -> None:
+        run = self._last
+        if run is None or run.position != position or run.line is not line:
+            run = Run(line, position)
+            self._runs.append(run)
+            self._last = run
+            line.uncommitted_from = min(line.uncommitted_from, first)
+            self._list()
+        run.end = line.next_index
+        run.count += count
+        run.body_bytes += body_bytes
+        self.count += count
+        self.body_bytes += body_bytes
+
+    def hold_all(self, position: i64) -> None:
+        """Hold back every ready message: a new leader does not know which ones are committed."""
+        for line in self._queue.lines():
+            if line.ready.count > 0:
+                self._add(line, 0, line.ready.count, line.body_bytes(), position)
+
+    def is_pending(self) -> bool:
+        """Whether there are uncommitted messages that are worth waiting for. With a full or failed
+        disk they are not: consumers must be able to drain the committed ones."""
+        return self._last is not None and not self._journal.broken and not self._journal.is_full()
+
+    def wait(self, waiter: WaitingGet) -> None:
+        """Answer `waiter` when the messages that are uncommitted now are committed."""
+        assert self._last is not None, self._queue.name
+        self._waiting.append((int(self._last.position), waiter))
+
+    def advance(self) -> None:
+        """Release committed messages, and the commands that waited for them."""
+        self._is_listed = False
+        runs = self._runs
+        while runs and self._is_committed(runs[0].position):
+            self._release(runs.popleft())
+        if runs:
+            self._list()
+        else:
+            self._last = None
+        if self._queue.waiting_gets and not self.is_pending():
+            self._queue.wake()
+        waiting = self._waiting
+        while waiting and (not self.is_pending() or waiting[0][0] < runs[0].position):
+            waiter = waiting.popleft()[1]
+            if waiter.is_wanted():
+                waiter.answer()
+
+    def reset(self) -> None:
+        """Hold nothing back. Commands that wait continue at the next `advance`."""
+        while self._runs:
+            self._release(self._runs.popleft())
+        self._last = None
+
+    def _list(self) -> None:
+        if not self._is_listed:
+            self._is_listed = True
+            self._queue.turn.uncommitted.append(self)
+
+    def _is_committed(self, position: i64) -> bool:
+        copier = self._queue.copier
+        return position <= self._journal.synced_position and (
+            copier is None or copier.has_stored(position)
+        )
+
+    def _release(self, run: Run) -> None:
+        line = run.line
+        self.count -= run.count
+        self.body_bytes -= run.body_bytes
+        line.uncommitted_from = run.end if run.end < line.next_index else ALL_COMMITTED
+        self._queue.wake()

@@ -1,0 +1,247 @@
+"""Quorum queues and deduplicating queues deliver only committed messages."""
+
+import pytest
+from pamqp.commands import Basic, Queue, Tx
+
+from amqbroker.management.policies import set_policy
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_sessions import PERSISTENT, channel, queue
+from tests.semantics.peer import Peer
+from tests.semantics.transports import NodeBroker
+
+QUORUM = {"x-queue-type": "quorum"}
+DEDUPLICATING = {"x-message-deduplication": True}
+WITH_ID = Basic.Properties(delivery_mode=2, headers={"x-deduplication-header": "17"})
+
+
+@pytest.fixture
+def cluster():
+    return MemoryCluster()
+
+
+def declared(cluster, arguments):
+    """A channel on `b`, which leads the new queue `q`."""
+    ch = channel(cluster, "b")
+    ch.declare_queue("q", durable=True, arguments=arguments)
+    cluster.advance(1.0)
+    return ch
+
+
+def consumer(cluster, node="b", prefetch=0):
+    ch = channel(cluster, node)
+    ch.qos(prefetch)
+    ch.consume("q")
+    return ch
+
+
+def received(ch):
+    """Take the messages and methods that have arrived on a channel."""
+    items = []
+    while (item := ch.peer.next_item(ch.number, 0)) is not None:
+        items.append(item)
+    return items
+
+
+def bodies(ch):
+    return [message.body for message in received(ch)]
+
+
+def publish(ch, *bodies, properties=PERSISTENT):
+    for body in bodies:
+        ch.publish(body, key="q", properties=properties)
+
+
+def disks_catch_up(cluster):
+    cluster.slow_disks = set()
+    cluster.advance(0.2)
+
+
+@pytest.mark.parametrize("slow", "abc")
+@pytest.mark.parametrize("node", "bc")
+def test_a_message_is_delivered_when_every_disk_has_it(cluster, slow, node):
+    ch = declared(cluster, QUORUM)
+    worker = consumer(cluster, node)
+    cluster.slow_disks = {slow}
+    publish(ch, b"m")
+    cluster.advance(0.5)
+    assert bodies(worker) == []
+    disks_catch_up(cluster)
+    assert bodies(worker) == [b"m"]
+
+
+def test_committed_messages_are_delivered_while_later_ones_wait(cluster):
+    ch = declared(cluster, QUORUM)
+    worker = consumer(cluster, prefetch=1)
+    publish(ch, b"1", b"2")
+    cluster.slow_disks = {"c"}
+    publish(ch, b"3")
+    for tag, expected in enumerate([[b"1"], [b"2"], []], 1):
+        assert bodies(worker) == expected
+        if expected:
+            worker.ack(tag)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "policy"),
+    [({}, {"ha-mode": "all"}), (DEDUPLICATING, {"ha-mode": "all", "replication": "async"})],
+)
+def test_other_mirrored_queues_deliver_at_once(cluster, arguments, policy):
+    set_policy(cluster.administered, "/", "p", "^q$", policy, 0, "all")
+    ch = declared(cluster, arguments)
+    worker = consumer(cluster)
+    cluster.slow_disks = {"c"}
+    publish(ch, b"m")
+    assert bodies(worker) == [b"m"]
+
+
+def test_an_id_is_not_delivered_twice_unmarked_when_its_leader_is_lost(cluster):
+    ch = declared(cluster, QUORUM | DEDUPLICATING)
+    worker = consumer(cluster)
+    cluster.late = {("b", "a"), ("b", "c")}
+    publish(ch, b"m", properties=WITH_ID)
+    deliveries = received(worker)
+    cluster.nodes["b"].stop()
+    cluster.late = set()
+    cluster.advance(8.0)
+    worker = consumer(cluster, "c")
+    publish(channel(cluster, "c"), b"m", properties=WITH_ID)
+    assert [each.body for each in deliveries + received(worker)] == [b"m"]
+
+
+def test_a_new_leader_delivers_a_message_once_the_other_replica_has_it(cluster):
+    ch = declared(cluster, QUORUM)
+    worker = consumer(cluster, "a")
+    cluster.late = {("b", "c")}
+    publish(ch, b"only on a")
+    cluster.nodes["b"].stop()
+    cluster.late = set()
+    cluster.until(lambda: queue(cluster, "a").unacked_count > 0)
+    assert cluster.nodes["c"].has_on_disk(b"only on a")
+    assert bodies(worker) == [b"only on a"]
+
+
+def test_a_single_node_delivers_a_message_with_an_id_when_it_is_on_disk():
+    broker = NodeBroker()
+    peer = Peer(broker.transport())
+    peer.handshake()
+    ch = peer.open_channel()
+    ch.declare_queue("q", durable=True, arguments=DEDUPLICATING)
+    ch.consume("q")
+    broker.disk_is_slow = True
+    publish(ch, b"persistent", properties=WITH_ID)
+    publish(ch, b"transient", properties=Basic.Properties())
+    assert bodies(ch) == []
+    broker.disk_is_slow = False
+    broker.run()
+    assert bodies(ch) == [b"persistent", b"transient"]
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        {"x-message-ttl": 0},
+        {"x-max-length": 1},
+        {"x-max-length-bytes": 1},
+        {"x-max-length": 1, "x-overflow": "reject-publish"},
+        {"x-max-length-bytes": 1, "x-overflow": "reject-publish"},
+    ],
+)
+def test_waiting_for_the_commit_costs_a_waiting_consumer_no_message(cluster, rule):
+    ch = declared(cluster, QUORUM | rule)
+    worker = consumer(cluster)
+    cluster.slow_disks = {"c"}
+    publish(ch, b"1", b"2", b"3")
+    cluster.advance(0.5)
+    disks_catch_up(cluster)
+    assert bodies(worker) == [b"1", b"2", b"3"]
+
+
+def test_an_uncommitted_message_pushes_no_committed_one_out(cluster):
+    ch = declared(cluster, QUORUM | {"x-max-length": 1})
+    publish(ch, b"old")
+    cluster.slow_disks = {"c"}
+    publish(ch, b"new")
+    assert queue(cluster, "b").ready_count() == 2
+    disks_catch_up(cluster)
+    assert ch.get_bodies("q") == [b"new"]
+
+
+def test_an_uncommitted_high_priority_does_not_hold_up_a_committed_low_one(cluster):
+    ch = declared(cluster, DEDUPLICATING | {"x-max-priority": 3})
+    worker = consumer(cluster, prefetch=1)
+    publish(ch, b"first", b"low")
+    cluster.slow_disks = {"b"}
+    publish(ch, b"high", properties=Basic.Properties(delivery_mode=2, priority=3))
+    worker.ack(1)
+    assert bodies(worker) == [b"first", b"low"]
+
+
+@pytest.mark.parametrize("node", "bc")
+def test_commands_see_the_publishes_before_them(cluster, node):
+    declared(cluster, QUORUM | {"x-max-length": 2})
+    ch = channel(cluster, node)
+    cluster.slow_disks = {"a"}
+    publish(ch, b"1", b"2", b"3")
+    ch.send(Queue.Declare(queue="q", passive=True))
+    ch.send(Basic.Get(queue="q"))
+    ch.send(Queue.Purge(queue="q"))
+    assert received(ch) == []
+    disks_catch_up(cluster)
+    counted, got, purged = received(ch)
+    assert (counted.message_count, got.body, purged.message_count) == (2, b"2", 1)
+
+
+def test_a_consumer_gets_the_messages_published_before_its_cancel(cluster):
+    ch = declared(cluster, QUORUM)
+    ch.consume("q", tag="t")
+    cluster.slow_disks = {"a"}
+    publish(ch, b"m")
+    ch.send(Basic.Cancel("t"))
+    disks_catch_up(cluster)
+    delivery, cancelled = received(ch)
+    assert (delivery.body, cancelled.consumer_tag) == (b"m", "t")
+
+
+def test_a_command_does_not_wait_for_a_full_disk(cluster):
+    ch = declared(cluster, DEDUPLICATING)
+    publish(ch, b"stored")
+    cluster.nodes["b"].disk_is_full = True
+    publish(ch, b"refused")
+    assert channel(cluster, "b").get_bodies("q") == [b"stored"]
+
+
+@pytest.mark.parametrize("node", "bc")
+@pytest.mark.parametrize(
+    "arguments", [DEDUPLICATING, DEDUPLICATING | QUORUM | {"x-quorum-initial-group-size": 2}]
+)
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_duplicate_is_confirmed_without_a_mirror(cluster, node, arguments, in_transaction):
+    ch = declared(cluster, arguments)
+    publish(ch, b"m", properties=WITH_ID)
+    placement = queue(cluster, "b").placement
+    mirrors = [] if placement is None else [each for each in placement.copies if each != "b"]
+    for mirror in mirrors:
+        cluster.nodes[mirror].stop()
+    cluster.advance(8.0)
+    ch = channel(cluster, "a" if node in mirrors else node)
+    if in_transaction:
+        ch.call(Tx.Select(), Tx.SelectOk)
+    else:
+        ch.confirm()
+    publish(ch, b"m", properties=WITH_ID)
+    if in_transaction:
+        ch.send(Tx.Commit())
+    assert [type(each) for each in received(ch)] == [Tx.CommitOk if in_transaction else Basic.Ack]
+
+
+def test_a_duplicate_is_not_confirmed_while_the_queue_has_too_few_replicas(cluster):
+    set_policy(cluster.administered, "/", "p", "^q$", {"min-in-sync": 3}, 0, "all")
+    ch = declared(cluster, QUORUM | DEDUPLICATING)
+    cluster.nodes["c"].stop()
+    publish(ch, b"m", properties=WITH_ID)
+    cluster.advance(8.0)
+    ch = channel(cluster, "b")
+    ch.confirm()
+    publish(ch, b"m", properties=WITH_ID)
+    cluster.advance(1.0)
+    assert [type(each) for each in received(ch)] == [Basic.Nack]
