@@ -256,7 +256,7 @@ class Broker:
         self.next_queue_id += queue.ids()
         if self.others is not None:
             queue.vhost = vhost
-            queue.rules = vhost.rules_for(queue)
+            queue.set_rules(vhost.rules_for(queue))
             self.others.place(client_node or self.others.home, queue)
         return queue, self.add_queue(vhost, queue)
 

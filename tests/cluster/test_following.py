@@ -1,7 +1,7 @@
 """Decisions of the controller apply on all other nodes, and those that it takes back on none."""
 
 import pytest
-from pamqp.commands import Connection, Queue
+from pamqp.commands import Basic, Connection, Queue
 
 from amqbroker.core.following import is_shared
 from amqbroker.management import policies, users, vhosts
@@ -84,3 +84,20 @@ def test_what_a_client_asks_in_the_turn_in_which_another_node_takes_over_comes_t
     cluster.advance(5.0)
     assert peer.expect(Connection.Close).reply_code == 320
     assert [list(each.vhosts["/"].queues) for each in brokers(cluster)] == [["before"]] * 3
+
+
+@pytest.mark.parametrize("leader", "abc")
+def test_a_new_queue_deduplicates_by_an_earlier_policy_whichever_node_leads_it(cluster, leader):
+    cluster.front.node.broker.others.is_draining = False
+    policies.set_policy(cluster.administered, "/", "once", "^q$", {"message-deduplication": True})
+    cluster.advance(1.0)
+    peer = Peer(cluster.nodes[leader].transport())
+    peer.handshake()
+    channel = peer.open_channel()
+    channel.declare_queue("q", durable=True)
+    assert cluster.administered.vhosts["/"].queues["q"].leader == leader
+    properties = Basic.Properties(headers={"x-deduplication-header": "17"})
+    for body in (b"first", b"again"):
+        channel.publish(body, key="q", properties=properties)
+    cluster.advance(1.0)
+    assert channel.get_bodies("q") == [b"first"]
