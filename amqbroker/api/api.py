@@ -17,10 +17,12 @@ from amqbroker.api.words import ApiError, Item, Request, bad_request, not_author
 from amqbroker.core.broker import Broker
 from amqbroker.management.errors import ACCESS_REFUSED, NO_SUCH_USER, NOT_FOUND
 from amqbroker.server.control import FAILED, CommandError, Commands, Result, Rows
+from amqbroker.server.everywhere import NodeAwayError
 from amqbroker.server.runner import Runner
 
 # Statuses of what commands refuse. Everything else is the request's fault as well.
 MISSING: Final = (NOT_FOUND, NO_SUCH_USER)
+UNAVAILABLE: Final = 503
 
 
 Run = Callable[[str, Mapping[str, object]], Awaitable[Result | Rows]]
@@ -108,6 +110,8 @@ def refusal(error: CommandError) -> ApiError:
         return not_found(plain=error.plain)
     if error.code == ACCESS_REFUSED:
         return not_authorised(error.text)
+    if isinstance(error, NodeAwayError):
+        return ApiError(UNAVAILABLE, "unavailable", error.text, Retry_After="1")
     if error.code == FAILED:
         return ApiError(500, "internal_error", error.text)
     return bad_request(error.text, error.plain)

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from amqbroker.api.api import Api
-from amqbroker.api.words import Item, Request
+from amqbroker.api.api import UNAVAILABLE, Api
+from amqbroker.api.words import ApiError, Item, Request
 from amqbroker.management.statistics import LENGTHS
 from amqbroker.traffic import SAMPLE_S
 
@@ -89,7 +89,13 @@ async def with_samples(api: Api, request: Request, queue: Item, vhost: str, name
     count = wanted(request)
     if count == 0:
         return
-    series = await api.run("queue_samples", vhost=vhost, name=name, samples=count)
+    try:
+        series = await api.run("queue_samples", vhost=vhost, name=name, samples=count)
+    except ApiError as error:
+        # Its leader has just failed. The queue is still worth showing.
+        if error.status == UNAVAILABLE:
+            return
+        raise
     if "message_stats" in queue:
         known = queue["message_stats"]
         assert isinstance(known, dict), known

@@ -40,6 +40,7 @@ from amqbroker.server.control import (
     Rows,
     next_rows,
 )
+from amqbroker.server.queue_lists import QueueList
 from amqbroker.server.runner import Runner
 
 CONTROLLER: Final = frozenset(
@@ -66,11 +67,12 @@ LEADER: Final = frozenset(
 )
 ALL: Final = frozenset(
     {
-        *("list_queues", "list_connections", "list_channels", "list_consumers"),
+        *("list_connections", "list_channels", "list_consumers"),
         *("close_connection", "close_all_connections", "trace_on", "trace_off", "list_nodes"),
         *("list_moves", "list_findings"),
     }
 )
+LIST_QUEUES: Final = "list_queues"
 DECLARE: Final = "declare_queue"
 MOVE: Final = "move_messages"
 DESTINATION: Final = "destination"
@@ -102,6 +104,14 @@ MORE_FOLLOWS: Final = 1
 # With more than this on the way to a node, the next rows for it wait. Publishers that wait for the
 # same link do so at a multiple of it.
 UNDER_WAY_BYTES_MAX: Final = 128 * 1024
+
+
+@final
+class NodeAwayError(CommandError):
+    """The node that must carry out a command cannot be reached. It may work after a failover."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(FAILED, text)
 
 
 @final
@@ -150,6 +160,11 @@ class Everywhere(Carrier):
             leader = self._leader(arguments.text("vhost"), arguments.text("name"))
             if leader and leader != others.home:
                 return await self._ask(leader, name, arguments)
+        if name == LIST_QUEUES:
+            queues = QueueList(self._runner.node.broker, arguments)
+            answer = await self._ask_all(name, queues.arguments)
+            assert isinstance(answer, Rows), answer
+            return queues.completed(answer)
         if name in ALL:
             return await self._ask_all(name, arguments)
         named = self._member(node) if node else ""
@@ -214,7 +229,7 @@ class Everywhere(Carrier):
         packer.blob(json.dumps(newer).encode())
         try:
             if not self._others.call(node, protocol.CALL, packer.take()):
-                raise CommandError(FAILED, f"node {self._others.name_of(node)} is not there")
+                raise NodeAwayError(f"node {self._others.name_of(node)} is not there")
             self._runner.end_turn()
             async with asyncio.timeout(ANSWER_S):
                 return await answered
@@ -303,7 +318,7 @@ class Everywhere(Carrier):
         for asked in list(self._asked.values()):
             if asked.node == node and not asked.answer.done():
                 what = f"node {self._others.name_of(node)} went away before it answered"
-                asked.answer.set_exception(CommandError(FAILED, what))
+                asked.answer.set_exception(NodeAwayError(what))
 
 
 def divided(name: str, arguments: Arguments) -> tuple[Result, Result]:

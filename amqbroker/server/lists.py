@@ -27,7 +27,12 @@ def add_lists(commands: Commands, runner: Runner, kinds: Iterable[Kind[Any]]) ->
 
 async def _list(runner: Runner, kind: Kind[Any], arguments: Arguments) -> Rows:
     columns = kind.chosen(arguments.texts("columns"))
-    names = None if arguments["names"] is None else arguments.texts("names")
-    if arguments["name"] is not None:
-        names = [arguments.text("name")]
+    names = names_in(arguments)
     return Rows(columns, kind.rows(runner.node.broker, columns, arguments.text("vhost"), names))
+
+
+def names_in(arguments: Arguments) -> list[str] | None:
+    """The names that a list is limited to; None for all."""
+    if arguments["name"] is not None:
+        return [arguments.text("name")]
+    return None if arguments["names"] is None else arguments.texts("names")

@@ -140,7 +140,7 @@ def pair():
         async def status(_arguments):
             return {"node": name}
 
-        async def list_queues(_arguments):
+        async def list_consumers(_arguments):
             return Rows(["number", "text"], slow_rows(40 if name == "b" else 9, done))
 
         async def list_channels(_arguments):
@@ -160,7 +160,7 @@ def pair():
         found.add("close_all_connections", close_all_connections)
         found.add("status", status)
         found.add("stop_app", status)
-        found.add("list_queues", list_queues, Parameter("columns", TEXTS, []))
+        found.add("list_consumers", list_consumers, Parameter("columns", TEXTS, []))
         found.add("list_channels", list_channels)
         return found
 
@@ -225,7 +225,7 @@ def test_who_asked_a_node_that_goes_away_hears_so():
 def test_a_long_list_for_another_node_lets_the_loop_go_on():
     async def test():
         commands, done, _, _ = pair()
-        asked = [asyncio.ensure_future(commands.run("list_queues", {})) for _ in range(3)]
+        asked = [asyncio.ensure_future(commands.run("list_consumers", {})) for _ in range(3)]
         most = before = 0
         while not all(each.done() for each in asked):
             await asyncio.sleep(0)
@@ -242,7 +242,7 @@ def test_no_rows_are_made_while_much_is_on_the_way_to_the_node_that_wants_them()
     async def test():
         commands, done, others, _ = pair()
         others.other.bytes_under_way = UNDER_WAY_BYTES_MAX + 1
-        asked = asyncio.ensure_future(commands.run("list_queues", {}))
+        asked = asyncio.ensure_future(commands.run("list_consumers", {}))
         for _ in range(100):
             await asyncio.sleep(0)
         assert 0 < len(done) <= 4
@@ -268,7 +268,7 @@ def test_a_list_that_fails_half_way_ends_with_the_error():
 def test_a_node_that_takes_whole_answers_only_gets_one():
     async def test():
         _, _, others, runner = pair()
-        ((answer, more),) = await ask(others, runner, "list_queues")
+        ((answer, more),) = await ask(others, runner, "list_consumers")
         assert not more
         assert answer["columns"] == ["number", "text"]
         assert [row[0] for row in answer["rows"]] == list(range(9))
@@ -324,12 +324,12 @@ def test_an_earlier_version_is_not_asked_for_what_it_refuses():
     asyncio.run(test())
 
 
-def test_queues_of_an_earlier_version_are_listed_without_the_columns_that_it_refuses():
+def test_consumers_of_an_earlier_version_are_listed_without_the_columns_that_it_refuses():
     async def test():
         _, _, others, runner = pair()
-        found, columns = Commands(), ["name", "messages_delayed", "messages"]
+        found, columns = Commands(), ["name", "idle_reason", "messages"]
 
-        async def list_queues(arguments):
+        async def list_consumers(arguments):
             return Rows(arguments.texts("columns"), iter([["new", 1, 2]]))
 
         def call(_node, _kind, body):
@@ -344,9 +344,9 @@ def test_queues_of_an_earlier_version_are_listed_without_the_columns_that_it_ref
             return True
 
         others.call = call
-        found.add("list_queues", list_queues, Parameter("columns", TEXTS, []))
+        found.add("list_consumers", list_consumers, Parameter("columns", TEXTS, []))
         runner.everywhere = [Everywhere(runner, found, others)]
-        answer = await found.run("list_queues", {"columns": columns})
+        answer = await found.run("list_consumers", {"columns": columns})
         assert answer.columns == columns
         assert list(answer.rows) == [["new", 1, 2], ["old", None, 5]]
 
