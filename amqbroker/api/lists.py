@@ -16,6 +16,7 @@ from amqbroker.patterns import Pattern, PatternError
 
 T = TypeVar("T")
 
+ALL_PAGES: Final = "all"
 PAGE_SIZE: Final = 100
 PAGE_SIZE_MAX: Final = 500
 PAGE_MAX: Final = 1_000_000_000
@@ -91,16 +92,16 @@ async def arranged(
     pace: Pace, entries: Iterable[Entry[T] | None], request: Request
 ) -> list[T] | Item:
     """Things in their order, or a page of them with its numbers."""
-    page = request.number("page", 1, PAGE_MAX)
+    page = request.number("page", 1, PAGE_MAX) if is_paged(request) else 1
     size = request.number("page_size", PAGE_SIZE, PAGE_SIZE_MAX)
     known = await pace.all(entries)
     found = [each for each in known if each.place is not NOWHERE]
-    is_paged, backwards = "page" in request.query, request.flag("sort_reverse")
-    if is_paged and page * size < len(found) // SHARE_SORTED:
+    backwards = request.flag("sort_reverse")
+    if is_paged(request) and page * size < len(found) // SHARE_SORTED:
         ordered = await _first(pace, found, page * size, backwards)
     else:
         ordered = await _sorted(pace, found, backwards)
-    if not is_paged:
+    if not is_paged(request):
         return [each.thing for each in ordered]
     shown = [each.thing for each in ordered[(page - 1) * size : page * size]]
     return {
@@ -112,6 +113,11 @@ async def arranged(
         "page_size": size,
         "total_count": len(known),
     }
+
+
+def is_paged(request: Request) -> bool:
+    """Whether one page is asked for. `page=all` is the whole list, searched as a page is."""
+    return request.query.get("page", ALL_PAGES) != ALL_PAGES
 
 
 def name_test(request: Request) -> Callable[[str], bool] | None:

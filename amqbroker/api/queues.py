@@ -11,7 +11,7 @@ from typing import Final
 from amqbroker.api import access
 from amqbroker.api.api import Api
 from amqbroker.api.columns import with_columns
-from amqbroker.api.lists import NOWHERE, Entry, arranged, listed, name_test, rank
+from amqbroker.api.lists import NOWHERE, Entry, arranged, is_paged, listed, name_test, rank
 from amqbroker.api.samples import details, span, with_samples
 from amqbroker.api.topology import consumer_details, shown
 from amqbroker.api.words import Answer, Item, Request, bad_request, created, done, not_found
@@ -92,7 +92,7 @@ async def queues(api: Api, request: Request) -> Answer:
     """All queues, or those of a virtual host."""
     columns = BASIC if request.flag("disable_stats") else QUEUE
     by = QUICK.get(request.query.get("sort", ""))
-    if by is not None and "page" in request.query:
+    if by is not None and is_paged(request):
         return Answer(await _page(api, request, columns, by))
     rows = _meant(await api.visible("list_queues", request, columns=list(columns)), request)
     return Answer(await listed(api.pace, (row and _queue(row) for row in rows), request))

@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 from selenium.webdriver.common.by import By
 
+from interop.management import editing, large
 from interop.management.api import Api
 from interop.management.browser import DESKTOP, PHONE, Page
 
@@ -268,6 +269,8 @@ def users_and_policies(page: Page, _api: Api) -> None:
 SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
     *(log_in, queue_and_messages, attention, change_a_queue, several_queues, refusals),
     *(changed_password, drawn_again, way_back, late_answers, percent, phone, users_and_policies),
+    *editing.SCENARIOS,
+    *large.SCENARIOS,
 )
 
 

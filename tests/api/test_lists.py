@@ -116,3 +116,11 @@ def test_long_lists_are_sorted_as_short_ones(reverse):
     for page in (1, 3, 100):
         found = ask(items, sort="count", sort_reverse=reverse, page=str(page), page_size="10")
         assert found["items"] == wanted[(page - 1) * 10 : page * 10]
+
+
+def test_all_pages_at_once_are_searched_and_sorted_like_one():
+    assert ask(page="all", name="B", sort="count", columns="name") == [
+        {"name": "ab"},
+        {"name": "b"},
+    ]
+    assert names(ask(name="B")) == ["A", "ab", "b"]

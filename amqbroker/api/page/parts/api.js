@@ -17,13 +17,12 @@ export class Refusal extends Error {
 
 export class Silence extends Error {}
 
-async function fetched(method, path, body, headers) {
+async function fetched(method, path, body, headers, isPatient) {
   try {
     const answer = await fetch(`api/${path}`, {
       method,
       body,
-      // Changes take as long as they take.
-      signal: method === "GET" ? AbortSignal.timeout(SILENCE_MS) : null,
+      signal: isPatient ? null : AbortSignal.timeout(SILENCE_MS),
       headers: { Authorization: `Basic ${session.login}`, "X-Requested-With": "page", ...headers },
     });
     return [answer, await answer.text()];
@@ -42,8 +41,9 @@ function reasonIn(text, answer) {
 }
 
 // The answer as text; the body is text, too. Throws Refusal, or Silence if there is no answer.
-export async function send(method, path, body, headers = {}) {
-  const [answer, text] = await fetched(method, path, body, headers);
+// Changes take as long as they take.
+export async function send(method, path, body, headers = {}, isPatient = method !== "GET") {
+  const [answer, text] = await fetched(method, path, body, headers, isPatient);
   if (answer.ok) return text;
   // Is it this request, or the login?
   if (answer.status === 401 && path !== "whoami") await get("whoami");
@@ -61,6 +61,12 @@ export async function ask(method, path, body, headers) {
 }
 
 export const get = (path) => ask("GET", path);
+
+// For an answer that may be very long.
+export const getPatiently = async (path) => parse(await send("GET", path, undefined, {}, true));
+
+// For a document that a form sends back: its numbers stay as they are written.
+export const getExactly = async (path) => parse(await send("GET", path), true);
 
 export async function logIn(name, password) {
   const octets = new TextEncoder().encode(`${name}:${password}`);

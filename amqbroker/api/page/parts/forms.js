@@ -35,10 +35,14 @@ async function submitted(event, act) {
 function valuesOf(made) {
   const values = {};
   for (const each of made.elements) {
-    if (each.name) values[each.name] = each.type === "checkbox" ? each.checked : each.value;
+    if (each.name) values[each.name] = each.type === "checkbox" ? each.checked : textOf(each);
   }
   return values;
 }
+
+// A field of one line drops the line breaks of its text. They stay unless somebody edits it.
+const textOf = ({ type, value, defaultValue }) =>
+  type === "text" && value === defaultValue.replace(/[\r\n]/g, "") ? defaultValue : value;
 
 function forgive(made) {
   for (const each of made.querySelectorAll(".refusal")) each.replaceChildren();
@@ -74,12 +78,16 @@ function inputOf({ name, value = "", kind = "text", choices, ...more }) {
     return h(
       "select",
       { name, ...more },
-      choices.map((one) => choice(one, value)),
+      withChosen(choices, value).map((one) => choice(one, value)),
     );
   if (kind === "textarea") return h("textarea", { name, spellcheck: "false", ...more }, String(value));
   if (kind === "checkbox") return h("input", { name, type: kind, checked: value === true, ...more });
   return h("input", { name, type: kind, value, autocomplete: "off", ...more });
 }
+
+// The broker may have a value that the page does not offer.
+const withChosen = (choices, chosen) =>
+  chosen === "" || choices.some((one) => [one].flat()[0] === chosen) ? choices : [...choices, chosen];
 
 // A choice is a text, or a value and what is shown for it.
 function choice(one, chosen) {

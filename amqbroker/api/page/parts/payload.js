@@ -1,9 +1,12 @@
 // The content of a message as people can read it: JSON is indented, gzip unpacked, and octets that
 // are no text become a dump.
 
-import { parse, write } from "./exact.js";
+import { indented } from "./exact.js";
 
 const SHOWN_BYTES_MAX = 50000;
+const INDENTED_MAX = 10 * SHOWN_BYTES_MAX;
+// A browser unpacks all that it is given at once, and gzip can grow a thousandfold.
+const PACKED_AT_ONCE = 256;
 const DUMPED_BYTES_MAX = 4096;
 const A_LINE = 16;
 
@@ -14,40 +17,42 @@ const octetsOf = ({ payload, payload_encoding: encoding }) =>
 
 const isPacked = (octets) => octets[0] === 0x1f && octets[1] === 0x8b;
 
+function inPieces(octets) {
+  let start = 0;
+  const pull = (stream) => {
+    if (start >= octets.length) stream.close();
+    else stream.enqueue(octets.subarray(start, (start += PACKED_AT_ONCE)));
+  };
+  return new ReadableStream({ pull });
+}
+
 // Unpack as much as there is: the end may be missing.
 async function unpacked(octets) {
-  const reader = new Blob([octets]).stream().pipeThrough(new DecompressionStream("gzip")).getReader();
+  const reader = inPieces(octets).pipeThrough(new DecompressionStream("gzip")).getReader();
   const pieces = [];
   let size = 0;
   try {
-    while (size < SHOWN_BYTES_MAX) {
+    while (size <= SHOWN_BYTES_MAX) {
       const { done, value } = await reader.read();
       if (done) return { octets: await joined(pieces), isWhole: true };
       pieces.push(value);
       size += value.length;
     }
-    reader.cancel();
+    await reader.cancel();
   } catch {
     // It was cut, or is damaged.
   }
   return { octets: await joined(pieces), isWhole: false };
 }
 
-const joined = async (pieces) => new Uint8Array(await new Blob(pieces).arrayBuffer());
+const joined = async (pieces) =>
+  new Uint8Array(await new Blob(pieces).slice(0, SHOWN_BYTES_MAX).arrayBuffer());
 
 function textOf(octets, isWhole) {
   try {
     return new TextDecoder("utf-8", { fatal: true }).decode(octets, { stream: !isWhole });
   } catch {
     return null;
-  }
-}
-
-function indented(text) {
-  try {
-    return write(parse(text), 2);
-  } catch {
-    return text;
   }
 }
 
@@ -76,7 +81,7 @@ export async function readable(message) {
     ({ octets, isWhole } = found);
   }
   const text = textOf(octets, isWhole);
-  if (text !== null) return { text: indented(text), notes };
+  if (text !== null) return { text: indented(text, INDENTED_MAX) ?? text, notes };
   notes.push("no text: octets in hexadecimal");
   if (octets.length > DUMPED_BYTES_MAX)
     notes.push(`the first ${DUMPED_BYTES_MAX.toLocaleString("en")} of them`);

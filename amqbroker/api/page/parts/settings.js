@@ -1,12 +1,14 @@
 // The known arguments of queues and settings of policies, as fields of a form.
 
 import { h } from "./dom.js";
-import { parse, shown, typed, write } from "./exact.js";
+import { numberIn, parse, shown, typed, write } from "./exact.js";
 import { field } from "./forms.js";
 
-const TEXT = { read: (text) => text };
-const NUMBER = { read: parse, kind: "number" };
-const FLAG = { read: parse, choices: ["", "true", "false"] };
+// `holds` tells whether a field gives a value back unchanged. An empty field means "not set", so it
+// cannot hold an empty text.
+const TEXT = { read: (text) => text, holds: (value) => write(value)[0] === '"' && value !== "" };
+const NUMBER = { read: numberIn, holds: (value) => /^-?\d/.test(write(value)), kind: "number", step: "any" };
+const FLAG = { read: parse, holds: (value) => typeof value === "boolean", choices: ["", "true", "false"] };
 const oneOf = (...choices) => ({ ...TEXT, choices: ["", ...choices] });
 
 // What each is for: q for queues (there it begins with `x-`), p for policies, o for those of operators.
@@ -16,7 +18,7 @@ const SETTINGS = [
   ["max-length", "qpo", "messages at most", NUMBER],
   ["max-length-bytes", "qpo", "bytes of messages at most", NUMBER],
   ["overflow", "qpo", "what a full queue does", oneOf("drop-head", "reject-publish", "reject-publish-dlx")],
-  ["dead-letter-exchange", "qp", "gets rejected and expired messages", TEXT],
+  ["dead-letter-exchange", "qp", 'gets rejected and expired messages; set "" under Others', TEXT],
   ["dead-letter-routing-key", "qp", "instead of the key of the message", TEXT],
   ["dead-letter-strategy", "qp", "if dead letters are refused", oneOf("at-least-once", "at-most-once")],
   ["delivery-limit", "qpo", "redeliveries until a message is a dead letter", NUMBER],
@@ -56,12 +58,14 @@ function knownFor(use) {
   ]);
 }
 
-// Fields for all that is known, with the values that are given.
+// Fields for all that is known, with the values that are given. A value that its field cannot hold
+// is among the others, as JSON.
 export function settingFields(use, given = {}) {
   const others = { ...given };
-  const fields = knownFor(use).map(([name, help, { read, ...how }]) => {
-    const value = name in given ? shown(given[name]) : "";
-    delete others[name];
+  const fields = knownFor(use).map(([name, help, { read, holds, ...how }]) => {
+    const isHeld = name in given && holds(given[name]);
+    const value = isHeld ? shown(given[name]) : "";
+    if (isHeld) delete others[name];
     return field({
       ...how,
       name: PREFIX + name,

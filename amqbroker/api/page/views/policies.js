@@ -1,9 +1,9 @@
 // Policies, and those of operators, which only limit.
 
 import { go, link } from "../parts/address.js";
-import { ask, get, has } from "../parts/api.js";
+import { ask, get, getExactly, has } from "../parts/api.js";
 import { h } from "../parts/dom.js";
-import { shown } from "../parts/exact.js";
+import { numberIn, shown } from "../parts/exact.js";
 import { folded, form } from "../parts/forms.js";
 import { path } from "../parts/names.js";
 import { action, attempt, say } from "../parts/notices.js";
@@ -54,7 +54,7 @@ function policyForm({ place, one, use }, known) {
     await ask("PUT", `${place}/${path(vhost, name)}`, {
       pattern,
       definition: settingsIn(use, values),
-      priority: Number(priority),
+      priority: numberIn(priority),
       "apply-to": applies,
     });
     say(`The ${one} ${name} is set.`);
@@ -67,7 +67,6 @@ function policyForm({ place, one, use }, known) {
       name: "pattern",
       label: "For names with (a regular expression)",
       value: known.pattern,
-      required: true,
       about: /pattern|regular expression/,
     },
     { name: "applies", label: "Applies to", choices: APPLY_TO, value: known["apply-to"] },
@@ -75,7 +74,7 @@ function policyForm({ place, one, use }, known) {
       name: "priority",
       label: "Priority: the highest one applies",
       kind: "number",
-      value: known.priority,
+      value: shown(known.priority),
       about: /priority/,
     },
     folded("Settings", settingFields(use, known.definition)),
@@ -110,7 +109,7 @@ const onePolicy =
     return {
       title: name,
       body: [
-        policyForm(kind, await get(source)),
+        policyForm(kind, await getExactly(source)),
         h(
           "div",
           { class: "row" },

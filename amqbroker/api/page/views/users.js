@@ -10,6 +10,7 @@ import { table } from "../parts/table.js";
 
 const TAGS = "Tags, such as administrator, monitoring, policymaker or management";
 const PERMISSIONS = ["configure", "write", "read"];
+const ALL_PERMITTED = { vhost: "/", configure: ".*", write: ".*", read: ".*" };
 
 async function create({ name, password, tags }) {
   await ask("PUT", `users/${path(name)}`, { password, tags });
@@ -53,7 +54,7 @@ export async function user([name]) {
     body: [
       h("h2", {}, "Permissions"),
       permissionTable(permissions),
-      permissionForm(name),
+      permissionForm(name, permissions),
       h("h2", {}, "Password and tags"),
       changeForm(source, tags),
       h(
@@ -85,18 +86,20 @@ function permissionTable(permissions) {
   );
 }
 
-function permissionForm(name) {
+// It begins with a permission that the user has, so that saving it grants nothing more.
+function permissionForm(name, permissions) {
+  const known = permissions.find((one) => one.vhost === "/") ?? permissions[0] ?? ALL_PERMITTED;
   const allow = async ({ vhost, ...permission }) => {
     await ask("PUT", `permissions/${path(vhost, name)}`, permission);
     say("The permission is set.");
     changed();
   };
   const fields = [
-    { name: "vhost", label: "Virtual host", value: "/", required: true, about: /virtual host/ },
+    { name: "vhost", label: "Virtual host", value: known.vhost, required: true, about: /virtual host/ },
     ...PERMISSIONS.map((each) => ({
       name: each,
       label: `May ${each} names with`,
-      value: ".*",
+      value: known[each],
       about: new RegExp(each),
     })),
   ];
@@ -105,7 +108,11 @@ function permissionForm(name) {
 
 function changeForm(source, tags) {
   const change = async (values, made) => {
-    await ask("PUT", source, { tags: values.tags, ...(values.password && { password: values.password }) });
+    await ask("PUT", source, {
+      // A tag may have a comma in it.
+      tags: values.tags === tags.join(", ") ? tags : values.tags,
+      ...(values.password && { password: values.password }),
+    });
     say("The user is changed.");
     made.elements.password.value = "";
     changed();
