@@ -7,7 +7,8 @@ stays when the message is gone.
 
 Each node that has a copy of a queue remembers for itself, since it gets the same messages. On disk
 the ids are a log of their own, beside those of the queue's lines. They are in the batch that has
-their messages, and that batch is whole: a crash leaves an id with its message, or neither.
+their messages, and that batch is whole: a crash leaves an id with its message, or neither. A
+message that a failover takes back leaves in one batch with its id, too (`Copy.withdraw`).
 
     a record    deadline    i64: until then the id is remembered, in wall milliseconds
                 index       i64: the place of its message
@@ -39,6 +40,7 @@ from amqbroker.queues.message_ids import (
     other_widths,
     read_id,
 )
+from amqbroker.store.ranges import Ranges
 from amqbroker.timers import TimerTarget
 
 if TYPE_CHECKING:
@@ -46,6 +48,8 @@ if TYPE_CHECKING:
     from amqbroker.store.journal import Journal
     from amqbroker.store.queue_log import QueueLog
 
+INDEX_AT: Final = 8
+PRIORITY_AT: Final = 16
 DIGEST_AT: Final = 17
 RECORD_BYTES: Final = 32
 # Ids are in so many dictionaries: when a large one grows, the broker stands still meanwhile.
@@ -397,25 +401,81 @@ class SeenIds(TimerTarget):
 
     # Copies of the queue on other nodes.
 
-    def forget(self, priority: i64, first: i64, last: i64) -> None:
-        """Forget the messages of this priority with these indexes: no node has them."""
+    def unknown_among(self, priority: i64, ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
+        """Choose the indexes of this priority for which no id is remembered."""
         self.write()
-        place = self._place
-        self._place = 0
-        for entry in list(self._entries):
+        wanted = _ranges_of(ranges)
+        found = Ranges()
+        for entry in self._entries:
+            for place in _places_of(entry.message.body, priority, wanted):
+                index = read_i64_be(entry.message.body, place + INDEX_AT)
+                found.add(index, index)
+        return wanted.without(found)
+
+    def forget(self, priority: i64, first: i64, last: i64) -> None:
+        """Forget the ids of the messages of this priority from `first` to `last`."""
+        self.forget_among(priority, [(first, last)])
+
+    def forget_among(self, priority: i64, ranges: list[tuple[int, int]]) -> list[int]:
+        """Forget the ids of the messages of this priority with these indexes; the indexes that had
+        one. The next batch says so as a whole, and no batch that only makes room does."""
+        self.write()
+        wanted = _ranges_of(ranges)
+        indexes: list[int] = []
+        digests: dict[bytes, bool] = {}
+        # The records that stay, of the entries that change.
+        changed: list[tuple[Entry, list[bytes]]] = []
+        others: deque[Entry] = deque()
+        start = self._place
+        for entry in self._entries:
             body = entry.message.body
-            left: list[bytes] = []
-            while place < len(body):
-                record = body[place : place + RECORD_BYTES]
-                if i64(record[16]) == priority and first <= read_i64_be(record, 8) <= last:
-                    self._known[record[DIGEST_AT] % PARTS].pop(record[DIGEST_AT:], None)
-                else:
-                    left.append(record)
-                place += RECORD_BYTES
-            place = 0
-            if len(left) * RECORD_BYTES < len(body):
-                self._entries.remove(entry)
-                self._replace([entry], b"".join(left))
+            places = dict.fromkeys(_places_of(body, priority, wanted), True)
+            if places:
+                for place in places:
+                    indexes.append(read_i64_be(body, place + INDEX_AT))
+                    digests[body[place + DIGEST_AT : place + RECORD_BYTES]] = True
+                left = [at for at in range(start, len(body), RECORD_BYTES) if at not in places]
+                changed.append((entry, [body[at : at + RECORD_BYTES] for at in left]))
+                if not others:
+                    self._place = 0
+            else:
+                others.append(entry)
+            start = 0
+        if changed:
+            self._entries = others
+            self._rewrite(changed, digests)
+        return indexes
+
+    def _rewrite(
+        self, changed: list[tuple[Entry, list[bytes]]], digests: dict[bytes, bool]
+    ) -> None:
+        """Replace entries by the records that stay. The others had these digests."""
+        for digest in digests:
+            self._known[digest[0] % PARTS].pop(digest, None)
+        # A dead letter that returns has a second record with the id of a message that did come in.
+        for entry in self._entries:
+            self._adopt_among(entry.message.body, digests)
+        for _, records in changed:
+            self._adopt_among(b"".join(records), digests)
+        for entry, records in changed:
+            # They become the newest ones, and a start takes the last record of each id.
+            current = [each for each in records if self._is_current(each)]
+            self._replace([entry], b"".join(current))
+        if self._log is not None:
+            self._log.journal.be_whole()
+
+    def _adopt_among(self, records: bytes, digests: dict[bytes, bool]) -> None:
+        place: i64 = 0
+        while place < len(records):
+            digest = records[place + DIGEST_AT : place + RECORD_BYTES]
+            if digest in digests and not self._knows(digest, read_i64_be(records, place)):
+                self._adopt(digest, read_i64_be(records, place))
+            place += RECORD_BYTES
+
+    def _is_current(self, record: bytes) -> bool:
+        """Whether this record has the deadline that holds for its id."""
+        known = self._known[record[DIGEST_AT] % PARTS]
+        return known.get(record[DIGEST_AT:], 0) == read_i64_be(record, 0)
 
     def records(self) -> list[bytes]:
         """All that is remembered, in pieces, for another node."""
@@ -435,8 +495,7 @@ class SeenIds(TimerTarget):
         self._small = 0
 
     def drop_old(self) -> None:
-        """Forget what the leader did not tell: no node has the messages of these ids, and who
-        published them sends them again."""
+        """Forget the ids that the leader did not tell."""
         for entry in self._old_entries:
             self._settle(entry)
         self._old_entries = deque()
@@ -471,3 +530,26 @@ class SeenIds(TimerTarget):
 def _always_comes_in(message: Message) -> bool:
     """Whether this is a dead letter, or a message that an administrator moves."""
     return message.bits & MOVED != 0 or is_marked(message.header)
+
+
+def _ranges_of(ranges: list[tuple[int, int]]) -> Ranges:
+    found = Ranges()
+    for first, last in ranges:
+        found.add(first, last)
+    return found
+
+
+def _places_of(records: bytes, priority: i64, indexes: Ranges) -> list[int]:
+    """Find the records of the messages of this priority with these indexes."""
+    found: list[int] = []
+    if indexes.total == 0:
+        return found
+    lowest = indexes.first()
+    place: i64 = 0
+    while place < len(records):
+        index = read_i64_be(records, place + INDEX_AT)
+        is_wanted = index >= lowest and i64(records[place + PRIORITY_AT]) == priority
+        if is_wanted and indexes.contains(index):
+            found.append(place)
+        place += RECORD_BYTES
+    return found

@@ -460,3 +460,31 @@ def test_a_mirror_that_was_told_twice_forgets_in_time(ch: Channel, house: House)
         house.advance(6)
         assert known(house, "copy") == known(house)
     assert (known(house, "copy"), found.entries()) == (0, [])
+
+
+def test_a_withdrawn_dead_letter_leaves_the_id_of_its_first_arrival(
+    ch: Channel, house: House
+) -> None:
+    declare(ch, **{"x-dead-letter-exchange": ""})
+    publish(ch, 1)
+    house.advance(1)
+    ch.reject(ch.must_get("q").tag, requeue=False)
+    house.advance(1)
+    assert ids_of(house).forget_among(0, [(1, 1)]) == [1]
+    publish(ch, 1)
+    assert ids_of(house).dropped == 1
+
+
+def test_a_mirror_learns_the_later_deadline_of_an_id_that_came_twice(
+    ch: Channel, house: House
+) -> None:
+    declare(ch, **{"x-dead-letter-exchange": ""})
+    declare(ch, "copy")
+    publish(ch, 1)
+    house.advance(8)
+    ch.reject(ch.must_get("q").tag, requeue=False)
+    house.advance(1)
+    tell_all(ids_of(house), ids_of(house, "copy"))
+    house.advance(5)
+    publish(ch, 1, key="copy")
+    assert ch.get("copy") is None

@@ -16,19 +16,20 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import Packer, packed
+from amqbroker.cluster.links.packing import Packer, packed, packed_ranges
 from amqbroker.cluster.replication.append import FED, begin_append, end_append
-from amqbroker.message import Message
-from amqbroker.queues.copies import Copy
+from amqbroker.message import TERM_BITS, Message
+from amqbroker.queues.copies import Copy, attach
 from amqbroker.queues.line import Line
 from amqbroker.queues.memory import READ_BYTES, Reader, ReadRequest
 from amqbroker.store.backlog import Backlog, SegmentPiece
 from amqbroker.store.counts import Counts
-from amqbroker.store.ranges import Ranges
+from amqbroker.store.ranges import Ranges, difference, split
 from amqbroker.store.records import FILE_HEADER_BYTES
 from amqbroker.store.segments import KEPT, SegmentReader
 
 if TYPE_CHECKING:
+    from amqbroker.queues.queue import Queue
     from amqbroker.queues.turn import Turn
     from amqbroker.store.segment import Segment
 
@@ -64,6 +65,24 @@ class Receiver:
     def caught_up(self) -> None:
         """Note that it has got all messages that the queue had when it came."""
         raise NotImplementedError
+
+
+def tell_withdrawn(mirror: Receiver, queue: Queue, has: dict[int, list[tuple[int, int]]]) -> None:
+    """Let a mirror that has these messages, by line, take back those of earlier terms of which the
+    leader has neither the message nor the id. Their publishers send them again, and the mirror may
+    lead by then. All other ids stay: their messages were consumed."""
+    seen, placement = queue.seen, queue.placement
+    if seen is None or placement is None:
+        return
+    own = {int(line.id): attach(line, queue.copier).indexes() for line in queue.lines()}
+    for line_id, ranges in has.items():
+        priority = line_id - queue.id
+        # A leader has had all messages of its own term.
+        earlier = split(ranges, placement.term << TERM_BITS)[0]
+        gone = difference(earlier, own.get(line_id, []))
+        unknown = seen.unknown_among(priority, gone) if gone else gone
+        if unknown:
+            mirror.link.send(protocol.WITHDRAWN, packed_ranges(queue.id, priority, unknown))
 
 
 class Feed(Reader):
