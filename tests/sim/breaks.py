@@ -286,6 +286,7 @@ def _hand_over_early(patch):
 def _keep_ids(patch):
     """An id outlives the message that came to one node only."""
     patch(seen.SeenIds, "drop_old", seen.SeenIds.keep_old)
+    patch(seen.SeenIds, "unknown_among", lambda self, priority, ranges: [])
 
 
 def _lead_without_ids(patch):
