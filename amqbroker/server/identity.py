@@ -13,6 +13,7 @@ from typing import Final
 from uuid import uuid4
 
 from amqbroker.errors import DiskError
+from amqbroker.store.open_file import sync_all
 
 ID_NAME: Final = "node.id"
 NEW_SUFFIX: Final = ".new"
@@ -41,10 +42,10 @@ def _replace(path: Path, text: str) -> None:
     with new.open("w", encoding="ascii") as file:
         file.write(text)
         file.flush()
-        os.fsync(file.fileno())
+        sync_all(file.fileno())
     new.replace(path)
     descriptor = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        sync_all(descriptor)
     finally:
         os.close(descriptor)

@@ -208,11 +208,13 @@ class Backlog:
 
     def parts_of(self, first: i64, last: i64) -> list[tuple[int, int]]:
         """The parts of this range that lie in segments."""
-        return [
-            (int(max(first, segment.first)), int(min(last, segment.last)))
-            for segment in self.segments
-            if segment.first <= last and first <= segment.last
-        ]
+        parts: list[tuple[int, int]] = []
+        place = self._place(first)
+        while place < len(self.segments) and self.segments[place].first <= last:
+            segment = self.segments[place]
+            parts.append((int(max(first, segment.first)), int(min(last, segment.last))))
+            place += 1
+        return parts
 
     # Writing.
 

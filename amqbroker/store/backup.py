@@ -19,6 +19,7 @@ from typing import Final, final
 from amqbroker.errors import DiskError
 from amqbroker.store.folder import DAMAGED_SUFFIX
 from amqbroker.store.mark import MARK_NAME
+from amqbroker.store.open_file import sync_all
 from amqbroker.store.records import SNAPSHOT_NAME, journal_number
 from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_FOLDER
 
@@ -186,7 +187,7 @@ class Backup:
             try:
                 self._copy_bytes(from_file, to_file, self._copied + length, source)
                 if self._copied == size:
-                    os.fsync(to_file)
+                    sync_all(to_file)
                     return True
             finally:
                 os.close(to_file)
@@ -213,13 +214,13 @@ def _write_synced(path: Path, data: bytes) -> None:
     with os.fdopen(descriptor, "wb") as file:
         file.write(data)
         file.flush()
-        os.fsync(descriptor)
+        sync_all(descriptor)
 
 
 def _sync_folder(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        sync_all(descriptor)
     finally:
         os.close(descriptor)
 

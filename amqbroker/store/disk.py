@@ -2,7 +2,8 @@
 
 `files.RealDisk` is the real one. Names are relative to the folder. Every method may raise DiskError
 and nothing else: DiskFullError if there is no room for what is created, written or renamed. After a
-failed write or sync the end of that file is unknown.
+failed write or sync the end of that file is unknown: reads may return bytes that are only in the
+page cache, and that no later sync writes.
 """
 
 from __future__ import annotations
@@ -64,8 +65,14 @@ class Disk(Protocol):
     def truncate(self, name: str, size: int) -> None:
         """Cut a file to this size and sync it."""
 
+    def write_again(self, name: str, offset: int) -> None:
+        """Overwrite a file from this offset on with its own content, and sync it."""
+
+    def drop_cache(self, name: str) -> None:
+        """Sync a file and ask the system to drop it from the page cache."""
+
     def shorten(self, name: str, size: int) -> None:
-        """Cut a file that nobody needs; a crash may undo it, and it may not be done at all."""
+        """Cut off an end that nobody needs; a crash may undo it, and it may not be done at all."""
 
     def rename(self, old: str, new: str) -> None:
         """Rename a file over another. A crash may undo it until `sync_folder`."""

@@ -26,7 +26,7 @@ from amqbroker.store.backup import Backup, GrowingFiles
 from amqbroker.store.folder import LOCK_NAME, JournalFiles, open_folder
 from amqbroker.store.holding import HoldingDisk
 from amqbroker.store.journal import JOURNAL_FILE_BYTES, Journal
-from amqbroker.store.open_file import OpenFile, OsErrors
+from amqbroker.store.open_file import OpenFile, OsErrors, sync_all
 from amqbroker.store.records import SEED_BYTES
 from amqbroker.store.recovery import Recovered
 from amqbroker.store.writer import JournalWriter
@@ -35,6 +35,7 @@ from amqbroker.store.writer import JournalWriter
 READ_ON_BYTES: Final = 2 * 1024 * 1024
 # What is read without a thread takes less time than to wake one.
 READ_CACHED_BYTES_MAX: Final = 256 * 1024
+WRITE_AGAIN_BYTES: Final = 1024 * 1024
 
 # Many connections at once may take the last files, for as long as it takes to refuse them.
 NO_FILES: Final = (errno.EMFILE, errno.ENFILE)
@@ -178,7 +179,35 @@ class RealDisk:
             descriptor = _open(path, os.O_WRONLY)
             try:
                 os.ftruncate(descriptor, size)
-                os.fsync(descriptor)
+                sync_all(descriptor)
+            finally:
+                os.close(descriptor)
+
+    def write_again(self, name: str, offset: int) -> None:
+        """Overwrite a file from this offset on with its own content, and sync it."""
+        path = self._folder / name
+        with OsErrors(path, "open"):
+            descriptor = _open(path, os.O_RDWR)
+        file = OpenFile(descriptor, path)
+        try:
+            with OsErrors(path, "read"):
+                os.lseek(descriptor, offset, os.SEEK_SET)
+                while data := os.pread(descriptor, WRITE_AGAIN_BYTES, offset):
+                    file.write([data])
+                    offset += len(data)
+            file.sync()
+        finally:
+            file.close()
+
+    def drop_cache(self, name: str) -> None:
+        """Sync a file and ask the system to drop it from the page cache."""
+        path = self._folder / name
+        with OsErrors(path, "sync"):
+            descriptor = _open(path, os.O_WRONLY)
+            try:
+                sync_all(descriptor)
+                if sys.platform == "linux":
+                    os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
             finally:
                 os.close(descriptor)
 
@@ -207,7 +236,7 @@ class RealDisk:
         with OsErrors(path, "sync"):
             descriptor = _open(path, os.O_RDONLY | os.O_DIRECTORY)
             try:
-                os.fsync(descriptor)
+                sync_all(descriptor)
             finally:
                 os.close(descriptor)
 

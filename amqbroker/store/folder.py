@@ -13,6 +13,11 @@ mark follows the last synced batch, unsynced and sometimes later, so that damage
 pass for a torn write. A batch for which there is no room is undone: files that it began go, others
 are cut to what they were. Segments are written and synced before the journal names them, and go
 after it has forgotten them; what nothing names is removed at a start.
+
+After a failed sync, Linux keeps the unwritten pages in its cache and marks them clean. Later reads
+and syncs succeed, although the disk lacks the data. So a failure cuts the journal back to its last
+sync. The process may die before that, so a start also writes again all blocks behind the mark.
+Other files need neither: nothing names a segment, snapshot or mark before its sync has succeeded.
 """
 
 from __future__ import annotations
@@ -22,7 +27,7 @@ from typing import Final, final
 
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.store.disk import Disk, DiskFile
-from amqbroker.store.journal import JOURNAL_FILE_BYTES, Batch, Journal
+from amqbroker.store.journal import JOURNAL_FILE_BYTES, RELIEF, Batch, Journal
 from amqbroker.store.journal_end import JournalEnd
 from amqbroker.store.mark import MARK_NAME, MARK_NEW_NAME, Mark
 from amqbroker.store.records import (
@@ -35,6 +40,13 @@ from amqbroker.store.records import (
     journal_number,
 )
 from amqbroker.store.recovery import Problem, Recovered, Recovery
+from amqbroker.store.reserve import (
+    FREE_BYTES_MIN,
+    LAST_RESERVE_NAME,
+    REFILL_FREE_BYTES_MIN,
+    RESERVE_NAME,
+    Reserve,
+)
 from amqbroker.store.segment import cut_short
 from amqbroker.store.segment_outbox import SegmentWrite
 from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_FOLDER
@@ -42,11 +54,6 @@ from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_FOLDER
 # Locked while a node runs; holds its process id.
 LOCK_NAME: Final = "lock"
 DAMAGED_SUFFIX: Final = ".damaged"
-# Given up when the disk is full, so that there is room for what makes room. It is made only where
-# it is a small part of what is free.
-RESERVE_NAME: Final = "reserve"
-RESERVE_BYTES: Final = 1024 * 1024
-RESERVE_FREE_BYTES_MIN: Final = 8 * RESERVE_BYTES
 
 
 @final
@@ -76,6 +83,7 @@ class JournalFiles:
         # This start began it, and none before: the number tells the lives of a node apart.
         self.began = numbers[-1]
         self._size = FILE_HEADER_BYTES
+        self._synced_size = FILE_HEADER_BYTES
         self._failure = ""
         # A file has gone, and a crash may bring it back.
         self._has_deleted = False
@@ -87,15 +95,17 @@ class JournalFiles:
         self._mark_file: DiskFile | None = None
         # A synced batch that no mark names yet.
         self._unmarked: Batch | None = None
-        self._keeps_reserve = False
-        self._has_reserve = False
+        # In the order in which they are released.
+        self._reserves: list[Reserve] = []
 
     def keep_reserve(self) -> None:
-        """Keep a file of some size, and give it up when the disk is full. Even records that make
-        room need a little room."""
-        self._keeps_reserve = True
-        self._has_reserve = RESERVE_NAME in self._disk.list_names()
-        self._make_reserve()
+        """Set some disk space aside for the time when the disk is full."""
+        self._reserves = [
+            Reserve(self._disk, RESERVE_NAME, FREE_BYTES_MIN),
+            Reserve(self._disk, LAST_RESERVE_NAME, REFILL_FREE_BYTES_MIN),
+        ]
+        for reserve in self._reserves:
+            reserve.refill()
 
     def write(self, batch: Batch, marks: bool = True) -> None:
         """Write a batch, durably if it says so. After a DiskFullError nothing of it is there, and
@@ -105,28 +115,20 @@ class JournalFiles:
         """
         if self._failure:
             raise DiskError(self._failure)
-        number, size = self._number, self._size
         try:
-            if self._end is None:
-                self._end = JournalEnd(_begin_file(self._disk, self._number, self._first_header))
-            self._write(batch)
+            self._write_with_reserve(batch)
         except DiskFullError:
-            try:
-                self._undo_batch(number, size)
-            except DiskError as error:
-                self._failure = f"the journal failed before: {error}"
-                raise DiskError(str(error)) from error
             raise
         except DiskError as error:
-            self._failure = f"the journal failed before: {error}"
+            self._fail(error)
             raise
         self._undo.clear()
         if batch.sync:
             self._unmarked = batch
             if marks or batch.is_last or self._marked != self._number:
                 self.mark()
-        if self._keeps_reserve and not self._has_reserve:
-            self._make_reserve()
+        for reserve in self._reserves:
+            reserve.refill()
 
     def mark(self) -> None:
         """Remember that the last synced block is there."""
@@ -155,6 +157,40 @@ class JournalFiles:
         assert self._end is not None
         return self._end
 
+    def _fail(self, error: DiskError) -> None:
+        """Refuse all further batches, and cut off the bytes that may not be on the disk."""
+        self._failure = f"the journal failed before: {error}"
+        end, self._end = self._end, None
+        if end is not None:
+            with suppress(DiskError):
+                end.close()
+            # Without a sync: another failed one can make btrfs read-only.
+            with suppress(DiskError):
+                self._disk.shorten(self._name, self._synced_size)
+
+    def _write_with_reserve(self, batch: Batch) -> None:
+        """Write a batch. If it only frees space, and deletes files, it may use the last reserve."""
+        try:
+            self._write_or_undo(batch)
+        except DiskFullError:
+            deletes = batch.position == RELIEF and bool(batch.deletable or batch.unlinks)
+            if not (deletes and self._reserves and self._reserves[-1].release()):
+                raise
+            self._write_or_undo(batch)
+
+    def _write_or_undo(self, batch: Batch) -> None:
+        number, size = self._number, self._size
+        try:
+            if self._end is None:
+                self._end = JournalEnd(_begin_file(self._disk, self._number, self._first_header))
+            self._write(batch)
+        except DiskFullError:
+            try:
+                self._undo_batch(number, size)
+            except DiskError as error:
+                raise DiskError(str(error)) from error
+            raise
+
     def _write(self, batch: Batch) -> None:
         disk = self._disk
         self._write_segments(batch.segments)
@@ -162,6 +198,8 @@ class JournalFiles:
             self._start_file(batch.file_number)
         assert batch.file_number == self._number, (batch.file_number, self._number)
         self._size += self._open_end().write(batch)
+        if batch.sync or batch.deletable:
+            self._synced_size = self._size
         if batch.starts_file:
             self._sync_folder()
         if batch.snapshot is not None:
@@ -190,6 +228,7 @@ class JournalFiles:
         before = self._open_end()
         before.cut_room()
         before.sync()
+        self._synced_size = self._size
         file = self._disk.create(journal_name(number))
         self._undo.append((journal_name(number), 0))
         self._numbers.append(number)
@@ -197,6 +236,7 @@ class JournalFiles:
         self._number = number
         self._name = journal_name(number)
         self._size = 0
+        self._synced_size = 0
         before.close()
 
     def _let_go(self, batch: Batch) -> None:
@@ -292,13 +332,13 @@ class JournalFiles:
         disk = self._disk
         undo = self._undo[::-1]
         self._undo = []
-        if self._has_reserve:
-            self._has_reserve = False
-            disk.delete(RESERVE_NAME)
+        if self._reserves:
+            self._reserves[0].release()
         if self._end is None:
             return
         self._end.close()
         if number == self._number:
+            self._synced_size = min(self._synced_size, size)
             disk.truncate(self._name, size)
         for name, before in undo:
             if before == 0:
@@ -314,26 +354,7 @@ class JournalFiles:
             self._number = number
             self._name = journal_name(number)
         self._size = size
-
-    def _make_reserve(self) -> None:
-        """If there is plenty of room."""
-        disk = self._disk
-        if self._has_reserve:
-            return
-        try:
-            if disk.free_bytes() < RESERVE_FREE_BYTES_MIN:
-                return
-            file = disk.create(RESERVE_NAME)
-            self._has_reserve = True
-            try:
-                file.write([bytes(RESERVE_BYTES)])
-                file.sync()
-            finally:
-                file.close()
-            disk.sync_folder()
-        except DiskError:
-            # It is a help, and nothing depends on it.
-            return
+        self._synced_size = size
 
 
 def _write_mark(disk: Disk, mark: Mark) -> None:
@@ -384,12 +405,17 @@ def _open_folder(
     disk: Disk, seed: bytes, file_bytes_max: int, is_full: bool
 ) -> tuple[Recovered, Journal, JournalFiles]:
     names = disk.list_names()
+    existing = _journal_numbers(names)
+    if is_full and existing:
+        # There may be no room to write its end again, so read what the disk really has.
+        disk.drop_cache(journal_name(existing[-1]))
     recovered = read_folder(disk)
-    number = max([recovered.marked_number, *_journal_numbers(names)]) + 1
+    number = max([recovered.marked_number, *existing]) + 1
     if SNAPSHOT_NEW_NAME in names:
         disk.delete(SNAPSHOT_NEW_NAME)
     _cut_torn_tail(disk, recovered)
-    _sync_last(disk)
+    if not is_full:
+        _make_last_durable(disk, recovered)
     disk.make_folder(SEGMENTS_FOLDER)
     _tidy_segments(disk, recovered)
     header = file_header(JOURNAL_MAGIC, number, seed)
@@ -464,16 +490,16 @@ def _keep_copy(disk: Disk, name: str) -> None:
         file.close()
 
 
-def _sync_last(disk: Disk) -> None:
-    """Sync the file that was read last. A process that was killed may have left its end to the
-    system, and a settled message that is gone now must not come back later."""
-    numbers = _journal_numbers(disk.list_names())
-    if numbers:
-        file = disk.open_append(journal_name(numbers[-1]))
-        try:
-            file.sync()
-        finally:
-            file.close()
+def _make_last_durable(disk: Disk, recovered: Recovered) -> None:
+    """Make sure that the disk has all that was read from the last journal file.
+
+    A killed process may have left the end of the file unsynced, or its last sync may have failed.
+    """
+    if recovered.files:
+        last = recovered.files[-1]
+        name = journal_name(last.number)
+        if name in disk.list_names():
+            disk.write_again(name, last.marked_size)
 
 
 def _tidy_segments(disk: Disk, recovered: Recovered) -> None:

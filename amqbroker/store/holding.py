@@ -15,9 +15,9 @@ from __future__ import annotations
 from typing import final
 
 from amqbroker.store.disk import Disk, DiskFile
-from amqbroker.store.folder import RESERVE_NAME
 from amqbroker.store.mark import MARK_NAME
 from amqbroker.store.records import SNAPSHOT_NAME
+from amqbroker.store.reserve import RESERVE_NAMES
 
 
 @final
@@ -78,6 +78,14 @@ class HoldingDisk:
         """Cut a file to this size and sync it."""
         self._disk.truncate(name, size)
 
+    def write_again(self, name: str, offset: int) -> None:
+        """Overwrite a file from this offset on with its own content, and sync it."""
+        self._disk.write_again(name, offset)
+
+    def drop_cache(self, name: str) -> None:
+        """Sync a file and ask the system to drop it from the page cache."""
+        self._disk.drop_cache(name)
+
     def shorten(self, name: str, size: int) -> None:
         """Cut a file that nobody needs, but none that may be copied."""
         if not self._is_held:
@@ -93,7 +101,7 @@ class HoldingDisk:
     def delete(self, name: str) -> None:
         """Remove a file, at the end of the hold if there is one. The reserve goes at once: whoever
         gives it up needs the room now."""
-        if name != RESERVE_NAME:
+        if name not in RESERVE_NAMES:
             if self._is_held:
                 self._waiting.append((name, ""))
                 return

@@ -26,7 +26,7 @@ from amqbroker.errors import DiskError
 from amqbroker.message import Entry, Message
 from amqbroker.store.blocks import BlockReader, guess_header_crc
 from amqbroker.store.disk import SOCKET_NAME, Disk
-from amqbroker.store.folder import DAMAGED_SUFFIX, LOCK_NAME, RESERVE_NAME
+from amqbroker.store.folder import DAMAGED_SUFFIX, LOCK_NAME
 from amqbroker.store.mark import MARK_NAME, MARK_NEW_NAME
 from amqbroker.store.records import (
     BLOCK_HEADER_BYTES,
@@ -47,6 +47,7 @@ from amqbroker.store.records import (
     read_records,
 )
 from amqbroker.store.recovery import Problem, Recovered, Recovery
+from amqbroker.store.reserve import RESERVE_NAMES
 from amqbroker.store.segment import Segment, cut_short
 from amqbroker.store.segments import (
     KEPT,
@@ -62,7 +63,7 @@ from amqbroker.store.segments import (
 SECTOR_BYTES: Final = 512
 NOT_KNOWN: Final = -1
 # Files of a folder that hold no messages.
-OWN_NAMES: Final = (SNAPSHOT_NAME, MARK_NAME, SEGMENTS_FOLDER, SOCKET_NAME, RESERVE_NAME)
+OWN_NAMES: Final = (SNAPSHOT_NAME, MARK_NAME, SEGMENTS_FOLDER, SOCKET_NAME, *RESERVE_NAMES)
 
 
 @final

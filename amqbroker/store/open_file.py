@@ -6,6 +6,7 @@ Each batch of the journal passes here more than once, so this module is compiled
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 import time
 from pathlib import Path
@@ -20,6 +21,27 @@ CHUNKS_PER_WRITE_MAX: Final = 1024
 NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
 # How often a file that is written to is looked for: it costs 3 µs, which many small batches feel.
 LOOK_S: Final = 1.0
+# A file system without F_FULLFSYNC, such as a network share, answers with one of these.
+NOT_SUPPORTED: Final = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
+
+
+def sync_all(descriptor: int) -> None:
+    """Make a file or directory durable. On macOS, fsync leaves the data in the drive's cache."""
+    full_sync: int | None = getattr(fcntl, "F_FULLFSYNC", None)
+    if full_sync is not None:
+        try:
+            fcntl.fcntl(descriptor, full_sync)
+        except OSError as error:
+            if error.errno not in NOT_SUPPORTED:
+                raise
+        else:
+            return
+    os.fsync(descriptor)
+
+
+def sync_data(descriptor: int) -> None:
+    """Make the content of a file durable. Its timestamps are skipped where the system can."""
+    getattr(os, "fdatasync", sync_all)(descriptor)
 
 
 @final
@@ -90,7 +112,7 @@ class OpenFile:
         """Return once all that was written is on the disk. Now and then look whether the file has a
         name at all: what goes on in one that somebody removed is lost with the process."""
         with OsErrors(self._path, "sync"):
-            os.fdatasync(self._descriptor)
+            sync_data(self._descriptor)
             now = time.monotonic()
             if now < self._look_at:
                 return

@@ -21,7 +21,6 @@ is STOPPED) only those entries do that had been delivered before.
 
 from __future__ import annotations
 
-from bisect import insort
 from typing import Final, final
 
 from mypy_extensions import i64
@@ -47,6 +46,7 @@ from amqbroker.store.records import (
     read_message,
     read_records,
 )
+from amqbroker.store.recovered_segments import RecoveredSegments
 from amqbroker.store.segment import Segment
 
 NO_QUEUE: Final = 0
@@ -68,13 +68,15 @@ class Problem:
 
 @final
 class RecoveredFile:
-    """A journal file that was found. `blocks` and `last_sequence` are of what is sound in it."""
+    """A journal file that was found. `blocks` and `last_sequence` are of what is sound in it. The
+    mark proves that its first `marked_size` bytes were synced."""
 
     def __init__(self, number: int, size: int) -> None:
         self.number = number
         self.size = size
         self.blocks = 0
         self.last_sequence = 0
+        self.marked_size = 0
 
 
 @final
@@ -158,25 +160,9 @@ class _Queue:
         self.fresh: Fresh | None = None
         self.next_index: i64 = 0
         self.next_segment: i64 = 1
-        self.segments: list[Segment] = []
+        self.segments = RecoveredSegments()
         self.redelivered = Ranges()
         self.deliveries: dict[int, int] = {}
-
-    def is_in_segment(self, index: i64) -> bool:
-        """Whether a segment has this message and it is not settled there: in a cluster one that was
-        settled may come again. Segments are in order."""
-        segments = self.segments
-        low: i64 = 0
-        high: i64 = len(segments)
-        if high == 0 or index > segments[high - 1].last:
-            return False
-        while low < high:
-            middle = (low + high) // 2
-            if segments[middle].last < index:
-                low = middle + 1
-            else:
-                high = middle
-        return segments[low].first <= index and not segments[low].settled.contains(index)
 
     def journaled(self) -> list[Entry]:
         """The entries in journal files that are in no segment, in index order."""
@@ -187,9 +173,9 @@ class _Queue:
                 entries.sort(key=index_of)
                 break
             last = entry.index
-        if self.segments:
+        if not self.segments.is_empty():
             # The record that moved them there may be in a block that is damaged.
-            return [entry for entry in entries if not self.is_in_segment(entry.index)]
+            return [entry for entry in entries if not self.segments.has(entry.index)]
         return entries
 
     def forget(self, first: i64, last: i64) -> None:
@@ -197,35 +183,6 @@ class _Queue:
         if self.fresh is not None:
             self.fresh.drop(first, last)
         self.entries = without(self.entries, first, last)
-
-    def settle_in_segments(self, first: i64, last: i64) -> None:
-        """Settle the messages with these indexes in the segments that have them."""
-        for segment in self.segments:
-            if segment.first <= last and first <= segment.last:
-                segment.settled.add(max(first, segment.first), min(last, segment.last))
-
-    def put_segment(self, part: SegmentPart) -> None:
-        """Take the part of a segment that counts now."""
-        found: Segment | None = None
-        for segment in reversed(self.segments):
-            if segment.number == part.number:
-                found = segment
-                break
-        if part.count == 0:
-            if found is not None:
-                self.segments.remove(found)
-            return
-        if found is None:
-            found = Segment(part.queue_id, part.number, part.seed, part.first)
-            insort(self.segments, found, key=first_of)
-        found.last = part.last
-        found.count = part.count
-        found.size = part.size
-        found.kept_size = part.size
-        found.body_bytes = part.body_bytes
-        found.expires_from = part.expires_from
-        found.expires_until = part.expires_until
-        found.settled.cut(part.last)
 
 
 class Recovery(RecordVisitor):
@@ -377,10 +334,7 @@ class Recovery(RecordVisitor):
             self._note(name, 0, f"{what}: some are lost")
 
     def _finish_segments(self, queue_id: int, queue: _Queue) -> None:
-        # The file of one that was settled wholly may be gone already.
-        segments = [segment for segment in queue.segments if segment.live() > 0]
-        segments.sort(key=first_of)
-        queue.segments = segments
+        segments = queue.segments.live()
         if not segments:
             return
         self._result.segments[queue_id] = segments
@@ -390,7 +344,7 @@ class Recovery(RecordVisitor):
         self._result.deliveries[queue_id] = {
             index: count
             for index, count in queue.deliveries.items()
-            if queue.is_in_segment(index) and index not in queue.entries
+            if queue.segments.has(index) and index not in queue.entries
         }
 
     def on_message(self, queue_id: i64, index: i64, record_at: i64, message_at: i64) -> None:
@@ -398,7 +352,7 @@ class Recovery(RecordVisitor):
         queue = self._queue_of(queue_id)
         if index >= queue.next_index:
             queue.next_index = index + 1
-        elif queue.is_in_segment(index):
+        elif queue.segments.has(index):
             return
         if queue.fresh is None:
             queue.fresh = Fresh()
@@ -435,8 +389,8 @@ class Recovery(RecordVisitor):
         if last >= queue.next_index:
             queue.next_index = last + 1
         queue.forget(first, last)
-        if self._is_news and queue.segments:
-            queue.settle_in_segments(first, last)
+        if self._is_news and not queue.segments.is_empty():
+            queue.segments.settle(first, last)
 
     def on_segment(self, part: SegmentPart) -> None:
         """Entries went from the journal into a segment, or less of a segment counts."""
@@ -449,7 +403,7 @@ class Recovery(RecordVisitor):
         if part.added_from <= part.last:
             queue.forget(part.added_from, part.last)
         if self._is_news:
-            queue.put_segment(part)
+            queue.segments.put(part)
 
     def on_redelivered(self, queue_id: i64, first: i64, last: i64) -> None:
         """Note entries that had been delivered before."""
@@ -542,6 +496,8 @@ class Recovery(RecordVisitor):
                 self._note(name, reader.start - BLOCK_HEADER_BYTES, what)
         file.blocks += 1
         file.last_sequence = sequence
+        if sequence <= result.marked_sequence and file.number == result.marked_number:
+            file.marked_size = reader.end
         self._last_block = sequence
         result.sequence = max(result.sequence, sequence)
         result.clean = False
@@ -560,11 +516,6 @@ class Recovery(RecordVisitor):
             self._result.torn_tail = Problem(name, offset, what)
         else:
             self._note(name, offset, what)
-
-
-def first_of(segment: Segment) -> int:
-    """The sort key of segments."""
-    return segment.first
 
 
 def live_by_file(entries: list[Entry]) -> dict[int, int]:

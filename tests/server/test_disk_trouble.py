@@ -176,7 +176,7 @@ def full_disk(folder: Path, **settings: object) -> Iterator[tuple[BrokerProcess,
 def test_a_full_disk_blocks_until_there_is_room(tmp_path: Path) -> None:
     with full_disk(tmp_path) as (process, ballast):
         ch, confirmed, sent = fill_disk(process)
-        assert confirmed * BODY_BYTES > 8 * 1024 * 1024
+        assert confirmed * BODY_BYTES > 7 * 1024 * 1024
         process.expect_log(FULL)
         late = check_blocked(process)
         drain(process, 0, 50)

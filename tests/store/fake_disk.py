@@ -4,6 +4,10 @@ Each file knows how much of it was synced, and the folder which creates, renames
 `crash` goes back to that: of the bytes behind the last sync it keeps as many as it is told to, of
 what replaced room any sectors, and of the folder's changes those that it is told to. Any call can
 be made to fail, and the disk can be full.
+
+A failed sync behaves as on Linux: the bytes that it should have written stay in the page cache, but
+count as clean. Reads return them, later syncs succeed without writing them, and they turn into
+zeros when the cache is dropped. Only another write makes them durable.
 """
 
 from __future__ import annotations
@@ -22,6 +26,37 @@ class _Inode:
         self.before: bytes | None = None
         # What replaced room since the last sync: from where to where.
         self.replaced: list[tuple[int, int]] = []
+        # Offsets of bytes that are only in the page cache, and those that were written again.
+        self.cached_only: set[int] = set()
+        self.dirty_again: set[int] = set()
+
+    def sync(self) -> None:
+        """Write the dirty bytes."""
+        self.cached_only -= self.dirty_again
+        self.mark_clean()
+
+    def fail_sync(self) -> None:
+        """Mark the dirty bytes as clean without writing them."""
+        for start, end in [*self.replaced, (self.synced_size, len(self.data))]:
+            self.cached_only.update(range(start, end))
+        self.mark_clean()
+
+    def mark_clean(self) -> None:
+        self.synced_size = len(self.data)
+        self.before = None
+        self.replaced = []
+        self.dirty_again = set()
+
+    def cut(self, size: int) -> None:
+        del self.data[size:]
+        self.synced_size = min(self.synced_size, size)
+        self.cached_only = {offset for offset in self.cached_only if offset < size}
+
+    def drop_cache(self) -> None:
+        """Show the bytes that the disk has."""
+        for offset in self.cached_only:
+            self.data[offset] = 0
+        self.cached_only = set()
 
     def lose_replacements(self, kept_bytes: int, kept: int | None) -> None:
         """Of what replaced room only the first bytes are there, or some sectors: bit n of `kept`
@@ -85,16 +120,13 @@ class FakeFile:
         """Cut off the room that is left behind what was written."""
         inode = self._open()
         self._disk.count_call(f"cut {self._name}")
-        del inode.data[self._at :]
-        inode.synced_size = min(inode.synced_size, self._at)
+        inode.cut(self._at)
 
     def sync(self) -> None:
         """What was written survives a crash."""
         inode = self._open()
         self._disk.count_call(f"sync {self._name}")
-        inode.synced_size = len(inode.data)
-        inode.before = None
-        inode.replaced = []
+        self._disk.sync_inode(self._name, inode)
 
     def close(self) -> None:
         """Give the file back."""
@@ -120,6 +152,10 @@ class FakeDisk:
         self.capacity_bytes = capacity_bytes
         self.calls = 0
         self.fail_at_call = 0  # 0: none fails. After the one that fails all others fail as well.
+        self.syncs = 0
+        self.fail_at_sync = 0  # 0: none fails. Only this sync of a file fails.
+        self.is_killed_by_failed_sync = False  # all calls after that sync fail
+        self.copies_on_write = False  # overwriting needs free space, too
         self._names: dict[str, _Inode] = {}
         self._synced_names: dict[str, _Inode] = {}
         self._folders: set[str] = {""}
@@ -180,15 +216,29 @@ class FakeDisk:
         """Cut a file to this size and sync it."""
         self.count_call(f"cut {name}")
         inode = self._inode(name, "cut")
-        del inode.data[size:]
-        inode.synced_size = len(inode.data)
+        inode.cut(size)
+        self.sync_inode(name, inode)
+
+    def write_again(self, name: str, offset: int) -> None:
+        """Overwrite a file from this offset on with its own content, and sync it."""
+        self.count_call(f"write to {name}")
+        inode = self._inode(name, "write to")
+        if self.copies_on_write and len(inode.data) - offset > self.free_bytes():
+            raise DiskFullError(f"cannot write to {name}: No space left on device")
+        inode.dirty_again = {each for each in inode.cached_only if each >= offset}
+        self.sync_inode(name, inode)
+
+    def drop_cache(self, name: str) -> None:
+        """Sync a file and drop it from the page cache."""
+        self.count_call(f"sync {name}")
+        inode = self._inode(name, "sync")
+        self.sync_inode(name, inode)
+        inode.drop_cache()
 
     def shorten(self, name: str, size: int) -> None:
         """Cut a file that nobody needs."""
         self.count_call(f"cut {name}")
-        inode = self._inode(name, "cut")
-        del inode.data[size:]
-        inode.synced_size = min(inode.synced_size, size)
+        self._inode(name, "cut").cut(size)
 
     def rename(self, old: str, new: str) -> None:
         """Rename a file over another."""
@@ -232,6 +282,17 @@ class FakeDisk:
         if self.fail_at_call and self.calls >= self.fail_at_call:
             raise DiskError(f"cannot {doing}: Input/output error")
 
+    def sync_inode(self, name: str, inode: _Inode) -> None:
+        """Sync a file; raise if this sync is to fail."""
+        self.syncs += 1
+        if self.syncs != self.fail_at_sync:
+            inode.sync()
+            return
+        inode.fail_sync()
+        if self.is_killed_by_failed_sync:
+            self.fail_at_call = self.calls + 1
+        raise DiskError(f"cannot sync {name}: Input/output error")
+
     def crash(
         self,
         kept_bytes: int = 0,
@@ -260,6 +321,7 @@ class FakeDisk:
             if inode.before is not None and overwrites == 0:
                 inode.data[:] = inode.before
             inode.before = None
+            inode.drop_cache()
             inode.lose_replacements(kept_bytes, overwrites)
             kept = min(len(inode.data), inode.synced_size + kept_bytes)
             lost = len(inode.data) - kept

@@ -209,11 +209,9 @@ def test_a_write_that_does_not_fit_fails_for_good(tmp_path: Path) -> None:
     with pytest.raises(DiskError, match="the journal failed before: cannot write to"):
         anyio.run(write, folder.writer, batch)
     folder.close()
-    assert (tmp_path / journal_name(1)).stat().st_size == 2000
     folder = open_data_folder(tmp_path)
     assert bodies(folder.recovered) == {1: [b"fits"]}
-    assert folder.recovered.torn_tail is not None
-    assert (tmp_path / journal_name(1)).stat().st_size == folder.recovered.torn_tail.offset
+    assert folder.recovered.torn_tail is None
     folder.close()
 
 

@@ -6,8 +6,9 @@ import pytest
 
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.message import Entry
-from amqbroker.store.folder import RESERVE_BYTES, RESERVE_NAME, open_folder
+from amqbroker.store.folder import open_folder
 from amqbroker.store.holding import HoldingDisk
+from amqbroker.store.reserve import RESERVE_BYTES, RESERVE_NAME
 from tests.store.fake_disk import FakeDisk
 from tests.store.helpers import SEED, Store, bodies, commit, make_message, take
 

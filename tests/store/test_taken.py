@@ -9,8 +9,8 @@ import pytest
 
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.message import PENDING, WRITTEN, Entry
-from amqbroker.store.folder import RESERVE_BYTES, RESERVE_NAME
 from amqbroker.store.journal import RELIEF
+from amqbroker.store.reserve import RESERVE_BYTES, RESERVE_NAME
 from amqbroker.store.segments import SegmentWriter
 from amqbroker.store.taken import JournalFile, Rewritten, Taken
 from tests.store.fake_disk import FakeDisk

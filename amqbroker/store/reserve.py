@@ -1,0 +1,63 @@
+"""Disk space that is set aside, because even the records that free space need some.
+
+There are two reserve files. The first is deleted as soon as the disk is full. Another program may
+take that space before consumers have emptied a file. So the last one is deleted only for a batch
+that deletes files, and that batch is written right afterwards.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from hashlib import shake_128
+from typing import Final, final
+
+from amqbroker.errors import DiskError
+from amqbroker.store.disk import Disk
+
+RESERVE_NAME: Final = "reserve"
+LAST_RESERVE_NAME: Final = "reserve.last"
+RESERVE_NAMES: Final = (RESERVE_NAME, LAST_RESERVE_NAME)
+RESERVE_BYTES: Final = 1024 * 1024
+# A reserve is made only if it is a small part of the free space.
+FREE_BYTES_MIN: Final = 8 * RESERVE_BYTES
+# The last reserve returns sooner, since the next deletion may need it.
+REFILL_FREE_BYTES_MIN: Final = 2 * RESERVE_BYTES
+
+
+@final
+class Reserve:
+    """One reserve file. After a release it returns when `refill_from_bytes` are free."""
+
+    def __init__(self, disk: Disk, name: str, refill_from_bytes: int) -> None:
+        self._disk = disk
+        self._name = name
+        self._refill_from_bytes = refill_from_bytes
+        self._free_bytes_min = FREE_BYTES_MIN
+        self._exists = name in disk.list_names()
+
+    def release(self) -> bool:
+        """Delete the file; False if there is none."""
+        if not self._exists:
+            return False
+        self._exists = False
+        self._free_bytes_min = self._refill_from_bytes
+        self._disk.delete(self._name)
+        return True
+
+    def refill(self) -> None:
+        """Create the file if it is missing and there is space. Errors are ignored."""
+        if self._exists:
+            return
+        disk = self._disk
+        with suppress(DiskError):
+            if disk.free_bytes() < self._free_bytes_min:
+                return
+            file = disk.create(self._name)
+            self._exists = True
+            try:
+                # Zeros take no space on a file system that compresses.
+                file.write([shake_128(self._name.encode()).digest(RESERVE_BYTES)])
+                file.sync()
+            finally:
+                file.close()
+            disk.sync_folder()

@@ -1,0 +1,41 @@
+"""The index of segments answers like a walk through all of them."""
+
+from __future__ import annotations
+
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from amqbroker.store.records import SegmentPart
+from amqbroker.store.recovered_segments import RecoveredSegments
+from tests.store.helpers import SEED
+
+INDEXES = range(30)
+STEPS = st.tuples(st.sampled_from(["put", "settle"]), st.integers(0, 19), st.integers(0, 10))
+
+
+def part(first: int, count: int) -> SegmentPart:
+    """Return the record of a segment whose number is its first index."""
+    return SegmentPart(1, first, SEED, first, first + count - 1, first, count, 100, count, 0, 0)
+
+
+@given(st.lists(STEPS, max_size=30))
+@example([("put", 5, 2), ("put", 0, 10), ("settle", 8, 0), ("settle", 5, 0), ("put", 5, 0)])
+def test_any_records_even_of_overlapping_segments(steps: list[tuple[str, int, int]]) -> None:
+    segments = RecoveredSegments()
+    ranges: dict[int, set[int]] = {}
+    settled: dict[int, set[int]] = {}
+    for kind, first, count in steps:
+        if kind == "put":
+            segments.put(part(first, count))
+            ranges[first] = set(range(first, first + count))
+            settled[first] = settled.get(first, set()) & ranges[first]
+        else:
+            segments.settle(first, first + count)
+            for number, indexes in ranges.items():
+                settled[number] |= indexes & set(range(first, first + count + 1))
+        live = {number: ranges[number] - settled[number] for number in sorted(ranges)}
+        assert {index for index in INDEXES if segments.has(index)} == set().union(*live.values())
+        assert [(each.number, each.live()) for each in segments.live()] == [
+            (number, len(indexes)) for number, indexes in live.items() if indexes
+        ]
+        assert segments.is_empty() == (not any(ranges.values()))

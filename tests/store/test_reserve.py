@@ -1,0 +1,47 @@
+"""The last reserve: consumers free space even if another program takes all that becomes free."""
+
+from __future__ import annotations
+
+import zlib
+
+import pytest
+
+from amqbroker.errors import DiskFullError
+from amqbroker.store.reserve import LAST_RESERVE_NAME, RESERVE_BYTES, RESERVE_NAMES
+from tests.store.fake_disk import FakeDisk
+from tests.store.helpers import Store, bodies, take
+from tests.store.test_taken import leave_room, refuse
+
+
+def test_each_emptied_file_is_deleted_although_the_disk_fills_again() -> None:
+    disk = FakeDisk(100 * RESERVE_BYTES)
+    store = Store(disk, file_bytes_max=RESERVE_BYTES)
+    store.files.keep_reserve()
+    entries = []
+    for body in (b"small", bytes(3 * RESERVE_BYTES), bytes(3 * RESERVE_BYTES), b"stays"):
+        entries += store.publish(body, 1)
+        store.commit()
+    store.settle(entries[0])
+    refuse(store)
+    # A batch that deletes nothing must not spend the last reserve.
+    leave_room(disk, 0)
+    with pytest.raises(DiskFullError):
+        store.files.write(take(store.journal))
+    store.journal.refused("no room")
+    assert LAST_RESERVE_NAME in disk.names()
+    for entry in entries[1:3]:
+        leave_room(disk, 0)
+        store.settle(entry)
+        store.journal.retry(tries_all=False)
+        store.commit()
+        assert disk.free_bytes() > 2 * RESERVE_BYTES
+    disk.crash()
+    recovered = Store(disk).recovered
+    assert (bodies(recovered), recovered.problems) == ({1: [b"stays"]}, [])
+
+
+def test_a_reserve_takes_space_on_a_disk_that_compresses() -> None:
+    disk = FakeDisk()
+    Store(disk).files.keep_reserve()
+    for name in RESERVE_NAMES:
+        assert len(zlib.compress(disk.content(name), 1)) >= RESERVE_BYTES
