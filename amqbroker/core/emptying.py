@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from amqbroker.message import WRITTEN, Entry
+from amqbroker.queues.copies import Copy
 from amqbroker.queues.memory import SEGMENT_COUNT_MIN
 
 if TYPE_CHECKING:
@@ -41,12 +42,13 @@ def empty_sparse_file(broker: Broker, number: int) -> None:
 
 
 def _entries_in(broker: Broker, number: int, lines: list[Line]) -> list[Entry]:
-    """The entries in memory that this journal file has: those that are ready in these lines, and
-    all others wherever they are."""
+    """The entries in memory that this journal file has: those that are ready or replicated in these
+    lines, and all others wherever they are."""
     found: list[Entry] = []
     for line in lines:
         if _has_entries(line, number):
             found.extend(_in_file(line.ready.entries(), number))
+            found.extend(_in_file(_copied(line), number))
     found.extend(_in_file(broker.dead_letters.entries(), number))
     for queue in broker.all_queues():
         if queue.reloading is not None:
@@ -55,7 +57,13 @@ def _entries_in(broker: Broker, number: int, lines: list[Line]) -> list[Entry]:
             found.extend(_in_file(queue.seen.entries(), number))
     for holder in broker.holders():
         found.extend(_in_file(holder.held(), number))
-    return found
+    return list(dict.fromkeys(found))
+
+
+def _copied(line: Line) -> list[Entry]:
+    """The journal entries of a replicated line. On a mirror they are neither ready nor held."""
+    copy = None if line.log is None else line.log.witness
+    return list(copy.entries.values()) if isinstance(copy, Copy) else []
 
 
 def _has_entries(line: Line, number: int) -> bool:

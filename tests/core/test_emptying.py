@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+from pamqp.commands import Basic
 from pamqp.common import FieldTable
 
 from amqbroker.core.emptying import empty_file
 from amqbroker.store.old_files import FILES_MAX
+from tests.cluster import test_mirrored as mirrored
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_sessions import broker
 from tests.core.house import PERSISTENT, House, core
 from tests.core.test_unloading import press
 from tests.queues.test_paging import fill
@@ -175,3 +180,25 @@ def test_a_dead_letter_behind_one_on_disk_keeps_no_old_file(house: House, ch: Ch
         ch.get_bodies("other")
         house.advance(1)
     assert len(house._disk.files) < 10
+
+
+@pytest.mark.parametrize("file_bytes_max", [2000, 20_000], ids=["crowded", "sparse"])
+@pytest.mark.parametrize("arguments", [{}, {"x-message-deduplication": True}])
+def test_an_idle_message_keeps_no_journal_files_of_mirrors(
+    file_bytes_max: int, arguments: FieldTable
+) -> None:
+    cluster = MemoryCluster()
+    ch = mirrored.declared(cluster, "a", "idle", **arguments)
+    mirrored.declared(cluster, "a", "busy")
+    for node in "abc":
+        broker(cluster, node).journal.file_bytes_max = file_bytes_max
+    properties = Basic.Properties(delivery_mode=2, headers={"x-deduplication-header": "id"})
+    ch.publish(b"waits", key="idle", properties=properties)
+    for _ in range(40):
+        ch.publish(bytes(file_bytes_max // 4), key="busy", properties=PERSISTENT)
+        cluster.advance(0.1)
+        ch.must_get("busy", no_ack=True)
+    for node in cluster.nodes.values():
+        assert len(node._disk.files) <= FILES_MAX + 2
+    cluster.restart(clean=False)
+    assert [mirrored.bodies(cluster, node, "idle") for node in "abc"] == [[b"waits"]] * 3
