@@ -252,6 +252,13 @@ class OtherNodes(Others):
         """Whether a node that has the queue's messages is in the cluster."""
         return self.forwarding.can_be_led(queue)
 
+    def await_mirrors(self, queue: Queue) -> None:
+        """Let this turn's position be reached only when the mirrors of this queue have stored all
+        that they were sent."""
+        led = self.led.queues.get(queue.id)
+        if led is not None:
+            led.await_mirrors()
+
     def delete_queue(self, queue: Queue) -> i64:
         """Ask the controller to delete a queue; the journal position to wait for."""
         return self.deletions.ask(queue)

@@ -6,6 +6,7 @@ is left is for the next turn, so neither long chains nor wide fanouts grow the s
 Letters wait for a slow disk where publishers would (`waits_for_disk`). Meanwhile rules drop no more
 that would have to be sent on: their queues stand in `turn.stalled` until letters go again. If more
 than that is discarded, by consumers or since new messages push out old ones, publishers wait.
+Letters of replicated queues also wait for the mirrors (dead_letter_barrier.py).
 
 No dead letter is lost on its way: what outlives a restart leaves its queue only once its targets
 have it on disk. Until then, and while a target is full and refuses (overflow `reject-publish`), the
@@ -27,6 +28,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker import log
+from amqbroker.core.dead_letter_barrier import DeadLetterBarrier
 from amqbroker.core.names import exchange_resource, queue_resource
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.core.waiting import waiting_queue
@@ -113,6 +115,7 @@ class DeadLettering(TimerTarget):
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._letters = LetterMaker()
+        self._barrier = DeadLetterBarrier(broker)
         # The letters that wait for room, by the id of the full queue.
         self._full: dict[int, list[Sending]] = {}
         self._timer_is_set = False
@@ -145,6 +148,8 @@ class DeadLettering(TimerTarget):
             if done == len(discards):
                 break
             discard = discards[done]
+            if not self._barrier.lets_pass(discard.queue):
+                break
             entry = discard.entries[discard.place]
             discard.place += 1
             turn.discarded -= 1
@@ -162,9 +167,9 @@ class DeadLettering(TimerTarget):
 
     def has_work(self) -> bool:
         """Whether `work` has something to do."""
-        return (
-            self.has_room or bool(self._broker.turn.discards) or bool(self._turned_away)
-        ) and not self.waits_for_disk()
+        discards = self._broker.turn.discards
+        can_send = bool(discards) and not self._barrier.is_waiting(discards[0].queue)
+        return (self.has_room or can_send or bool(self._turned_away)) and not self.waits_for_disk()
 
     def waits_for_disk(self) -> bool:
         """Whether letters wait, since more of them would only fill the memory."""
@@ -207,6 +212,7 @@ class DeadLettering(TimerTarget):
             if discard.queue is queue:
                 left = discard.entries[discard.place :]
                 turn.discarded -= len(left)
+                self._barrier.reset()
                 found.extend(left)
             else:
                 kept.append(discard)
@@ -379,7 +385,8 @@ class DeadLettering(TimerTarget):
 
     def _put(self, letter: Sending) -> i64:
         """The queue has room. If a leader before this one may have sent this letter as well, it is
-        marked as redelivered."""
+        marked as redelivered. In a cluster a message keeps that mark from queue to queue, unless
+        a consumer caused it by returning the message."""
         turn = self._broker.turn
         dying, message, target = letter.dying, letter.message, letter.target
         entry = dying.entry
@@ -387,6 +394,7 @@ class DeadLettering(TimerTarget):
             letter.may_be_there
             or entry.is_of_earlier_term()
             or (dying.queue.delays and entry.redelivered)
+            or (self._broker.others is not None and entry.redelivered and entry.deliveries == 0)
         )
         turn.may_be_refused = not letter.may_wait
         position = target.enqueue(message)

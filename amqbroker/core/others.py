@@ -104,6 +104,11 @@ class Others(Forwarder):
         """Whether a node that has the queue's messages is in the cluster."""
         raise NotImplementedError
 
+    def await_mirrors(self, queue: Queue) -> None:
+        """Let this turn's position be reached only when the mirrors of this queue have stored all
+        that they were sent."""
+        raise NotImplementedError
+
     def decided_settings(self, queue: Queue) -> Settings:
         """The newest settings of a queue, applied or not. This node is the controller."""
         raise NotImplementedError

@@ -1,0 +1,79 @@
+"""One failure adds at most one copy of a message that passes through several replicated queues."""
+
+import pytest
+from pamqp.commands import Basic
+
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_mirrored import declared
+from tests.cluster.test_sessions import channel
+from tests.cluster.test_waiting import delayed
+
+
+@pytest.fixture
+def cluster():
+    return MemoryCluster()
+
+
+def ladder(cluster, kind):
+    """Queues of `a` through which a message needs several steps to reach `q`, which `b` leads.
+    Returns a function that publishes through `a`."""
+    declared(cluster, "b")
+    ch = channel(cluster, "a")
+    if kind == "delay":
+        arguments = {"x-delayed-type": "direct"}
+        ch.declare_exchange("later", "x-delayed-message", durable=True, arguments=arguments)
+        ch.bind("q", "later", "q")
+        cluster.advance(1.0)
+        return lambda: delayed(ch, b"m", 870)
+    for name, then in (("s0", "s1"), ("s1", "s2"), ("s2", "s3"), ("s3", "q")):
+        dies = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": then}
+        declared(cluster, "a", name, **dies, **{"x-message-ttl": 100})
+    return lambda: ch.publish(b"m", key="s0", properties=Basic.Properties(delivery_mode=2))
+
+
+def check_one_extra_copy_at_most(cluster):
+    ch = channel(cluster, "b")
+    marks = [message.method.redelivered for message in iter(lambda: ch.get("q"), None)]
+    assert marks in ([False], [True], [False, True], [True, True])
+
+
+@pytest.mark.parametrize("kind", ["delay", "dead letter"])
+@pytest.mark.parametrize("turns", [None, 4, 10, 19, 28])
+def test_a_node_that_was_isolated_adds_one_copy_at_most(cluster, kind, turns):
+    """It is cut off before the publish, or so many turns after it."""
+    publish = ladder(cluster, kind)
+    cuts = {frozenset("ab"), frozenset("ac")}
+    if turns is None:
+        cluster.cuts = cuts
+    cluster.is_busy = True
+    publish()
+    left = iter(range(turns or 0))
+    cluster.until(lambda: next(left, None) is None)
+    cluster.is_busy = False
+    cluster.cuts = cuts
+    cluster.advance(7.0)
+    cluster.cuts = set()
+    cluster.advance(3.0)
+    check_one_extra_copy_at_most(cluster)
+
+
+@pytest.mark.parametrize("kind", ["delay", "dead letter"])
+def test_a_leader_that_dies_while_a_mirror_hangs_leaves_one_extra_copy_at_most(cluster, kind):
+    """The other mirror has every step that the message has made, and none is settled."""
+    publish = ladder(cluster, kind)
+    cluster.slow_disks = {"c"}
+    publish()
+    cluster.advance(1.5)
+    cluster.nodes["a"].stop()
+    cluster.slow_disks = set()
+    cluster.advance(5.0)
+    check_one_extra_copy_at_most(cluster)
+
+
+def test_a_dead_letter_that_may_be_a_repeat_stays_marked_on_its_way(cluster):
+    ladder(cluster, "dead letter")
+    dies = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "s0"}
+    declared(cluster, "b", "first", **dies, **{"x-message-ttl": 3000}).publish(b"m", key="first")
+    cluster.nodes["b"].stop()
+    cluster.advance(5.0)
+    assert channel(cluster, "a").must_get("q").method.redelivered
