@@ -9,6 +9,7 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.clients.outgoing import (
     AGAIN,
+    HAS_ROOM,
     KEPT_BYTES_MAX,
     MUST_COME_IN,
     OLDEST,
@@ -89,6 +90,8 @@ class Forwarding(Publishers):
         flags: i64 = MUST_COME_IN if publisher is None and not turn.may_be_refused else 0
         if turn.may_repeat:
             flags |= AGAIN
+        if turn.room_is_known:
+            flags |= HAS_ROOM
         kept = Unanswered(self._number, queue, message, flags, position, publisher, sequence)
         outgoing = self._to(queue.leader)
         if queue.leader != self._nodes.own_id:
@@ -369,6 +372,8 @@ class Forwarding(Publishers):
             return _duplicate(led)
         self._led.source = source
         self._led.number = number
+        room_was_known = queue.turn.room_is_known
+        queue.turn.room_is_known = flags & HAS_ROOM != 0
         if queue.role == ELSEWHERE:
             # Its messages are not ready yet: clients of other nodes may have some.
             assert led is not None, queue.name
@@ -381,6 +386,7 @@ class Forwarding(Publishers):
             position = queue.publish(message, publisher)
         if position != REFUSED and flags & AGAIN != 0 and queue.role != ELSEWHERE:
             queue.line_for(message).ready.mark_last()
+        queue.turn.room_is_known = room_was_known
         self._led.source = 0
         self._led.number = 0
         if position != REFUSED:

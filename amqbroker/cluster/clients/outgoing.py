@@ -43,6 +43,8 @@ MUST_COME_IN: Final = 8
 OLDEST: Final = 16
 # An administrator moves it. Older nodes know no queue to which that makes a difference.
 IS_MOVED: Final = 32
+# The leader has told its transaction that there is room: the length limit does not refuse it.
+HAS_ROOM: Final = 64
 
 FIXED_BYTES: Final = 17
 # With so much under way to one node, those who publish to its queues wait.
