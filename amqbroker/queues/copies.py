@@ -35,7 +35,7 @@ from amqbroker.queues.dead_letters import has_bcc
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.line import Line
 from amqbroker.store.queue_log import QueueLog
-from amqbroker.store.ranges import Ranges
+from amqbroker.store.ranges import Ranges, difference
 from amqbroker.store.witness import Witness
 
 NO_INDEX: Final = 1 << 62
@@ -124,7 +124,28 @@ class Copy(Witness):
             line.settle(entry)
         parts = log.backlog.parts_of(first, last)
         if parts:
-            log.settle_ranges(parts)
+            # Those that are withdrawn stay on disk for as long as their ids do.
+            log.settle_ranges(difference(parts, log.journal.replaced_in(line.id)))
+
+    def withdraw(self, ranges: list[tuple[int, int]]) -> None:
+        """Take back the messages with these indexes that have ids (seen.py): their publishers will
+        send them again. A message and its id leave the disk in one batch."""
+        line = self.line
+        log, seen = line.log, line.queue.seen
+        if seen is None or log is None:
+            return
+        log.look_ahead()
+        indexes = seen.forget_among(line.id - line.queue.id, ranges)
+        log.journal.replaces = True
+        for index in dict.fromkeys(indexes):
+            segment = log.backlog.segment_of(index)
+            entry = self.entries.get(index)
+            if entry is not None:
+                self.cost -= entry.message.cost + ENTRY_OVERHEAD_BYTES
+                line.settle(entry)
+            elif segment is not None and not segment.settled.contains(index):
+                line.settle(self._absent(index))
+        log.journal.replaces = False
 
     def count(self, index: i64, deliveries: i64) -> None:
         """This message came back so often."""
@@ -298,11 +319,8 @@ class Copy(Witness):
         """The leader is gone from which messages were still to come. Nothing behind them was
         confirmed, and those who published it begin with what is missing."""
         if self.missing_until != 0:
+            self.withdraw([(self.missing_until, self.line.next_index)])
             self.drop(self.missing_until, self.line.next_index)
-            seen = self.line.queue.seen
-            if seen is not None:
-                priority = self.line.id - self.line.queue.id
-                seen.forget(priority, self.missing_until, self.line.next_index)
             self.gap_at = min(self.gap_at, self.missing_until)
             self.missing_until = 0
 

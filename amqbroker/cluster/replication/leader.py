@@ -24,7 +24,7 @@ from amqbroker.cluster.links.packing import Packer, Unpacker, packed, packed_ran
 from amqbroker.cluster.membership.in_sync import InSync
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.append import begin_append, end_append
-from amqbroker.cluster.replication.catch_up import CatchUps, Missing, Receiver
+from amqbroker.cluster.replication.catch_up import CatchUps, Missing, Receiver, tell_withdrawn
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.replication.policies import is_async, needed_in_sync
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
@@ -156,8 +156,8 @@ class LedQueue(Copier):
     # The changes of the queue.
 
     def line_made(self, line: Line) -> None:
-        """Copy the line of a new priority, too."""
-        attach(line, self)
+        """Copy the line of a new priority, too. An earlier leader may have used it already."""
+        attach(line, self).begin_term(self.placement.term)
 
     def appended(self, line: Line, entry: QueueEntry) -> None:
         """Send a new message to all mirrors, at the end of the turn."""
@@ -433,6 +433,7 @@ class LedQueue(Copier):
             return
         mirror = Mirror(node, link, self)
         self.mirrors[node] = mirror
+        tell_withdrawn(mirror, self.queue, has)
         missing = self._compare(mirror, has)
         if missing:
             self._all.catch_ups.begin(mirror, missing)
