@@ -61,6 +61,8 @@ class Broker:
     defaults_made = False
     # Whether a user or virtual host has, or had, a limit on what is published in a second.
     limits_publishes = False
+    # The size of all input that was read ahead (sessions/read_ahead.py).
+    read_ahead_bytes = 0
 
     def __init__(
         self, config: Config, offer: Offer, users: UserStore, journal: Journal, random: Random
