@@ -17,6 +17,8 @@ IDENTITY = (
     *("source", "destination", "destination_type", "routing_key", "arguments"),
 )
 BODY_SHOWN_MAX = 50
+# The deduplication ids that the queue `once` remembers, from release 0.3.0 on.
+REMEMBERED_IDS = ("order-17", 5, 2**40, b"\x00\xff")
 
 
 def ask(running: Broker, command: str, **arguments: object) -> dict[str, object]:

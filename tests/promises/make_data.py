@@ -28,7 +28,7 @@ from pika.adapters.blocking_connection import BlockingChannel
 
 from amqbroker.testing import Broker, broker
 
-from .data import HERE, PASSWORDS, ask, contents
+from .data import HERE, PASSWORDS, REMEMBERED_IDS, ask, contents
 
 # Small files and little memory, so that there are several files, and messages outside of them.
 SETTINGS: dict[str, object] = {
@@ -48,6 +48,7 @@ def make(folder: Path) -> None:
         with connected(running) as channel:
             make_topology(channel)
             fill(channel)
+            fill_features(running, channel)
     # After a clean stop the folder has a second run in it.
     with broker(data_dir=str(data), **SETTINGS) as running, connected(running) as channel:
         hold(channel)
@@ -123,7 +124,7 @@ def make_rules(running: Broker) -> None:
         ],
     }
     ask(running, "import_definitions", definitions=document)
-    limits = {"max-connections": 9, "max-channels": 99}
+    limits = {"max-connections": 9, "max-channels": 99, "max-publish-rate": 1000}
     ask(running, "set_user_limits", name="ann", limits=limits)
 
 
@@ -163,6 +164,15 @@ QUEUES: dict[str, dict[str, object]] = {
     "purged": {},
     "transaction": {},
     "gone": {},
+    "once": {"x-message-deduplication": True, "x-cache-ttl": 604_800_000},
+    "grouped": {"x-group-header": "customer"},
+    "retrying": {
+        "x-queue-type": "quorum",
+        "x-delayed-retry-type": "all",
+        "x-delayed-retry-min": 3_600_000,
+    },
+    "changed": {"x-max-length": 5},
+    "paused": {},
 }
 
 
@@ -226,6 +236,23 @@ def fill(channel: BlockingChannel) -> None:
     publish(other, "transaction", b"committed")
     other.tx_commit()
     publish(other, "transaction", b"never committed")
+
+
+def fill_features(running: Broker, channel: BlockingChannel) -> None:
+    """Remembered ids, blocked and delayed messages, and settings that an operator changed."""
+    for value in REMEMBERED_IDS:
+        publish(channel, "once", b"consumed", headers={"x-deduplication-header": value})
+        channel.basic_get("once", auto_ack=True)
+    for number in range(4):
+        body = f"body {number}".encode()
+        publish(channel, "grouped", body, headers={"customer": number // 3})
+        publish(channel, "retrying", body)
+        publish(channel, "paused", body)
+    for _ in range(2):
+        channel.basic_get("grouped")
+    channel.basic_reject(channel.basic_get("retrying")[0].delivery_tag)
+    ask(running, "change_queue", vhost="/", name="changed", arguments={"x-max-length": 9})
+    ask(running, "pause_queue", vhost="/", name="paused")
 
 
 PROPERTIES: dict[str, object] = {

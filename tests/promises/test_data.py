@@ -10,7 +10,8 @@ import pytest
 
 from amqbroker.testing import broker
 
-from .data import HERE, contents, unpack
+from .data import HERE, REMEMBERED_IDS, contents, unpack
+from .make_data import connected, publish
 
 RELEASES = [file.stem.removeprefix("data-") for file in sorted(HERE.glob("data-*.json"))]
 
@@ -39,6 +40,16 @@ def test_all_that_a_release_left_is_found(release: str, tmp_path: Path) -> None:
         for part in ("messages", "definitions", "delayed"):
             assert found[part].keys() == expected[part].keys(), (start, part)
         assert found["definitions"]["queues"].keys() == expected["definitions"]["queues"].keys()
+
+
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index("0.3.0") :])
+def test_remembered_ids_still_match(release: str, tmp_path: Path) -> None:
+    with broker(data_dir=str(unpack(release, tmp_path))) as running, connected(running) as channel:
+        for value in (*REMEMBERED_IDS, "new"):
+            publish(
+                channel, "once", repr(value).encode(), headers={"x-deduplication-header": value}
+            )
+        assert channel.basic_get("once")[2] == b"'new'"
 
 
 def test_a_loss_is_seen() -> None:
