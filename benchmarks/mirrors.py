@@ -13,9 +13,9 @@
              in sync, the memory of both nodes, and how long clients of the queue wait for confirms
              before and meanwhile.
 --against    another build: a checkout that was compiled in place, or a virtual environment. Both
-             take turns with the same workloads, on one node and on three with two mirrors. The
-             ratio is this build's processor time for each message divided by the other's, the
-             median of ten pairs. Up to 1.03 is noise.
+             take turns with the same workloads, on one node, and on three with two mirrors and with
+             a quorum queue. The ratio is this build's CPU time per message divided by the other's,
+             the median of ten pairs. Up to 1.03 is noise.
 """
 
 from __future__ import annotations
@@ -57,8 +57,9 @@ THEIRS = {
     "RabbitMQ, quorum queues": ("quorum", ["--queue-arg", "x-queue-type=quorum"]),
 }
 # What two builds are compared by, and the ratio that may be chance.
-ALONE = ("W1", "W2", "W3", "W4", "W5", "W6")
+ALONE = ("W1", "W2", "W3", "W4", "W5", "W6", "W7")
 MIRRORED = ("W3", "W4", "W6")
+QUORUM = ("W3", "W4", "W7")
 NOISE = 1.03
 PREFIX = "long"
 QUEUE = f"{PREFIX}-d-0"
@@ -199,25 +200,28 @@ def measure_builds(
             mirrored.append(ends.enter_context(cluster(installed)).nodes)
             definition = json.dumps({"ha-mode": "exactly", "ha-params": 3})
             mirrored[-1][0].control("set_policy", "two", "^two", definition)
-        for way, nodes, workloads in (
-            ("one node", alone, ALONE),
-            ("two mirrors", mirrored, MIRRORED),
+        quorum = ["--prefix", "quorum", "--queue-arg", "x-queue-type=quorum"]
+        for way, nodes, workloads, queues in (
+            ("one node", alone, ALONE, ["--prefix", "two"]),
+            ("two mirrors", mirrored, MIRRORED, ["--prefix", "two"]),
+            ("quorum queue", mirrored, QUORUM, quorum),
         ):
             for workload in filter(wanted.__contains__, workloads):
                 pairs = found[f"{workload}, {way}"] = []
+                load = [*WORKLOADS[workload][1], *queues]
                 for _ in range(options.pairs):
-                    pairs.append([cost(amqload, each, workload, options.seconds) for each in nodes])
+                    pairs.append([cost(amqload, each, load, options.seconds) for each in nodes])
                     print(f"{workload}, {way}: {pairs[-1]}", file=sys.stderr, flush=True)
     return found
 
 
-def cost(amqload: Path, nodes: list[Broker], workload: str, seconds: float) -> float:
+def cost(amqload: Path, nodes: list[Broker], load: list[str], seconds: float) -> float:
     """Microseconds of all nodes for each message. The clients are on the first."""
     taken = run_amqload(
         amqload,
         nodes[0].address,
-        *("--prefix", "two", "--pid", ",".join(str(node.pid) for node in nodes)),
-        *("--seconds", str(seconds), "--warmup", str(seconds / 5), *WORKLOADS[workload][1]),
+        *("--pid", ",".join(str(node.pid) for node in nodes)),
+        *("--seconds", str(seconds), "--warmup", str(seconds / 5), *load),
     )
     return taken["broker_cpu_us_per_message"]
 
