@@ -36,6 +36,7 @@ SESSION: Final = 16  # client, its name, host, user and virtual host
 SESSION_BYTES: Final = 17  # client, frames, either way
 SESSION_ROOM: Final = 18  # client, number of octets that it has taken
 SESSION_END: Final = 19  # client
+SESSION_DELAY: Final = 20  # client, milliseconds for which its next command has waited (since 0.4)
 REPLY: Final = 34  # key, address, header, body: a direct reply to a requester
 
 # Publishes to queues of other nodes (clients/outgoing.py).
@@ -44,6 +45,10 @@ TURNED_AWAY: Final = 33  # number, queue: it has no room for this publish
 NOT_TAKEN: Final = 35  # queue: the sender does not lead it, or the receiver did not begin anew
 FEW_COPIES: Final = 52  # queue, whether: too few nodes have the receiver's publishes, or enough do.
 #                         Older nodes do not know it, and confirm those
+
+# Before a transaction is committed (clients/commit_checks.py), since 0.4.
+CHECK_COMMIT: Final = 21  # number, client, channel, {queue, term, deliveries, messages}
+COMMIT_CHECKED: Final = 22  # number, verdict
 
 # What clients have of a queue that another node begins to lead (claims.py).
 CLAIM: Final = 36  # queue, term, client, channel, consumer, {place of a message that it holds}
