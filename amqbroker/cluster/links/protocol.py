@@ -17,6 +17,8 @@ REFUSED: Final = 2  # why: the receiver cannot be in the cluster
 STUCK: Final = 7  # nothing: the controller cannot write the register, and must
 MISSES: Final = 11  # {member that the sender does not hear}
 REGISTER: Final = 12  # version, register: the receiver may not reach ZooKeeper
+ASK_TIME: Final = 13  # member → controller: number of the question. Older nodes do not answer
+TIME: Final = 14  # that number, time of day (membership/clock.py)
 
 # Definitions (definitions/commit.py).
 CHANGE: Final = 3  # controller → member: version before it, version, whether these are all, changes
