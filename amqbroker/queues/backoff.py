@@ -64,9 +64,9 @@ class Backoff:
 
 def read_backoff(arguments: Table, definition: Table) -> Backoff | None:
     """The waits that the arguments of a queue and its policies ask for together; None if there are
-    none. The policy's type goes first. The longer minimum and the shorter maximum hold."""
+    none. The policy's type goes first. The smaller minimum and the smaller maximum hold."""
     kind = definition.get(RETRY_TYPE.removeprefix("x-"), arguments.get(RETRY_TYPE))
-    shortest = max(_numbers(arguments, definition, RETRY_MIN), default=0)
+    shortest = min(_numbers(arguments, definition, RETRY_MIN), default=0)
     if not isinstance(kind, str) or kind not in RETRY_TYPES or kind == NO_RETRY or shortest == 0:
         return None
     longest = min(_numbers(arguments, definition, RETRY_MAX), default=0)

@@ -4,7 +4,7 @@ The rooms that act on a queue read `queue.rules` and nothing else, so that none 
 a value came from. A queue whose policy changes gets a new `Rules`.
 
 Where an argument and a policy both limit a number, the smaller one holds; of anything else that
-both give, the argument's.
+both give, the argument's. The overflow of a quorum queue is the exception: there the policy wins.
 
 Source: RabbitMQ's `rabbit_amqqueue:declare_args`, `rabbit_policy`, `rabbit_queue_type_util`.
 """
@@ -16,7 +16,7 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.exchanges.base import Table
-from amqbroker.queues.arguments import QUORUM, queue_type
+from amqbroker.queues.arguments import GROUP_LIMIT, QUORUM, queue_type
 from amqbroker.queues.backoff import read_backoff
 from amqbroker.queues.policies import Policy, effective_definition
 
@@ -94,14 +94,20 @@ class Rules:
         self.max_priority: i64 = _number(arguments.get("x-max-priority"))
         self.delivery_limit: i64 = _smaller(arguments, definition, "delivery-limit")
         self.consumer_timeout_ms: i64 = _smaller(arguments, definition, "consumer-timeout")
-        overflow = _text(arguments, definition, "overflow")
+        is_quorum = queue_type(arguments) == QUORUM
+        policy_wins = is_quorum and "overflow" in definition
+        overflow = _text({} if policy_wins else arguments, definition, "overflow")
         self.overflow: i64 = DROP_HEAD if overflow is None else _OVERFLOWS.get(overflow, DROP_HEAD)
-        if self.overflow == REJECT_PUBLISH_DLX and queue_type(arguments) == QUORUM:
+        if self.overflow == REJECT_PUBLISH_DLX and is_quorum:
             # Accepted of quorum queues, which do not know it, as RabbitMQ does.
             self.overflow = DROP_HEAD
         header = arguments.get("x-group-header")
         self.group_header = header if isinstance(header, str) else ""
-        self.group_limit: i64 = max(_smaller(arguments, definition, "group-limit"), 1)
+        # Without the argument the limit is 1, which a policy must not raise either.
+        is_raised = GROUP_LIMIT in arguments
+        self.group_limit: i64 = (
+            max(_smaller(arguments, definition, "group-limit"), 1) if is_raised else 1
+        )
         if self.group_header and self.overflow == DROP_HEAD:
             # Whatever a policy says: a gap would break the order of a group.
             self.overflow = REJECT_PUBLISH
@@ -113,7 +119,6 @@ class Rules:
         has_limit = "x-delivery-limit" in arguments or "delivery-limit" in definition
         if self.backoff is not None and self.dead_letter_exchange is not None and not has_limit:
             self.delivery_limit = ATTEMPTS_MAX
-        is_quorum = arguments.get("x-queue-type") == "quorum"
         self.counts_deliveries = (
             is_quorum or self.delivery_limit != NO_LIMIT or self.backoff is not None
         )

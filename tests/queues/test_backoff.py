@@ -65,8 +65,9 @@ def test_a_wait_is_never_shorter_than_the_one_before(
     [
         ({"type": "all", "min": 10, "max": 25}, {}, [10, 20, 25]),
         ({}, {"type": "all", "min": 10, "max": 25}, [10, 20, 25]),
-        ({"type": "all", "min": 10, "max": 40}, {"min": 20, "max": 30}, [20, 30, 30]),
-        ({"type": "all", "min": 10, "max": 40}, {"min": 50}, [50, 50, 50]),
+        ({"type": "all", "min": 10, "max": 40}, {"min": 20, "max": 25}, [10, 20, 25]),
+        ({"type": "all", "min": 50, "max": 60}, {"min": 25}, [25, 50, 60]),
+        ({"type": "all", "min": 50}, {"max": 40}, [50, 50, 50]),
         ({"type": "disabled", "min": 10}, {"type": "all", "min": 10}, [10, 10, 10]),
         ({"type": "all", "min": 1, "multiplier": 2}, {"multiplier": 3}, [1, 2, 4]),
         ({"type": "all", "min": 1}, {"multiplier": 3}, [1, 3, 9]),

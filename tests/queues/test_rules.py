@@ -91,3 +91,24 @@ def test_a_policy_cannot_let_a_queue_with_groups_drop_messages() -> None:
     policy = Policy("p", "", ALL, 0, {"overflow": "drop-head", "group-limit": 3})
     rules = Rules({"x-group-header": "customer", "x-group-limit": 5}, policy)
     assert (rules.overflow, rules.group_limit) == (REJECT_PUBLISH, 3)
+
+
+def test_the_overflow_of_a_policy_wins_only_on_a_quorum_queue() -> None:
+    rejects = Policy("p", "", ALL, 0, {"overflow": "reject-publish"})
+    drops = Policy("p", "", ALL, 0, {"overflow": "drop-head"})
+    silent = Policy("p", "", ALL, 0, {"max-length": 1})
+    quorum = {"x-queue-type": "quorum"}
+    assert Rules({**quorum, "x-overflow": "drop-head"}, rejects).overflow == REJECT_PUBLISH
+    assert Rules({**quorum, "x-overflow": "drop-head"}, None, rejects).overflow == REJECT_PUBLISH
+    assert Rules({**quorum, "x-overflow": "reject-publish"}, drops).overflow == DROP_HEAD
+    assert Rules({**quorum, "x-overflow": "reject-publish"}, silent).overflow == REJECT_PUBLISH
+    assert Rules({**quorum, "x-group-header": "key"}, drops).overflow == REJECT_PUBLISH
+    assert Rules({"x-overflow": "drop-head"}, rejects).overflow == DROP_HEAD
+
+
+def test_a_policy_lowers_a_group_limit_and_never_raises_it() -> None:
+    five = Policy("p", "", ALL, 0, {"group-limit": 5})
+    grouped = {"x-group-header": "key"}
+    assert Rules(grouped, five).group_limit == Rules(grouped, None, five).group_limit == 1
+    assert Rules({**grouped, "x-group-limit": 3}, five).group_limit == 3
+    assert Rules({**grouped, "x-group-limit": 9}, five).group_limit == 5
