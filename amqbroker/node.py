@@ -284,8 +284,9 @@ class Node:
     def memory_measured(self, resident_bytes: int, now: float) -> None:
         """The process has so much memory."""
         self._broker.now = now
-        accounted = self.memory_account().used()
-        self._broker.alarms.measure_memory(resident_bytes, accounted)
+        account, alarms = self.memory_account(), self._broker.alarms
+        alarms.id_bytes, alarms.most_ids = account.ids, account.most_ids
+        alarms.measure_memory(resident_bytes, account.used())
         self._broker.alarms_changed()
 
     def look_at_clock(self, now: float) -> None:

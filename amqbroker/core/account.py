@@ -11,10 +11,12 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.core.names import queue_resource
 from amqbroker.message import ENTRY_OVERHEAD_BYTES
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
+    from amqbroker.queues.seen import SeenIds
 
 CONNECTION_BYTES: Final = 4_500
 # What OpenSSL keeps for one connection.
@@ -39,6 +41,10 @@ class Account:
         self.base: i64 = base
         self.messages: i64 = 0
         self.unacked: i64 = 0
+        # The remembered ids of deduplicating queues, and the queue whose ids take most.
+        self.ids: i64 = 0
+        self.most_ids = ""
+        self._most_id_bytes: i64 = 0
         self.queues: i64 = 0
         self.bindings: i64 = 0
         self.routes: i64 = 0
@@ -61,12 +67,22 @@ class Account:
         self.consumers += consumers * CONSUMER_BYTES
         self.unacked += unacked * UNACKED_BYTES
 
+    def add_ids(self, seen: SeenIds, queue: str, vhost: str) -> None:
+        """The remembered ids of one queue. Their log is counted among the messages so far."""
+        size = seen.log_bytes + seen.index_bytes()
+        self.messages -= seen.log_bytes
+        self.ids += size
+        if size > self._most_id_bytes:
+            self._most_id_bytes = size
+            self.most_ids = queue_resource(queue, vhost)
+
     def parts(self) -> dict[str, int]:
         """All of it, by name."""
         return {
             "base": self.base,
             "messages": self.messages,
             "unacked": self.unacked,
+            "deduplication_ids": self.ids,
             "queues": self.queues,
             "bindings": self.bindings,
             "routes": self.routes,
@@ -98,6 +114,8 @@ def take_account(broker: Broker, base: i64) -> Account:
         for queue in [*vhost.queues.values(), *vhost.waiting.values()]:
             lines: i64 = len(queue.lines())
             account.queues += lines * (QUEUE_BYTES + (DURABLE_BYTES if queue.durable else 0))
+            if queue.seen is not None:
+                account.add_ids(queue.seen, queue.name, vhost.name)
         bindings: i64 = 0
         for exchange in vhost.exchanges.values():
             bindings += exchange.binding_count()

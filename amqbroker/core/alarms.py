@@ -18,6 +18,8 @@ MEMORY: Final = "memory"
 DISK: Final = "disk"
 # Memory has to fall by this share of its watermark before its alarm ends.
 MEMORY_DIVISOR: Final = 20
+# Remembered ids are named as a cause of the alarm if they take this share of the watermark.
+IDS_DIVISOR: Final = 10
 # The disk must have this share of its limit more before its alarm ends.
 DISK_DIVISOR: Final = 10
 # The disk is measured again when so much has come that this share of what it takes until its alarm
@@ -43,6 +45,9 @@ class Alarms:
         self.memory_kept: i64 = 0
         self.memory_watermark: i64 = NO_WATERMARK
         self.memory_is_low = False
+        # The memory of remembered ids, and the queue that has most of it (account.py).
+        self.id_bytes: i64 = 0
+        self.most_ids = ""
         self.disk_free_bytes: i64 = 0
         self.disk_free_limit: i64 = 0
         # What waited for the disk then, and was about to take room.
@@ -130,7 +135,15 @@ class Alarms:
             ways.append("consume messages or raise memory.high_watermark")
         if self.disk_is_low:
             ways.append("free space on the disk or lower disk.free_limit")
-        return f". To end this, {', and '.join(ways)}" if ways else ""
+        advice = f". To end this, {', and '.join(ways)}" if ways else ""
+        if self.memory_is_low and self.id_bytes > self.memory_watermark // IDS_DIVISOR:
+            advice += (
+                f". The ids that queues remember for deduplication take {megabytes(self.id_bytes)}"
+                f", most of all in {self.most_ids}. They stay for x-cache-ttl, also when their "
+                "messages are consumed or purged. To free this memory now, lower x-cache-size "
+                "with change_queue or a policy: the queue then forgets its oldest ids"
+            )
+        return advice
 
     def reason_to_wait(self) -> str:
         """Why answers may be late; empty if they should not be."""
@@ -144,3 +157,8 @@ class Alarms:
         if len(names) > 1:
             return f"the nodes {', '.join(names)}: see their logs"
         return f"node {names[0]}: see its log" if names else ""
+
+
+def megabytes(count: int) -> str:
+    """A number of bytes in MB, for people."""
+    return f"{count / 1_000_000:,.1f} MB"

@@ -28,7 +28,7 @@ from librt.strings import BytesWriter, read_i64_be, write_i64_be
 from mypy_extensions import i64
 
 from amqbroker import log
-from amqbroker.message import MOVED, VOLATILE, Entry, Message
+from amqbroker.message import ENTRY_OVERHEAD_BYTES, MOVED, VOLATILE, Entry, Message
 from amqbroker.queues.dead_letters import is_marked
 from amqbroker.queues.message_ids import (
     NO_ID,
@@ -41,7 +41,7 @@ from amqbroker.queues.message_ids import (
     read_id,
 )
 from amqbroker.store.ranges import Ranges
-from amqbroker.timers import TimerTarget
+from amqbroker.timers import Timer, TimerTarget
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
@@ -54,6 +54,10 @@ DIGEST_AT: Final = 17
 RECORD_BYTES: Final = 32
 # Ids are in so many dictionaries: when a large one grows, the broker stands still meanwhile.
 PARTS: Final = 16
+# The objects of a digest and its deadline, on CPython 3.11.
+ID_OBJECTS_BYTES: Final = 80
+# A dictionary never shrinks by itself. One that takes more than this for each id is copied.
+SPARSE_BYTES: Final = 256
 # So many entries become one.
 MERGED: Final = 256
 # Ids that are forgotten at once, and the time until the next ones: if there are more already, or
@@ -105,11 +109,12 @@ class SeenIds(TimerTarget):
         "_queue",
         "_said",
         "_small",
-        "_timer_is_set",
+        "_timer",
         "_transient",
         "_unknown_types_until",
         "_wanted",
         "dropped",
+        "log_bytes",
     )
 
     def __init__(self, queue: Queue, wanted: list[str]) -> None:
@@ -142,12 +147,14 @@ class SeenIds(TimerTarget):
         self._header = b""
         self._header_id = NO_ID
         self._header_digest = b""
-        self._timer_is_set = False
+        self._timer: Timer | None = None
         self._said = False
         # The time from which a dropped duplicate is logged again.
         self._log_at = 0.0
         # Messages that were dropped, as they had come before.
         self.dropped = 0
+        # The memory of the log's entries, which the node counts with that of messages (memory.py).
+        self.log_bytes: i64 = 0
 
     def open_log(self, journal: Journal) -> None:
         """The ids of a durable queue outlive a restart."""
@@ -157,6 +164,14 @@ class SeenIds(TimerTarget):
     def count(self) -> int:
         """How many ids are remembered."""
         return sum([len(part) for part in self._known])
+
+    def index_bytes(self) -> i64:
+        """The memory that ids take besides `log_bytes`."""
+        size: i64 = 0
+        for part in [*self._known, *self._old_known]:
+            if part:
+                size += part.__sizeof__() + len(part) * ID_OBJECTS_BYTES
+        return size
 
     def entries(self) -> list[Entry]:
         """The entries of the log."""
@@ -272,8 +287,7 @@ class SeenIds(TimerTarget):
             Message(0, ADDRESS, 0, HEADER, body, is_kept), -self._queue.id, self._next_index
         )
         self._next_index += 1
-        self._queue.turn.memory.hold(entry.message)
-        self._entries.append(entry)
+        self._keep(entry)
         self._small += 1
         if self._log is not None and is_kept:
             self._log.journal.be_whole()
@@ -303,7 +317,13 @@ class SeenIds(TimerTarget):
         if self._log is not None:
             self._log.journal.replaces = False
 
+    def _keep(self, entry: Entry) -> None:
+        self._queue.turn.memory.hold(entry.message)
+        self.log_bytes += entry.message.cost + ENTRY_OVERHEAD_BYTES
+        self._entries.append(entry)
+
     def _settle(self, entry: Entry) -> None:
+        self.log_bytes -= entry.message.cost + ENTRY_OVERHEAD_BYTES
         self._queue.turn.memory.release(entry.message)
         if entry.state != VOLATILE and self._log is not None:
             self._log.settle(entry)
@@ -311,8 +331,7 @@ class SeenIds(TimerTarget):
     def restore(self, entries: list[Entry]) -> None:
         """Take over what a start has found."""
         for entry in entries:
-            self._queue.turn.memory.hold(entry.message)
-            self._entries.append(entry)
+            self._keep(entry)
             body = entry.message.body
             place: i64 = 0
             while place < len(body):
@@ -329,6 +348,7 @@ class SeenIds(TimerTarget):
     def clear(self) -> None:
         """Forget everything."""
         self.keep_old()
+        self._cancel_timer()
         for entry in self._entries:
             self._settle(entry)
         self._entries = deque()
@@ -348,8 +368,26 @@ class SeenIds(TimerTarget):
 
     def on_timer(self, kind: int, now: float) -> None:
         """Forget ids whose time is over."""
-        self._timer_is_set = False
+        self._timer = None
         self._forget_some()
+        for place, part in enumerate(self._known):
+            if part.__sizeof__() > (len(part) + 1) * SPARSE_BYTES:
+                self._known[place] = dict(part.items())
+
+    def rules_changed(self) -> None:
+        """Forget the ids that are too many by the queue's new rules."""
+        if self.count() > self._queue.rules.cache_size:
+            self._wake_in(GO_ON_S)
+
+    def _wake_in(self, wait_s: float) -> None:
+        turn = self._queue.turn
+        self._cancel_timer()
+        self._timer = turn.timers.set(turn.now + wait_s, self, 0)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._queue.turn.timers.cancel(self._timer)
+            self._timer = None
 
     def _forget_some(self) -> None:
         """Forget the oldest ids: those whose time is over, and those that are too many."""
@@ -365,12 +403,11 @@ class SeenIds(TimerTarget):
             if self._forget_first(deadline):
                 surplus -= 1
             left -= 1
-        if self._entries and not self._timer_is_set:
-            self._timer_is_set = True
-            turn = self._queue.turn
+        if self._entries and left == 0:
+            self._wake_in(GO_ON_S)
+        elif self._entries and self._timer is None:
             wait_ms = read_i64_be(self._entries[0].message.body, self._place) - wall_ms
-            wait_s = GO_ON_S if left == 0 else max(float(wait_ms) / 1000, FORGET_S)
-            turn.timers.set(turn.now + wait_s, self, 0)
+            self._wake_in(max(float(wait_ms) / 1000, FORGET_S))
 
     def _forget_first(self, deadline: i64) -> bool:
         """Forget the oldest record; whether its id is forgotten, too."""

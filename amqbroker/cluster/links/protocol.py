@@ -18,7 +18,7 @@ STUCK: Final = 7  # nothing: the controller cannot write the register, and must
 MISSES: Final = 11  # {member that the sender does not hear}
 REGISTER: Final = 12  # version, register: the receiver may not reach ZooKeeper
 ASK_TIME: Final = 13  # member → controller: number of the question. Older nodes do not answer
-TIME: Final = 14  # that number, time of day (membership/clock.py)
+TIME: Final = 14  # that number, time of day
 
 # Definitions (definitions/commit.py).
 CHANGE: Final = 3  # controller → member: version before it, version, whether these are all, changes
