@@ -209,6 +209,22 @@ class MirroredQueues:
         queue = self._broker.queues_by_id.get(queue_id)
         return None if queue is None or self._follows.get(queue_id) != node else queue.seen
 
+    def on_withdrawn(self, node: str, unpacker: Unpacker) -> None:
+        """Drop messages that the leader may never have had, together with their ids."""
+        queue_id = unpacker.number()
+        copy = self._copy(node, queue_id, unpacker.number())
+        seen = self._seen(node, queue_id)
+        if copy is None or seen is None:
+            return
+        ranges: list[tuple[int, int]] = []
+        while unpacker.has_more():
+            first = unpacker.number()
+            ranges.append((first, unpacker.number()))
+        # The leader has not begun to tell its ids yet.
+        seen.keep_old()
+        copy.withdraw(ranges)
+        seen.begin_anew()
+
     def on_settled(self, node: str, unpacker: Unpacker) -> None:
         """Drop messages that are settled."""
         queue_id = unpacker.number()
@@ -286,5 +302,8 @@ def _is_settling(queue: Queue) -> bool:
     is_settling = False
     for line in queue.lines():
         attach(line, None).close_gap()
-        is_settling = is_settling or (line.log is not None and line.log.has_ranges())
+        log = line.log
+        if log is not None and not is_settling:
+            is_withdrawing = any(entry.queue_id == line.id for entry in log.journal.replaced)
+            is_settling = is_withdrawing or log.has_ranges()
     return is_settling
