@@ -35,3 +35,10 @@ def release_of(version: str) -> int:
 def release_for(names: Iterable[str]) -> int:
     """The first release that knows all of these; 0 if all do."""
     return max([SINCE.get(name.removeprefix("x-"), 0) for name in names], default=0)
+
+
+def release_for_argument(name: str, value: object) -> int:
+    """The first release that knows this argument of a queue with this value; 0 if all do."""
+    if name == "x-deduplication-header" and isinstance(value, list):
+        return 4
+    return release_for([name])

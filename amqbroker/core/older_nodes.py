@@ -14,7 +14,7 @@ from amqbroker.core import definitions
 from amqbroker.core.definitions import NEEDS, KeyReader
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import Table
-from amqbroker.releases import release_for
+from amqbroker.releases import release_for, release_for_argument
 from amqbroker.wire.tables import decode_table
 
 if TYPE_CHECKING:
@@ -34,8 +34,7 @@ def first_refused(others: Others | None, names: Iterable[str]) -> tuple[str, str
     """The first of these (releases.py) that a node of the cluster may not know, and why; two empty
     texts if all do."""
     for name in names:
-        release = release_for([name])
-        reason = others.lacks_release(release) if others is not None and release > 0 else ""
+        reason = _lacks(others, release_for([name]))
         if reason:
             return name, reason
     return "", ""
@@ -43,11 +42,16 @@ def first_refused(others: Others | None, names: Iterable[str]) -> tuple[str, str
 
 def check_arguments(others: Others | None, resource: str, arguments: Table) -> None:
     """Raise 406 for an argument of a queue that a node of the cluster may not know."""
-    name, reason = first_refused(others, arguments)
-    if reason:
-        raise precondition_failed(
-            f"invalid arg '{name}' for {resource}: {reason}", f"{resource}: {name}: {reason}"
-        )
+    for name, value in arguments.items():
+        reason = _lacks(others, release_for_argument(name, value))
+        if reason:
+            raise precondition_failed(
+                f"invalid arg '{name}' for {resource}: {reason}", f"{resource}: {name}: {reason}"
+            )
+
+
+def _lacks(others: Others | None, release: int) -> str:
+    return others.lacks_release(release) if others is not None and release > 0 else ""
 
 
 def first_unknown(found: Iterable[tuple[bytes, bytes]], release: int) -> str:

@@ -39,8 +39,7 @@ def read_queue(broker: Broker, name: str, table: Table, durable: bool = True) ->
         _number(table.get("owner", 0)),
         settings.arguments,
     )
-    queue.declared = settings.declared
-    queue.consumers.pause(settings.is_paused)
+    queue.set_settings(settings)
     queue.leader = str(table.get("leader", ""))
     queue.placement = read_placement(queue.leader, table.get("mirrors"))
     return queue

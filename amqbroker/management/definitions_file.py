@@ -50,6 +50,10 @@ OPERATOR_POLICY: Final = "operator_policy"
 VHOST_LIMITS: Final = "vhost-limits"
 LIMITS_NAME: Final = "limits"
 
+PRODUCT: Final = "amqbroker"
+# The arguments that a queue had before `change_queue`. RabbitMQ ignores this field.
+EARLIER_ARGUMENTS: Final = "amqbroker_earlier_arguments"
+
 # Of a hash that RabbitMQ does not know, and what stands in its place.
 OWN_HASH: Final = "amqbroker_password_hash"
 DEFAULT_ALGORITHM: Final = "rabbit_password_hashing_sha256"
@@ -98,7 +102,7 @@ def head(broker: Broker, version: str) -> Item:
     return {
         "rabbit_version": like,
         "rabbitmq_version": like,
-        "product_name": "amqbroker",
+        "product_name": PRODUCT,
         "product_version": version,
     }
 
@@ -197,17 +201,7 @@ def _topology(vhost: VirtualHost) -> Iterator[tuple[str, Item]]:
             )
     for queue in list(vhost.queues.values()):
         if _is_shared(queue):
-            yield (
-                "queues",
-                {
-                    "name": queue.name,
-                    "vhost": vhost.name,
-                    "type": queue_type(queue.arguments),
-                    "durable": queue.durable,
-                    "auto_delete": queue.auto_delete,
-                    "arguments": table_to_json(queue.arguments),
-                },
-            )
+            yield "queues", _queue(vhost, queue)
     for exchange in list(vhost.exchanges.values()):
         for binding in exchange.bindings():
             destination = binding.destination
@@ -224,6 +218,21 @@ def _topology(vhost: VirtualHost) -> Iterator[tuple[str, Item]]:
                         "arguments": table_to_json(binding.arguments),
                     },
                 )
+
+
+def _queue(vhost: VirtualHost, queue: Queue) -> Item:
+    item: Item = {
+        "name": queue.name,
+        "vhost": vhost.name,
+        "type": queue_type(queue.arguments),
+        "durable": queue.durable,
+        "auto_delete": queue.auto_delete,
+        "arguments": table_to_json(queue.arguments),
+    }
+    earlier = queue.settings().earlier()
+    if earlier:
+        item[EARLIER_ARGUMENTS] = [table_to_json(arguments) for arguments in earlier]
+    return item
 
 
 def _is_shared(queue: Queue) -> bool:

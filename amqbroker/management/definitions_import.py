@@ -21,7 +21,7 @@ from typing import Final, final
 
 from amqbroker.core.broker import Broker
 from amqbroker.errors import AmqpError
-from amqbroker.management.definitions_file import OWN_HASH, SECTIONS
+from amqbroker.management.definitions_file import EARLIER_ARGUMENTS, OWN_HASH, PRODUCT, SECTIONS
 from amqbroker.management.definitions_plan import Plan
 from amqbroker.management.definitions_rules import Rules
 from amqbroker.management.definitions_topology import Topology
@@ -61,7 +61,7 @@ MORE_KEYS: Final[dict[str, tuple[str, ...]]] = {
     "global_parameters": ("value",),
     "policies": ("pattern", "apply-to", "priority", "definition"),
     "exchanges": ("type", "durable", "auto_delete", "internal", "arguments"),
-    "queues": ("type", "durable", "auto_delete", "arguments"),
+    "queues": ("type", "durable", "auto_delete", "arguments", EARLIER_ARGUMENTS),
     "bindings": (),
 }
 # What is there stays as it is, and so does what comes first.
@@ -105,6 +105,8 @@ class DefinitionsImport:
         if not isinstance(document, dict):
             self.problems.append("definitions are a JSON object with lists such as queues")
             return
+        has_version = "rabbit_version" in document or "rabbitmq_version" in document
+        self._plan.is_from_rabbitmq = has_version and document.get("product_name") != PRODUCT
         for name in document:
             if name not in SECTIONS and name not in PASSED_OVER:
                 self.notes.append(f"{name}: no such definitions are known; left out")

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Final, final
 
 from amqbroker.queues.arguments import flag
+from amqbroker.queues.rules import CACHE_TTL_MS
 
 # What decides which messages a queue has. As arguments, they begin with `x-`.
 DECIDING: Final = (
@@ -56,3 +57,12 @@ def differences(there: Mapping[str, object], wanted: Mapping[str, object]) -> li
         for key in _DECIDING_KEYS
         if there.get(key) != wanted.get(key)
     ]
+
+
+def ids_stay_longer(arguments: Mapping[str, object]) -> str:
+    """The reason for a queue that was deduplicated by RabbitMQ's plug-in."""
+    return (
+        "RabbitMQ's deduplication plug-in forgets an id when its message leaves the queue, but "
+        f"here the id is remembered for {arguments.get('x-cache-ttl', CACHE_TTL_MS)} ms "
+        "(x-cache-ttl), and later messages with it are dropped"
+    )

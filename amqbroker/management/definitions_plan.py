@@ -29,6 +29,8 @@ class Plan:
         """The default virtual host is that of everything which names none."""
         self.broker = broker
         self.default_vhost = default_vhost
+        # Whether RabbitMQ wrote the document: some settings mean something else there.
+        self.is_from_rabbitmq = False
         self.problems: list[str] = []
         self.notes: list[str] = []
         self.losses = Losses()

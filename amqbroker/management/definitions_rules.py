@@ -266,7 +266,8 @@ class Rules:
                 hint = did_you_mean(key, (*SETTINGS, *MIRRORING))
                 what = f"{key} of policy '{name}' is not known; it has no effect{hint}"
                 self._plan.note(reader, what)
-            if key in DECIDING:
+            # The second one is the name of RabbitMQ's plug-in for this setting.
+            if key in DECIDING or key == "x-message-deduplication":
                 lacking.append(key)
         error = definition_error(known, operator) if known or not definition else None
         if error is not None:

@@ -17,11 +17,12 @@ from amqbroker.core.names import exchange_resource, queue_resource
 from amqbroker.core.new_queues import add_queue_type
 from amqbroker.core.older_nodes import check_arguments
 from amqbroker.core.partitions import PARTITION_OF, make_partitions, partition_names
+from amqbroker.core.settings_changes import change_settings
 from amqbroker.errors import AmqpError
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE, EXCHANGE_TYPES, make_exchange
-from amqbroker.management.definitions_file import PREDECLARED_NAMES
-from amqbroker.management.definitions_losses import DECIDING, differences
+from amqbroker.management.definitions_file import EARLIER_ARGUMENTS, PREDECLARED_NAMES
+from amqbroker.management.definitions_losses import DECIDING, differences, ids_stay_longer
 from amqbroker.management.definitions_plan import RESERVED, Plan
 from amqbroker.management.reading import Reader
 from amqbroker.queues.arguments import (
@@ -37,6 +38,7 @@ from amqbroker.queues.arguments import (
     refused_value,
     same_value,
 )
+from amqbroker.queues.settings import Settings
 from amqbroker.spelling import did_you_mean
 
 QUEUE_TYPES: Final = (CLASSIC, QUORUM)
@@ -121,12 +123,16 @@ class Topology:
             plan.losses.add(resource, f"it is left out, as the type '{kind}' is not known")
             return
         self._check_arguments(reader, resource, durable, auto_delete, arguments)
+        earlier = self._earlier_arguments(reader)
+        if plan.is_from_rabbitmq and arguments.get("x-message-deduplication") is True:
+            plan.losses.add(resource, ids_stay_longer(arguments))
         plan.queues[(vhost, name)] = kind
         found = self._broker.vhosts.get(vhost)
         there = None if found is None else found.queues.get(name)
         if there is None:
             self._added[vhost] = self._added.get(vhost, 0) + 1
-            made = partial(_add_queue, self._broker, vhost, name, durable, auto_delete, arguments)
+            settings = Settings(arguments, history=tuple(earlier))
+            made = partial(_add_queue, self._broker, vhost, name, durable, auto_delete, settings)
             plan.will(reader, made)
         elif (there.durable, there.auto_delete) != (durable, auto_delete) or not same_value(
             there.arguments, arguments
@@ -135,6 +141,15 @@ class Topology:
             old = {**there.arguments, "type": queue_type(there.arguments), "durable": there.durable}
             for difference in differences(old, {**arguments, "type": kind, "durable": durable}):
                 plan.losses.add(resource, difference)
+
+    def _earlier_arguments(self, reader: Reader) -> list[Table]:
+        """The arguments with which applications may still declare a queue."""
+        earlier = reader.field_tables(EARLIER_ARGUMENTS)
+        for place, arguments in enumerate(earlier):
+            kind = arguments.get("x-queue-type", CLASSIC)
+            if kind not in QUEUE_TYPES:
+                reader.wrong(f"{EARLIER_ARGUMENTS}[{place}]", refused_value("x-queue-type", kind))
+        return earlier
 
     def _check_arguments(
         self, reader: Reader, resource: str, durable: bool, auto_delete: bool, arguments: Table
@@ -243,12 +258,15 @@ def _make_partitions(broker: Broker, vhost: str, name: str) -> int:
 
 
 def _add_queue(
-    broker: Broker, vhost: str, name: str, durable: bool, auto_delete: bool, arguments: Table
+    broker: Broker, vhost: str, name: str, durable: bool, auto_delete: bool, settings: Settings
 ) -> int:
     found = broker.vhosts[vhost]
     if name in found.queues:
         return 0
-    return broker.create_queue(found, name, durable, auto_delete, 0, arguments)[1]
+    queue, position = broker.create_queue(found, name, durable, auto_delete, 0, settings.arguments)
+    if settings.history:
+        position = max(position, change_settings(broker, queue, settings))
+    return position
 
 
 def _bind(broker: Broker, vhost: str, source: str, binding: Binding) -> int:

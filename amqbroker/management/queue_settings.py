@@ -34,7 +34,7 @@ def pause_queue(broker: Broker, vhost: str, name: str, is_paused: bool) -> int:
     if is_paused != before.is_paused:
         state = "paused: its consumers get nothing until resume_queue" if is_paused else "resumed"
         _report(broker, queue, f"is {state}")
-    settings = Settings(before.arguments, before.declared, is_paused)
+    settings = Settings(before.arguments, before.declared, is_paused, before.history)
     return int(change_settings(broker, queue, settings))
 
 
@@ -50,11 +50,8 @@ def change_queue(
     _check(broker, user, queue, arguments)
     if same_value(arguments, before.arguments):
         return int(change_settings(broker, queue, before))
-    declared = before.arguments if before.declared is None else before.declared
     _report(broker, queue, f"has other arguments: {arguments}, before {before.arguments}")
-    is_as_declared = same_value(arguments, declared)
-    settings = Settings(arguments, None if is_as_declared else declared, before.is_paused)
-    return int(change_settings(broker, queue, settings))
+    return int(change_settings(broker, queue, before.with_arguments(arguments)))
 
 
 def _changed(resource: str, before: Table, changes: Mapping[str, object]) -> Table:

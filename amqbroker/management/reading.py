@@ -105,6 +105,16 @@ class Reader:
             return []
         return [word for word in value if word]
 
+    def field_tables(self, key: str) -> list[Table]:
+        """A list of arguments; an empty one by default."""
+        value = self.item.get(key, [])
+        if not isinstance(value, list):
+            self.wrong(key, "a list of objects is needed")
+            return []
+        items = {f"{key}[{place}]": each for place, each in enumerate(value)}
+        reader = Reader(items, self.path, self.problems)
+        return [reader.field_table(name) for name in items]
+
     def field_table(self, key: str) -> Table:
         """Arguments: an object whose values can be AMQP's. As in RabbitMQ, an empty list will do:
         languages whose tables are lists write that."""

@@ -37,6 +37,8 @@ DEDUPLICATION: Final = (
     "x-cache-ttl",
     "x-cache-size",
 )
+# So many headers can make up the id of a message.
+ID_HEADERS_MAX: Final = 16
 # The smallest and the largest number of an argument.
 RANGES: Final = {"x-cache-ttl": (1_000, 604_800_000), "x-cache-size": (1, 10_000_000)}
 # Which header has the key of a message's group, and how many messages of a group are out at once
@@ -171,7 +173,7 @@ VALUES: Final[dict[str, str]] = {
     "x-cache-ttl": "a whole number of milliseconds from 1000 to 604800000",
     "x-consumer-timeout": _TIME,
     "x-dead-letter-routing-key": _TEXT,
-    "x-deduplication-header": _TEXT,
+    "x-deduplication-header": f"the name of a header, or a list of 1 to {ID_HEADERS_MAX} names",
     "x-delivery-limit": "a whole number from -1",
     "x-expires": _TIME,
     "x-max-priority": "a whole number from 0 to 255",
@@ -286,12 +288,19 @@ def reason_against(key: str, value: object, arguments: Table) -> str:
             reason = f"{{value_out_of_range,{value}}}"
         return reason
     if key == "x-deduplication-header":
-        return "" if isinstance(value, str) else _unacceptable(value)
+        return "" if isinstance(value, str) or _are_names(value) else _unacceptable(value)
     if key in ("x-single-active-consumer", "x-message-deduplication"):
         return "" if isinstance(value, bool) else _unacceptable(value)
     if key == "x-queue-type":
         return _choice(value, (CLASSIC, QUORUM), f"\"unsupported queue type '{value}'\"")
     return ""
+
+
+def _are_names(value: object) -> bool:
+    """Whether this is a list of the headers that make up an id."""
+    if not isinstance(value, list) or not 1 <= len(value) <= ID_HEADERS_MAX:
+        return False
+    return all(isinstance(name, str) and name != "" for name in value)
 
 
 def _retry_error(key: str, value: object, arguments: Table) -> str:

@@ -63,3 +63,20 @@ def test_an_old_node_is_not_let_in_while_a_queue_needs_a_newer_one(away_s):
     ch.delete_queue("q")
     run_version(cluster, "b", "0.2.0")
     assert set(cluster.register.members) == set("abc")
+
+
+def test_several_headers_make_an_id_only_when_all_nodes_know_that():
+    cluster = MemoryCluster()
+    run_version(cluster, "b", "0.3.0")
+    one = {"x-message-deduplication": True, "x-deduplication-header": "id"}
+    several = {**one, "x-deduplication-header": ["id", "retries"]}
+    channel(cluster, "a").declare_queue("one", durable=True, arguments=one)
+    refusal = (
+        "PRECONDITION_FAILED - invalid arg 'x-deduplication-header' for queue 'q' in vhost '/': "
+        "node 'node-b' runs the older version 0.3.0"
+    )
+    declare = commands.Queue.Declare(queue="q", durable=True, arguments=several)
+    channel(cluster, "a").fails(declare, 406, refusal)
+    run_version(cluster, "b", "0.4.0")
+    channel(cluster, "a").declare_queue("q", durable=True, arguments=several)
+    assert queue(cluster, "b").settings().table()["needs"] == 4

@@ -62,3 +62,27 @@ def test_an_existing_policy_decides_before_an_imported_one() -> None:
         "queues to come that policy 'losing' in vhost '/' is for: dead-letter-exchange has no "
         "effect"
     ]
+
+
+def test_queues_of_the_deduplication_plug_in_are_named() -> None:
+    """An export of this broker means what it says."""
+    queues = [
+        {"name": name, "vhost": "/", "arguments": {"x-message-deduplication": name == "on"}}
+        for name in ("on", "off")
+    ]
+    document = {"rabbit_version": "3.13.7", "queues": queues}
+    assert losses(done(House(), document)) == [
+        "queue 'on' in vhost '/': RabbitMQ's deduplication plug-in forgets an id when its message "
+        "leaves the queue, but here the id is remembered for 300000 ms (x-cache-ttl), and later "
+        "messages with it are dropped"
+    ]
+    assert losses(done(House(), {**document, "product_name": "amqbroker"})) == []
+
+
+def test_a_policy_of_the_deduplication_plug_in_is_named() -> None:
+    definition = {"x-message-deduplication": True}
+    policy = {"vhost": "/", "name": "p", "pattern": "q", "definition": definition}
+    work = done(House(), {"queues": [{"name": "q", "vhost": "/"}], "policies": [policy]})
+    assert losses(work) == [
+        "queue 'q' in vhost '/': x-message-deduplication of policy 'p' has no effect"
+    ]

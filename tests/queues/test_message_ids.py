@@ -4,7 +4,7 @@ import struct
 from hashlib import blake2b
 
 import pytest
-from pamqp.commands import Basic
+from pamqp.commands import Basic, Queue
 
 from amqbroker.message import Message
 from amqbroker.queues.message_ids import NUMBER_TYPES, other_widths
@@ -116,3 +116,28 @@ def test_dropped_duplicates_are_logged_once_a_minute(ch, house):
         assert len(lines) == (second > 1) + (second > 61)
     assert "queue 'q' in vhost '/' dropped a duplicate (61 so far)" in lines[1]
     assert f"the same '{HEADER}' less than 600000 ms ago" in lines[1]
+
+
+def test_several_headers_make_one_id(ch, house):
+    """Celery's retry has the id of its task, and counts up another header."""
+    declare(ch, **{HEADER: ["id", "retries"]})
+    for round_ in range(2):
+        for task, retries in (("a", 0), ("a", 1), ("b", 0), (0, "a"), ("a", 1)):
+            properties = Basic.Properties(headers={"retries": retries, "id": task}, delivery_mode=2)
+            ch.publish(key="q", properties=properties)
+        assert len(ch.get_bodies("q")) == (0 if round_ else 4)
+        house.restart(clean=True)
+        ch = house.channel()
+
+
+@pytest.mark.parametrize("headers", [{"retries": 0}, {"id": None, "retries": 0}, {"id": "a"}])
+def test_a_message_that_lacks_one_of_several_headers_has_no_id(ch, headers):
+    declare(ch, **{HEADER: ["id", "retries"]})
+    for _ in range(2):
+        ch.publish(key="q", headers=headers)
+    assert len(ch.get_bodies("q")) == 2
+
+
+@pytest.mark.parametrize("names", [[], ["id", ""], ["id", 1], ["id"] * 17])
+def test_a_list_of_headers_has_1_to_16_names(ch, names):
+    ch.fails(Queue.Declare(queue="q", arguments={HEADER: names}), 406)

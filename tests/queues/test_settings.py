@@ -2,7 +2,7 @@
 
 import pytest
 
-from amqbroker.queues.settings import Settings, read_settings
+from amqbroker.queues.settings import HISTORY_MAX, Settings, read_settings
 from amqbroker.releases import SINCE
 
 
@@ -49,3 +49,10 @@ def test_an_argument_that_an_earlier_release_ignored_has_no_effect():
 )
 def test_a_definition_says_which_release_it_needs(settings, needs):
     assert settings.table().get("needs") == needs
+
+
+def test_the_history_keeps_the_first_arguments_and_the_latest_ones():
+    settings = Settings({"n": 0}, history=tuple({"n": n} for n in range(1, HISTORY_MAX + 1)))
+    settings = settings.with_arguments({"n": -1}).with_arguments({"n": -2})
+    assert [each["n"] for each in settings.earlier()] == [0, *range(2, HISTORY_MAX + 1), -1]
+    assert read_settings(settings.table()).is_same(settings)
