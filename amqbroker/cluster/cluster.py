@@ -17,7 +17,8 @@ from amqbroker.cluster.definitions.surroundings import Surroundings
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packets import Packet
-from amqbroker.cluster.links.packing import Packer, Unpacker
+from amqbroker.cluster.links.packing import Packer, Unpacker, packed
+from amqbroker.cluster.membership.clock import ClockComparison
 from amqbroker.cluster.membership.election import SILENT_S
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member, Register, RegisterError, decode
@@ -37,6 +38,10 @@ FORGOTTEN: Final = (
 )
 # Clocks that differ by more are worth a line.
 CLOCK_OFF_S: Final = 5.0
+# The first release that answers ASK_TIME.
+TELLS_TIME_SINCE: Final = 4
+# The messages about the cluster itself that have higher numbers than ASK_DELETE.
+OWN_KINDS: Final = (protocol.MISSES, protocol.REGISTER, protocol.ASK_TIME, protocol.TIME)
 
 
 @final
@@ -68,6 +73,7 @@ class Cluster:
         self._surroundings = surroundings
         # The members that this node does not hear, as it has told.
         self._missed: frozenset[str] = frozenset()
+        self._clock = ClockComparison()
 
     def is_empty(self) -> bool:
         """Whether this node has no definitions at all."""
@@ -201,7 +207,7 @@ class Cluster:
         is_awaited = False
         for kind, body in packet.messages:
             is_awaited = is_awaited or kind in protocol.AWAITED
-            if kind < protocol.ASK_DELETE or kind in (protocol.MISSES, protocol.REGISTER):
+            if kind < protocol.ASK_DELETE or kind in OWN_KINDS:
                 self._hear(link, kind, Unpacker(body), now)
             elif link.is_greeted:
                 self._surroundings.received(link.id, kind, body)
@@ -230,6 +236,11 @@ class Cluster:
             self._on_misses(link.id, unpacker)
         elif kind == protocol.REGISTER:
             self._on_register(unpacker, now)
+        elif kind == protocol.ASK_TIME:
+            wall_ms = round(self._surroundings.wall() * 1000)
+            link.send(protocol.TIME, packed(unpacker.number(), wall_ms))
+        elif kind == protocol.TIME and link.id == self.nodes.follows:
+            self._on_time(unpacker)
         elif kind == protocol.STUCK and link.id == self.nodes.follows:
             self.election.controller_is_stuck = True
 
@@ -313,9 +324,10 @@ class Cluster:
             neighbour.former_ids.append(unpacker.text())
         link.is_greeted = True
         if link.id == self.nodes.follows:
-            self._agree_on_time(name, wall_s)
+            self._agree_on_time(name, version, wall_s)
             # It may have become the controller since it heard of this node.
             self._greet(link.id)
+            self._ask_time()
         if is_new_life and self.nodes.is_controller:
             self._surroundings.member_left(link.id)
         self.commits.greeted(link, stored, applied)
@@ -362,10 +374,15 @@ class Cluster:
             self._refused[link.id] = why
             self._surroundings.log(30, f"another node was refused: {why}")
 
-    def _agree_on_time(self, name: str, wall_s: float) -> None:
-        """Take over the controller's time of day: messages expire by it on all nodes."""
+    def _agree_on_time(self, name: str, version: str, wall_s: float) -> None:
+        """Take over the time of day in the controller's greeting: messages expire by it on all
+        nodes. If it is a little behind, the greeting may only have been late: a question tells."""
         off = wall_s - self._surroundings.wall()
-        self._surroundings.set_wall(wall_s)
+        tells_time = release_of(version) >= TELLS_TIME_SINCE
+        if tells_time:
+            self._clock.begin()
+        if not tells_time or not -SILENT_S <= off <= 0:
+            self._surroundings.set_wall(wall_s)
         if abs(off) > CLOCK_OFF_S:
             self._surroundings.log(
                 30,
@@ -374,12 +391,25 @@ class Cluster:
                 "clocks of all nodes",
             )
 
+    def _ask_time(self) -> None:
+        link = self.nodes.link_to(self.nodes.follows)
+        if link is not None and self._clock.is_due():
+            link.send(protocol.ASK_TIME, packed(self._clock.ask(self._surroundings.wall())))
+
+    def _on_time(self, unpacker: Unpacker) -> None:
+        number, controller_s = unpacker.number(), unpacker.number() / 1000
+        own_s = self._surroundings.wall()
+        correction_s = self._clock.correction_s(number, controller_s, own_s)
+        if correction_s != 0:
+            self._surroundings.set_wall(own_s + correction_s)
+
     # The turn.
 
     def tick(self, now: float) -> None:
         """Do what is due: choose members and the controller, and tell who is silent."""
         self.election.lacks_definitions = self.commits.log.known().is_same(NONE)
         self.election.tick(now, self.commits.ready())
+        self._ask_time()
         missed = self.election.missed(now)
         if missed != self._missed:
             self._missed = missed
