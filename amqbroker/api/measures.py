@@ -9,11 +9,14 @@ from collections.abc import Callable
 from typing import Final, final
 
 from amqbroker.api.words import Item
+from amqbroker.management.state_columns import AGES, BYTES, COUNTS, STATE_COLUMNS
 from amqbroker.queues.discard import REASONS
+from amqbroker.queues.states import BLOCKED, DEAD_LETTERING, DELAYED, UNACKNOWLEDGED
 
 GAUGE: Final = "gauge"
 COUNTER: Final = "counter"
-OLDEST: Final = "queue_oldest_message_seconds"
+# Metrics that begin like this are ages. Of several queues the largest counts, not the sum.
+OLDEST: Final = "queue_oldest_"
 
 Value = Callable[[Item], float]
 
@@ -45,14 +48,29 @@ _DELIVERED: Final = "queue_delivery_metrics"
 _CHANNEL: Final = "channel_metrics"
 _CONNECTION: Final = "connection_coarse_metrics"
 
+
+def _of_state(state: str, word: str, which: str) -> tuple[Measure, ...]:
+    """Count, bytes and age of the messages in a state, which the metrics' names call `word`."""
+    name, age = f"queue_messages_{word}", f"{OLDEST}{word}_message_seconds"
+    return (
+        Measure(_COARSE, name, GAUGE, f"Messages {which}", _count(COUNTS[state])),
+        Measure(_QUEUE, f"{name}_bytes", GAUGE, f"Bytes of messages {which}", _count(BYTES[state])),
+        Measure(_QUEUE, age, GAUGE, f"Age of the oldest message {which}", _count(AGES[state])),
+    )
+
+
 QUEUES: Final = (
     Measure(_COARSE, "queue_messages_ready", GAUGE, "Messages ready", _count("messages_ready")),
+    *_of_state(UNACKNOWLEDGED, "unacked", "delivered and not yet acknowledged"),
+    *_of_state(BLOCKED, BLOCKED, "waiting for their group"),
+    *_of_state(DELAYED, DELAYED, "waiting for a retry"),
+    *_of_state(DEAD_LETTERING, DEAD_LETTERING, "being dead-lettered"),
     Measure(
         _COARSE,
-        "queue_messages_unacked",
+        "queue_messages_without_consumer",
         GAUGE,
-        "Messages delivered and not yet acknowledged",
-        _count("messages_unacknowledged"),
+        "Messages ready in a queue that has no consumer",
+        lambda row: 0 if row["consumers"] else row["messages_ready"],
     ),
     Measure(_COARSE, "queue_messages", GAUGE, "Messages in all", _count("messages")),
     Measure(
@@ -94,7 +112,7 @@ QUEUES: Final = (
     ),
     Measure(
         _QUEUE,
-        OLDEST,
+        f"{OLDEST}message_seconds",
         GAUGE,
         "For how long the oldest ready message has waited",
         _count("oldest_message_s"),
@@ -240,7 +258,7 @@ KINDS: Final = (
 # What a list needs for the metrics of its rows.
 COLUMNS: Final = {
     "list_queues": (
-        *("name", "vhost", "messages_ready", "messages_unacknowledged", "messages", "consumers"),
+        *("name", "vhost", "messages_ready", "messages", "consumers", *STATE_COLUMNS),
         *("memory", "messages_ram", "messages_paged_out", "message_bytes", "oldest_message_s"),
         *("consumer_utilisation", "message_stats"),
     ),
@@ -305,6 +323,14 @@ NODE: Final = (
     ("consumers", GAUGE, "Consumers currently connected", _count("consumers")),
     ("queues", GAUGE, "Queues that this node leads", _count("queues_led")),
     ("queue_copies_behind", GAUGE, "Copies that lack messages", _count("copies_behind")),
+    ("journal_failed", GAUGE, "1 if the node needs a restart", lambda facts: bool(facts["fault"])),
+    ("unreachable_cluster_peers_count", GAUGE, "Nodes out of reach", _count("nodes_unreachable")),
+    (
+        "zookeeper_unreachable",
+        GAUGE,
+        "1 if the node is in a cluster and cannot use ZooKeeper",
+        _count("zookeeper_unreachable"),
+    ),
     ("global_publishers", GAUGE, "Channels that have published", _count("publishers")),
     ("global_consumers", GAUGE, "Consumers currently connected", _count("consumers")),
     ("alarms_memory_used_watermark", GAUGE, "1 if there is a memory alarm", _count("memory_alarm")),

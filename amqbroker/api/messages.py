@@ -19,6 +19,8 @@ from amqbroker.api.topology import exchange_name
 from amqbroker.api.words import Answer, ApiError, Item, Later, Request, bad_request, not_found
 from amqbroker.auth.users import User
 from amqbroker.core.broker import Broker
+from amqbroker.management.state_columns import COUNTS
+from amqbroker.queues.states import BLOCKED, READY
 from amqbroker.server.leases import WAIT_S_MAX
 from amqbroker.sessions.publish_limits import may_publish
 
@@ -110,6 +112,10 @@ async def get(api: Api, request: Request) -> Answer | Later:
         asked.must_have("return_after_s")
     elif asked.has("return_after_s"):
         raise bad_request(f"return_after_s is for the ackmode {MANUAL}")
+    if asked.text("state"):
+        if ack_mode != LOOK:
+            raise bad_request(f"state is for the ackmode {LOOK}")
+        given["state"] = asked.text("state")
     wait_s = asked.number("wait_s", 0)
     if ack_mode == LOOK:
         if not 0 <= wait_s <= WAIT_S_MAX:
@@ -161,10 +167,13 @@ async def _messages(
     api: Api, given: Item, rows: list[Item], outcome: str | None, encoding: str
 ) -> Answer:
     """Messages, each with the number of those that are behind it."""
-    left = await api.rows(
-        "list_queues", columns=["messages_ready"], vhost=given["vhost"], name=given["name"]
-    )
-    count = sum(row["messages_ready"] for row in left)
+    state = given.get("state", "")
+    column = COUNTS.get(state, "messages_ready")
+    columns = [column, COUNTS[BLOCKED]] if state == READY else [column]
+    left = await api.rows("list_queues", columns=columns, vhost=given["vhost"], name=given["name"])
+    count = sum(row[column] for row in left)
+    if state == READY:
+        count -= sum(row[COUNTS[BLOCKED]] for row in left)
     if outcome != "requeue":
         count += len(rows)
     return Answer([_shown(row, count - place, encoding) for place, row in enumerate(rows, 1)])

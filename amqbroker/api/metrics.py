@@ -175,7 +175,8 @@ class Metrics:
                 for place, each in enumerate(measures):
                     value = each.value(row)
                     whole = wholes[place]
-                    wholes[place] = max(whole, value) if each.name == OLDEST else whole + value
+                    is_age = each.name.startswith(OLDEST)
+                    wholes[place] = max(whole, value) if is_age else whole + value
 
             await self._api.pace.all(map(add, rows))
             for each, whole in zip(measures, wholes, strict=True):

@@ -27,8 +27,10 @@ from amqbroker.api.samples import (
     part,
     stats,
     together,
+    vhost_totals,
     wanted,
     with_minutes,
+    with_totals,
 )
 from amqbroker.api.words import (
     Answer,
@@ -188,10 +190,9 @@ async def overview(api: Api, request: Request) -> Answer:
     if sees_all:
         for name in ("messages_ready", "messages_unacknowledged"):
             sizes[name] = _sum(nodes, name)
-        # Nodes of version 0.2 have none that wait for another attempt.
-        delayed = sum(facts.get("messages_delayed", 0) for facts in nodes.values())
-        sizes["messages"] = sizes["messages_ready"] + sizes["messages_unacknowledged"] + delayed
-    found["queue_totals"] = sizes
+        sizes["messages"] = sizes["messages_ready"] + sizes["messages_unacknowledged"]
+    totals = list(nodes.values()) if sees_all else vhost_totals(nodes.values(), own)
+    found["queue_totals"] = with_totals(sizes, totals)
     if minutes:
         _look_far_back(request, nodes, found)
     return Answer(with_columns(found, request))

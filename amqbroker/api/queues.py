@@ -16,6 +16,7 @@ from amqbroker.api.samples import details, span, with_samples
 from amqbroker.api.topology import consumer_details, shown
 from amqbroker.api.words import Answer, Item, Request, bad_request, created, done, not_found
 from amqbroker.management.down_queues import DOWN, FIGURES
+from amqbroker.management.state_columns import COUNTS, STATE_COLUMNS
 from amqbroker.sessions.access import locked
 from amqbroker.traffic import SAMPLE_S
 
@@ -28,20 +29,22 @@ QUEUE: Final = (
     *BASIC,
     *("policy", "operator_policy", "effective_policy_definition", "messages_ram"),
     *("messages_paged_out", "message_bytes", "message_bytes_ram", "memory", "consumers"),
-    *("messages_delayed", "messages_grouped", "deduplicated", "exclusive_consumer_tag"),
+    *(name for name in STATE_COLUMNS if name not in BASIC),
+    *("messages_grouped", "deduplicated", "exclusive_consumer_tag"),
     *("single_active_consumer_tag", "message_stats", "messages_details", "messages_ready_details"),
     *("messages_unacknowledged_details", "oldest_message_s"),
     *("consumer_capacity", "consumer_utilisation"),
 )
-UNACKNOWLEDGED: Final = 100
-UNACKNOWLEDGED_MAX: Final = 1000
+# Unacknowledged messages, or blocked groups.
+LISTED: Final = 100
+LISTED_MAX: Final = 1000
 # A list can be narrowed to queues that have one value here.
 FILTERS: Final = ("type", "state")
 # By these paths of an item a page is sorted quickly. Each is a column of `list_queues`.
 QUICK: Final = {
     "": "vhost",
     **{name: name for name in BASIC[: BASIC.index("arguments")]},
-    **{name: name for name in ("messages", "messages_ready", "messages_unacknowledged", "state")},
+    **{name: name for name in ("messages", "messages_ready", *COUNTS.values(), "state")},
     **{name: name for name in ("policy", "message_bytes", "memory", "consumers")},
     "oldest_message_s": "oldest_message_s",
     "node": "leader",
@@ -152,8 +155,16 @@ async def unacknowledged(api: Api, request: Request) -> Answer:
     """List messages that consumers have and did not acknowledge yet, the oldest first."""
     vhost, name = request.name("vhost"), request.name("name")
     access.check_name(request.user, "read", "queue", name, vhost)
-    count = request.number("count", UNACKNOWLEDGED, UNACKNOWLEDGED_MAX)
+    count = request.number("count", LISTED, LISTED_MAX)
     return Answer(await api.rows("list_unacknowledged", vhost=vhost, name=name, count=count))
+
+
+async def blocked_groups(api: Api, request: Request) -> Answer:
+    """List the groups that have blocked messages, the largest first. Keys are message content."""
+    vhost, name = request.name("vhost"), request.name("name")
+    access.check_name(request.user, "read", "queue", name, vhost)
+    count = request.number("count", LISTED, LISTED_MAX)
+    return Answer(await api.rows("list_blocked_groups", vhost=vhost, name=name, count=count))
 
 
 async def declare_queue(api: Api, request: Request) -> Answer:
@@ -187,23 +198,35 @@ async def delete_queue(api: Api, request: Request) -> Answer:
     vhost, name = request.name("vhost"), request.name("name")
     access.check_name(request.user, "configure", "queue", name, vhost)
     check_shared(api, vhost, name)
-    await api.run(
+    answer = await api.run(
         "delete_queue",
         vhost=vhost,
         name=name,
         if_empty=request.flag("if-empty"),
         if_unused=request.flag("if-unused"),
     )
-    return done()
+    return _dropped(answer, request)
 
 
 async def purge(api: Api, request: Request) -> Answer:
-    """Drop the ready messages of a queue."""
+    """Drop the ready, blocked and delayed messages of a queue."""
     vhost, name = request.name("vhost"), request.name("name")
     access.check_name(request.user, "read", "queue", name, vhost)
     check_shared(api, vhost, name)
-    await api.run("purge_queue", vhost=vhost, name=name)
-    return done()
+    return _dropped(await api.run("purge_queue", vhost=vhost, name=name), request)
+
+
+def _dropped(answer: Item, request: Request) -> Answer:
+    """RabbitMQ's empty answer, or with `report=true` the number of messages that were dropped."""
+    return Answer(answer) if request.flag("report") else done()
+
+
+async def retry_now(api: Api, request: Request) -> Answer:
+    """Make the delayed messages of a queue ready; how many there were."""
+    vhost, name = request.name("vhost"), request.name("name")
+    access.check_name(request.user, "read", "queue", name, vhost)
+    check_shared(api, vhost, name)
+    return Answer(await api.run("retry_now", vhost=vhost, name=name))
 
 
 async def change_queue(api: Api, request: Request) -> Answer:

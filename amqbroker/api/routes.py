@@ -150,6 +150,8 @@ ROUTES: Final[list[Route]] = [
     Route("queues/{vhost}/{name}/resume", MANAGEMENT, PUT=queues.resume),
     Route("queues/{vhost}/{name}/get", MANAGEMENT, POST=messages.get),
     Route("queues/{vhost}/{name}/unacknowledged", MANAGEMENT, GET=queues.unacknowledged),
+    Route("queues/{vhost}/{name}/blocked-groups", MANAGEMENT, GET=queues.blocked_groups),
+    Route("queues/{vhost}/{name}/retry-now", MANAGEMENT, POST=queues.retry_now),
     Route("queues/{vhost}/{name}/settle", MANAGEMENT, POST=messages.settle),
     Route(
         "queues/{vhost}/{name}/move", MANAGEMENT, POST=messages.move, DELETE=messages.cancel_move

@@ -12,7 +12,7 @@ from amqbroker.api import access
 from amqbroker.api.api import Api
 from amqbroker.api.columns import with_columns
 from amqbroker.api.lists import listed
-from amqbroker.api.samples import lengths, stats, together
+from amqbroker.api.samples import lengths, stats, together, vhost_totals, with_totals
 from amqbroker.api.words import Answer, Fields, Item, Request, bad_request, created, done, not_found
 from amqbroker.management.definitions_file import user_item
 from amqbroker.management.statistics import OF_CHANNELS
@@ -54,7 +54,8 @@ async def _vhosts(api: Api, request: Request) -> list[Item]:
         parts = [node["facts"]["vhosts"].get(name) for node in nodes]
         series = together([part for part in parts if part])
         if series:
-            item.update(lengths(series, request))
+            totals = vhost_totals((node["facts"] for node in nodes), [name])
+            item.update(with_totals(lengths(series, request), totals))
             counts = stats(series, OF_CHANNELS, request)
             if any(value for value in counts.values() if isinstance(value, int)):
                 item["message_stats"] = counts

@@ -6,10 +6,12 @@ Source: RabbitMQ's `rabbit_mgmt_stats` and `rabbit_mgmt_util` (`range`).
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from amqbroker.api.api import UNAVAILABLE, Api
 from amqbroker.api.words import ApiError, Item, Request
+from amqbroker.management.state_columns import TOTALS
 from amqbroker.management.statistics import LENGTHS
 from amqbroker.traffic import SAMPLE_S
 
@@ -77,6 +79,19 @@ def lengths(series: Item, request: Request) -> Item:
         found[name] = values[0]
         found[f"{name}_details"] = details(values, at_ms, back, step)
     return found
+
+
+def with_totals(sizes: Item, totals: list[Item]) -> Item:
+    """Add the counts that have no samples to the result of `lengths`. Older nodes lack some."""
+    for name in TOTALS:
+        sizes[name] = sum(each.get(name, 0) for each in totals)
+    sizes["messages"] += sizes["messages_delayed"]
+    return sizes
+
+
+def vhost_totals(nodes: Iterable[Item], vhosts: list[str]) -> list[Item]:
+    """The totals of these virtual hosts in the facts of each node."""
+    return [facts.get("vhost_totals", {}).get(name, {}) for facts in nodes for name in vhosts]
 
 
 def wanted(request: Request) -> int:

@@ -120,7 +120,6 @@ def settings_rows(table: Answer, path: str = "") -> list[list[object]]:
 
 def status_rows(answer: Answer) -> list[tuple[str, str]]:
     """The status for people."""
-    ready, unacked = _number(answer, "messages_ready"), _number(answer, "messages_unacked")
     resident = answer.get("memory_resident_bytes")
     memory = f"{shown_size(_number(answer, 'memory_accounted_bytes'))} accounted for"
     parts = answer.get("memory")
@@ -135,7 +134,7 @@ def status_rows(answer: Answer) -> list[tuple[str, str]]:
         ("listeners", _listeners(answer.get("listeners"))),
         ("connections", f"{_number(answer, 'connections'):,}"),
         ("queues", f"{_number(answer, 'queues'):,}"),
-        ("messages", f"{ready + unacked:,}: {ready:,} ready, {unacked:,} unacked"),
+        ("messages", _messages(answer)),
         ("memory", memory),
     ]
     if answer.get("fault"):
@@ -149,6 +148,19 @@ def status_rows(answer: Answer) -> list[tuple[str, str]]:
     if answer.get("backup_running"):
         rows.append(("backup", "under way"))
     return rows
+
+
+def _messages(answer: Answer) -> str:
+    """The number of messages, and how many are in each state."""
+    ready, unacked, blocked, delayed, dying = (
+        _number(answer, f"messages_{name}")
+        for name in ("ready", "unacked", "blocked", "delayed", "dead_lettering")
+    )
+    text = f"{ready + unacked + delayed:,}: {ready:,} ready"
+    text += f" ({blocked:,} of them blocked)" if blocked else ""
+    text += f", {unacked:,} unacked"
+    text += f", {delayed:,} delayed" if delayed else ""
+    return text + (f"; {dying:,} more being dead-lettered" if dying else "")
 
 
 def _listeners(found: object) -> str:

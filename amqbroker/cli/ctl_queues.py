@@ -21,6 +21,7 @@ from amqbroker.cli.common import fail, shown_count, standard_input
 from amqbroker.cli.ctl_lists import queue_names, vhost_names, vhost_option
 from amqbroker.cli.ctl_rules import decoded_object
 from amqbroker.cli.output import output_options, say, show_rows, wants_json
+from amqbroker.queues.states import STATES
 
 # A payload in a table is for a first look; JSON has more of it.
 TABLE_BODY_BYTES: Final = 100
@@ -39,9 +40,31 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 @vhost_option
 @click.argument("name", metavar="QUEUE", shell_complete=queue_names)
 def purge_queue(vhost: str, name: str) -> None:
-    """Drop all ready messages of a queue."""
+    """Drop all ready, blocked and delayed messages of a queue."""
     answer = ask("purge_queue", vhost=vhost, name=name)
     say(f"{_messages(answer.get('messages'))} dropped")
+
+
+@click.command("retry_now")
+@broker_options
+@output_options
+@vhost_option
+@click.argument("name", metavar="QUEUE", shell_complete=queue_names)
+def retry_now(vhost: str, name: str) -> None:
+    """End the retry delay of all delayed messages of a queue."""
+    answer = ask("retry_now", vhost=vhost, name=name)
+    say(f"{_messages(answer.get('messages'))} released for a retry")
+
+
+@click.command("list_blocked_groups")
+@broker_options
+@output_options
+@vhost_option
+@click.option("--count", default=100, show_default=True, help="How many groups.")
+@click.argument("name", metavar="QUEUE", shell_complete=queue_names)
+def list_blocked_groups(vhost: str, count: int, name: str) -> None:
+    """List the groups of a queue that have blocked messages, the largest first."""
+    show_rows(*ask_rows("list_blocked_groups", vhost=vhost, name=name, count=count))
 
 
 @click.command("change_queue")
@@ -86,7 +109,7 @@ def resume_queue(vhost: str, name: str) -> None:
 @broker_options
 @output_options
 @vhost_option
-@click.option("-e", "--if-empty", is_flag=True, help="Only if it has no ready message.")
+@click.option("-e", "--if-empty", is_flag=True, help="Only if no message waits in it.")
 @click.option("-u", "--if-unused", is_flag=True, help="Only if it has no consumer.")
 @click.argument("name", metavar="QUEUE", shell_complete=queue_names)
 def delete_queue(vhost: str, if_empty: bool, if_unused: bool, name: str) -> None:
@@ -305,10 +328,17 @@ def get(vhost: str, count: int, ack: bool, name: str) -> None:
 @output_options
 @vhost_option
 @click.option("--count", default=10, show_default=True, help="How many messages.")
+@click.option(
+    "--state", type=click.Choice(STATES), help="Only this state; without it, ready and blocked."
+)
 @click.argument("name", metavar="QUEUE", shell_complete=queue_names)
-def peek(vhost: str, count: int, name: str) -> None:
+def peek(vhost: str, count: int, state: str | None, name: str) -> None:
     """Show the first messages of a queue without changing them."""
-    show_rows(*ask_rows("peek", vhost=vhost, name=name, count=count, body_bytes_max=_limit()))
+    # An older broker refuses the argument even if it is empty.
+    asked: dict[str, Any] = {"state": state} if state else {}
+    show_rows(
+        *ask_rows("peek", vhost=vhost, name=name, count=count, body_bytes_max=_limit(), **asked)
+    )
 
 
 def _limit() -> int:
@@ -317,6 +347,8 @@ def _limit() -> int:
 
 QUEUE_COMMANDS: Final = (
     purge_queue,
+    retry_now,
+    list_blocked_groups,
     change_queue,
     pause_queue,
     resume_queue,

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 from typing import Final
 
+from amqbroker.management.state_columns import STATE_COLUMNS
+
 DOWN: Final = "down"
 # The columns of `list_queues` that only the node with the messages knows.
 FIGURES: Final = frozenset(
     {
-        *("messages", "messages_ready", "messages_unacknowledged", "messages_ram"),
-        *("messages_delayed", "messages_grouped", "deduplicated", "messages_paged_out"),
+        *("messages", "messages_ready", "messages_ram", *STATE_COLUMNS),
+        *("messages_grouped", "deduplicated", "messages_paged_out"),
         *("message_bytes", "message_bytes_ram", "memory", "consumers"),
         *("consumer_capacity", "consumer_utilisation"),
         *("exclusive_consumer_pid", "exclusive_consumer_tag"),

@@ -6,12 +6,13 @@ waiting at a time.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from heapq import nlargest
 from typing import Final, final
 
 from amqbroker.core.broker import Broker
 from amqbroker.management.idle import idle_reason
-from amqbroker.management.listing import own_name
+from amqbroker.management.listing import oldest_ready_s, own_name
 from amqbroker.management.statistics import DELIVERIES, PLACES, READY
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.placement import ELSEWHERE
@@ -25,6 +26,8 @@ IDLE: Final = "idle"
 GROWING: Final = "growing"
 # Messages became dead letters in the last hour.
 DYING: Final = "dying"
+# A durable queue of a cluster is on one node only.
+UNREPLICATED: Final = "unreplicated"
 # Of a node: queues whose messages it lacks as a mirror.
 BEHIND: Final = "behind"
 
@@ -52,12 +55,16 @@ NOTHING_MORE: Final = (0.0, 0.0, "", "", "")
 class Findings:
     """Findings in the queues of one node."""
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(
+        self, broker: Broker, lacks_replicas: Callable[[Queue], bool] | None = None
+    ) -> None:
+        """`lacks_replicas` chooses the queues that are reported as UNREPLICATED."""
         self._broker = broker
+        self._lacks_replicas = lacks_replicas
         self._moment = int(broker.turn.moment)
         # The rows of each kind, with the number of messages.
         self._rows: dict[str, list[tuple[int, Row]]] = {
-            kind: [] for kind in (IDLE, GROWING, UNCONSUMED, DYING)
+            kind: [] for kind in (IDLE, GROWING, UNCONSUMED, DYING, UNREPLICATED)
         }
         self._behind: dict[str, int] = {}
 
@@ -71,6 +78,8 @@ class Findings:
                 if node not in placement.in_sync:
                     self._behind[node] = self._behind.get(node, 0) + 1
         ready = int(queue.ready_count())
+        if self._lacks_replicas is not None and self._lacks_replicas(queue):
+            self._rows[UNREPLICATED].append((ready, _row(UNREPLICATED, queue, ready)))
         if ready > 0:
             self._judge(queue, ready)
         if queue.traffic.died > 0:
@@ -96,8 +105,7 @@ class Findings:
             kind = GROWING
         else:
             return
-        ages = [line.arrivals.age(self._broker.now, line.first_index()) for line in queue.lines()]
-        row = _row(kind, queue, ready, growth, max(ages), reason, connection, client)
+        row = _row(kind, queue, ready, growth, oldest_ready_s(queue), reason, connection, client)
         self._rows[kind].append((ready, row))
 
     def rows(self) -> list[Row]:

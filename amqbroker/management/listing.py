@@ -36,6 +36,7 @@ from amqbroker.management.nodes_of_queues import (
     online,
 )
 from amqbroker.management.policies import policy_of_exchange, policy_of_queue
+from amqbroker.management.state_columns import AGES, BYTES, COUNTS
 from amqbroker.management.statistics import (
     DELIVERIES,
     OF_CHANNELS,
@@ -48,6 +49,7 @@ from amqbroker.management.statistics import (
     samples,
 )
 from amqbroker.management.values import table_to_json
+from amqbroker.queues import states
 from amqbroker.queues.arguments import queue_type
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.placement import ELSEWHERE
@@ -245,9 +247,13 @@ def memory_of(queue: Queue) -> int:
     return sum(own + int(line.ready.head_cost() + line.ready.tail_cost()) for line in lines)
 
 
-def _oldest_s(item: QueueItem) -> float:
-    now = item[2].now
-    return max(line.arrivals.age(now, line.first_index()) for line in item[1].lines())
+def oldest_ready_s(queue: Queue) -> float:
+    """The age of the oldest message that `messages_ready` counts."""
+    return max(states.oldest_s(queue, states.READY), states.oldest_s(queue, states.BLOCKED))
+
+
+def _of_state(figure: Callable[[Queue, str], float], state: str) -> Callable[[QueueItem], object]:
+    return lambda item: figure(item[1], state)
 
 
 def _length_rate(name: str) -> Callable[[QueueItem], object]:
@@ -286,12 +292,11 @@ QUEUES: Final[Kind[QueueItem]] = Kind(
             item[1].ready_count() + item[1].unacked_count + item[1].retrying_count()
         ),
         "messages_ready": lambda item: int(item[1].ready_count()),
-        "messages_unacknowledged": lambda item: int(item[1].unacked_count),
-        "messages_delayed": lambda item: int(item[1].retrying_count()),
+        **{name: _of_state(states.count_in, state) for state, name in COUNTS.items()},
+        **{name: _of_state(states.bytes_in, state) for state, name in BYTES.items()},
+        **{name: _of_state(states.oldest_s, state) for state, name in AGES.items()},
         "deduplicated": lambda item: 0 if item[1].seen is None else item[1].seen.dropped,
-        "messages_grouped": lambda item: (
-            0 if item[1].groups is None else int(item[1].groups.parked_count)
-        ),
+        "messages_grouped": _of_state(states.count_in, states.BLOCKED),
         "messages_ram": lambda item: int(
             item[1].ready_count() - on_disk(item[1]) + item[1].unacked_count
         ),
@@ -315,7 +320,7 @@ QUEUES: Final[Kind[QueueItem]] = Kind(
         "online": lambda item: online(item[2], item[1]),
         "slave_pids": lambda item: mirrors(item[2], item[1]),
         "synchronised_slave_pids": lambda item: mirrors_in_sync(item[2], item[1]),
-        "oldest_message_s": _oldest_s,
+        "oldest_message_s": lambda item: oldest_ready_s(item[1]),
         "ready_samples": _ready_samples,
         "publish_rate": _figure_rate("publish"),
         "deliver_rate": _figure_rate(*DELIVERIES),

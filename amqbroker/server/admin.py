@@ -20,6 +20,7 @@ import anyio.lowlevel
 from amqbroker import __version__
 from amqbroker.config.shown import shown
 from amqbroker.errors import DiskError
+from amqbroker.management.state_columns import totals_of
 from amqbroker.node import Node
 from amqbroker.server.control import (
     BAD_ARGUMENT,
@@ -95,6 +96,9 @@ class Admin:
         counts = self._node.counts()
         # Each takes a millisecond or two with ten thousand queues.
         await anyio.lowlevel.checkpoint()
+        vhosts = self._node.broker.vhosts.values()
+        totals = totals_of(queue for vhost in vhosts for queue in vhost.queues.values())
+        await anyio.lowlevel.checkpoint()
         account = self._node.memory_account()
         alarms, claimed = self._node.broker.alarms, self._node.broker.config.server_properties
         return {
@@ -110,6 +114,7 @@ class Admin:
             "queues": counts.queues,
             "messages_ready": counts.ready,
             "messages_unacked": counts.unacked,
+            **totals,
             "memory_accounted_bytes": account.total(),
             "memory_resident_bytes": resident_bytes(),
             "memory": account.parts(),

@@ -1,5 +1,5 @@
-"""Commands that help an operator who looks for a fault: queues that need attention, and messages
-that consumers have and do not acknowledge."""
+"""Commands that help an operator who looks for a fault: queues that need attention, blocked groups,
+and messages that consumers have and do not acknowledge."""
 
 from __future__ import annotations
 
@@ -7,14 +7,17 @@ from typing import Final, final
 
 import anyio.lowlevel
 
+from amqbroker.cluster.replication.endangered import has_one_copy
 from amqbroker.core.broker import Broker
 from amqbroker.management import findings
 from amqbroker.management.actions import find_queue
 from amqbroker.management.findings import Findings
 from amqbroker.management.listing import channel_name
 from amqbroker.management.lookup import find_vhost
+from amqbroker.queues import states
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.server.control import NUMBER, Arguments, Commands, Parameter, Rows
+from amqbroker.server.operations import count_of
 from amqbroker.server.runner import Runner
 from amqbroker.sessions.consumer import ChannelConsumer
 
@@ -24,6 +27,8 @@ UNACKNOWLEDGED: Final = (
     *("consumer_tag", "channel_name", "age_s", "redelivered", "exchange", "routing_key"),
     "payload_bytes",
 )
+BLOCKED_GROUPS: Final = ("group", "messages_blocked")
+UNREPLICATED_SINCE: Final = 4
 
 
 @final
@@ -32,9 +37,11 @@ class Attention:
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
+        self._commands = commands
         commands.add("list_findings", self.list_findings, Parameter("vhost", default=""))
         queue = (Parameter("vhost"), Parameter("name"), Parameter("count", NUMBER, 100))
         commands.add("list_unacknowledged", self.list_unacknowledged, *queue)
+        commands.add("list_blocked_groups", self.list_blocked_groups, *queue)
 
     async def list_findings(self, arguments: Arguments) -> Rows:
         """List the queues of this node that need attention."""
@@ -42,12 +49,30 @@ class Attention:
         name = arguments.text("vhost")
         vhosts = [find_vhost(broker, name)] if name else list(broker.vhosts.values())
         queues = [queue for vhost in vhosts for queue in vhost.queues.values()]
-        found = Findings(broker)
+        found = Findings(broker, has_one_copy if await self._wants_replicas() else None)
         for place, queue in enumerate(queues):
             found.look(queue)
             if place % AT_ONCE == AT_ONCE - 1:
                 await anyio.lowlevel.checkpoint()
         return Rows(list(findings.COLUMNS), iter(found.rows()))
+
+    async def _wants_replicas(self) -> bool:
+        """Whether queues without replicas are worth a finding. The page of an older node cannot
+        show that finding, and may be the one that asks."""
+        others = self._runner.node.broker.others
+        if others is None or others.lacks_release(UNREPLICATED_SINCE):
+            return False
+        status = await self._commands.run_here("cluster_status", {})
+        assert isinstance(status, dict), status
+        members = status["members"]
+        return isinstance(members, list) and len(members) > 1
+
+    async def list_blocked_groups(self, arguments: Arguments) -> Rows:
+        """List the groups of a queue that have blocked messages, the largest first."""
+        broker = self._runner.node.broker
+        queue = find_queue(broker, arguments.text("vhost"), arguments.text("name"))
+        groups = states.blocked_groups(queue, count_of(arguments))
+        return Rows(list(BLOCKED_GROUPS), iter([[key, count] for key, count in groups]))
 
     async def list_unacknowledged(self, arguments: Arguments) -> Rows:
         """List the oldest messages of a queue that somebody has and did not acknowledge yet."""

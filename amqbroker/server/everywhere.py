@@ -12,7 +12,8 @@ The rows of a list come in many ANSWERs, each made in a millisecond, so that no 
 node notices a long list. All but the last have a further number. A node that takes answers in parts
 says so by a further number in its CALL. Other nodes get the whole list in one ANSWER.
 
-Arguments that earlier versions refuse follow that number. Those versions do not read them.
+Arguments that version 0.2 refuses follow that number, and then those that version 0.3 refuses. A
+version does not read what follows the parts that it knows.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.others import Call, OtherNodes
 from amqbroker.cluster.replication.publish_numbers import LIFE_MASK
-from amqbroker.releases import release_for
+from amqbroker.management.state_columns import STATE_COLUMNS
+from amqbroker.releases import release_for, release_of
 from amqbroker.server.control import (
     BAD_ARGUMENT,
     FAILED,
@@ -63,6 +65,7 @@ LEADER: Final = frozenset(
         *("purge_queue", "delete_queue", "get", "peek", "queue_samples"),
         *("move_messages", "cancel_move"),
         *("lease_messages", "settle_messages", "list_unacknowledged"),
+        *("list_blocked_groups", "retry_now"),
     }
 )
 ALL: Final = frozenset(
@@ -92,6 +95,11 @@ NEWER_COLUMNS: Final = {
     ),
     "list_consumers": ("idle_reason", "user_provided_name"),
 }
+# The commands for a leader, the arguments and the columns of queues that version 0.3 does not know.
+NEWEST_RELEASE: Final = 4
+NEWEST_COMMANDS: Final = ("list_blocked_groups", "retry_now")
+NEWEST: Final = {"peek": ("state",)}
+NEWEST_COLUMNS: Final = frozenset(STATE_COLUMNS) - {"messages_unacknowledged", "messages_delayed"}
 # What only the control socket of a node does: it could not answer another node any more.
 OWN: Final = frozenset({"shutdown", "stop_app", "start_app"})
 # An import of a large file takes as long as it takes; a node that dies ends the wait at once.
@@ -159,6 +167,7 @@ class Everywhere(Carrier):
         if name in LEADER:
             leader = self._leader(arguments.text("vhost"), arguments.text("name"))
             if leader and leader != others.home:
+                self._check_knows(leader, name, arguments)
                 return await self._ask(leader, name, arguments)
         if name == LIST_QUEUES:
             queues = QueueList(self._runner.node.broker, arguments)
@@ -174,6 +183,19 @@ class Everywhere(Carrier):
             what = f"node '{node}' is another one: {name} works on the machine of its node"
             raise CommandError(REFUSED, what)
         return await self._ask(named, name, arguments)
+
+    def _check_knows(self, leader: str, name: str, arguments: Arguments) -> None:
+        """Raise CommandError if a queue's leader would refuse a command, or ignore an argument."""
+        used = [f"{name} with '{key}'" for key in NEWEST.get(name, ()) if arguments[key]]
+        if not used and name not in NEWEST_COMMANDS:
+            return
+        found = self._others.nodes.election.neighbours.get(leader)
+        if found is not None and found.version and release_of(found.version) < NEWEST_RELEASE:
+            what = (
+                f"{used[0] if used else name}: the queue's leader, node '{found.member.name}', "
+                f"runs the older version {found.version}. Upgrade that node first"
+            )
+            raise CommandError(REFUSED, what)
 
     def _node_named(self, name: str) -> str:
         """The id of a node that runs, by its name or by RabbitMQ's; this node if there is none.
@@ -223,10 +245,12 @@ class Everywhere(Carrier):
         packer = Packer()
         packer.number(call_id)
         packer.text(name)
-        older, newer = divided(name, arguments)
+        known, newest = without_newest(name, arguments)
+        older, newer = divided(name, known)
         packer.blob(json.dumps(older).encode())
         packer.number(TAKES_PARTS)
         packer.blob(json.dumps(newer).encode())
+        packer.blob(json.dumps(newest).encode())
         try:
             if not self._others.call(node, protocol.CALL, packer.take()):
                 raise NodeAwayError(f"node {self._others.name_of(node)} is not there")
@@ -256,7 +280,7 @@ class Everywhere(Carrier):
         call_id, name = unpacker.number(), unpacker.text()
         arguments = json.loads(unpacker.blob())
         takes_parts = unpacker.has_more() and unpacker.number() == TAKES_PARTS
-        if unpacker.has_more():
+        while unpacker.has_more():
             arguments |= json.loads(unpacker.blob())
         try:
             answer = await self._commands.run_here(name, arguments)
@@ -319,6 +343,16 @@ class Everywhere(Carrier):
             if asked.node == node and not asked.answer.done():
                 what = f"node {self._others.name_of(node)} went away before it answered"
                 asked.answer.set_exception(NodeAwayError(what))
+
+
+def without_newest(name: str, arguments: Arguments) -> tuple[Arguments, Result]:
+    """The arguments that version 0.3 knows, and the newest ones, which it does not read."""
+    newest = {key: arguments[key] for key in NEWEST.get(name, ())}
+    known = Arguments({key: value for key, value in arguments.items() if key not in newest})
+    if name == LIST_QUEUES:
+        newest[COLUMNS] = columns = arguments.texts(COLUMNS)
+        known[COLUMNS] = [column for column in columns if column not in NEWEST_COLUMNS]
+    return known, newest
 
 
 def divided(name: str, arguments: Arguments) -> tuple[Result, Result]:

@@ -22,6 +22,7 @@ from amqbroker.management.lookup import find_vhost
 from amqbroker.management.peeking import Peek, Seen
 from amqbroker.management.queue_settings import change_queue, pause_queue
 from amqbroker.management.session import Session
+from amqbroker.queues import states
 from amqbroker.server.answered import TURNED_DOWN, wait_answered
 from amqbroker.server.control import (
     BAD_ARGUMENT,
@@ -110,18 +111,29 @@ class Operations:
         body = Parameter("body_bytes_max", NUMBER, BODY_BYTES)
         settle = (Parameter("ack", FLAG), Parameter("reject", FLAG, False))
         commands.add("get", self.get, VHOST, Parameter("name"), count, *settle, body)
-        commands.add("peek", self.peek, VHOST, Parameter("name"), count, body)
+        state = Parameter("state", default="")
+        commands.add("peek", self.peek, VHOST, Parameter("name"), count, body, state)
+        commands.add("retry_now", self.retry_now, VHOST, Parameter("name"))
 
     # Queues and connections.
 
     async def purge_queue(self, arguments: Arguments) -> Result:
-        """Drop the ready messages of a queue."""
+        """Drop the ready, blocked and delayed messages of a queue."""
         vhost, name = arguments.text("vhost"), arguments.text("name")
         return {
             "messages": self._runner.administer(
                 lambda broker: actions.purge_queue(broker, vhost, name)
             )
         }
+
+    async def retry_now(self, arguments: Arguments) -> Result:
+        """Make the delayed messages of a queue ready."""
+        vhost, name = arguments.text("vhost"), arguments.text("name")
+
+        def retry(broker: Broker) -> int:
+            return states.retry_now(actions.find_queue(broker, vhost, name))
+
+        return {"messages": self._runner.administer(retry)}
 
     async def pause_queue(self, is_paused: bool, arguments: Arguments) -> Result:
         """Let the consumers of a queue get nothing, or go on."""
@@ -224,7 +236,7 @@ class Operations:
 
     async def get(self, arguments: Arguments) -> Rows:
         """Take messages of a queue, for good, as rejected ones, or to put them back."""
-        vhost, name, count = arguments.text("vhost"), arguments.text("name"), _count(arguments)
+        vhost, name, count = arguments.text("vhost"), arguments.text("name"), count_of(arguments)
         session = self._runner.administer(lambda broker: Session(broker, find_vhost(broker, vhost)))
         ack = False
         try:
@@ -249,11 +261,15 @@ class Operations:
         return _message_rows(taken, arguments)
 
     async def peek(self, arguments: Arguments) -> Rows:
-        """Look at the first messages of a queue."""
+        """Look at the first messages of a queue in one state, or at the ready and blocked ones."""
         vhost, name = arguments.text("vhost"), arguments.text("name")
+        state = arguments.text("state") or None
+        if state is not None and state not in states.STATES:
+            what = f"state is one of {', '.join(states.STATES)}, not '{state}'"
+            raise CommandError(BAD_ARGUMENT, what)
         broker = self._runner.node.broker
         for _attempt in range(PEEK_ATTEMPTS):
-            peek = Peek(actions.find_queue(broker, vhost, name), _count(arguments))
+            peek = Peek(actions.find_queue(broker, vhost, name), count_of(arguments), state)
             try:
                 with anyio.fail_after(DISK_TIMEOUT_S):
                     await self._read_all(peek)
@@ -278,7 +294,8 @@ class Operations:
                 return
 
 
-def _count(arguments: Arguments) -> int:
+def count_of(arguments: Arguments) -> int:
+    """The argument `count`. Raises CommandError if it is out of range."""
     count = arguments.number("count")
     if not 1 <= count <= MESSAGES_MAX:
         raise CommandError(BAD_ARGUMENT, f"count is a number from 1 to {MESSAGES_MAX:,}")

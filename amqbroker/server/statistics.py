@@ -14,6 +14,7 @@ import anyio.lowlevel
 from amqbroker import __version__
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import find_queue
+from amqbroker.management.state_columns import TOTALS, totals_of
 from amqbroker.management.statistics import LENGTHS, PLACES, UNACKED, samples
 from amqbroker.queues.discard import REASONS
 from amqbroker.queues.placement import ELSEWHERE
@@ -90,6 +91,11 @@ class Statistics:
             "listeners": status["listeners"],
             "data_dir": status["data_dir"],
             **objects,
+            **{name: status[name] for name in TOTALS},
+            **await self._cluster(),
+            "vhost_totals": {
+                name: totals_of(vhost.queues.values()) for name, vhost in broker.vhosts.items()
+            },
             "logins": {name: list(counts) for name, counts in broker.churn.logins.items()},
             "churn": dict(zip(CHURN, broker.churn.figures(), strict=True)),
             "series": _series(broker.history, broker, count, NODE_SERIES),
@@ -100,6 +106,17 @@ class Statistics:
             },
         }
         return Rows(list(NODE_COLUMNS), iter([[broker.name, facts]]))
+
+    async def _cluster(self) -> Result:
+        """The parts of its cluster that this node cannot reach."""
+        status = await self._admin.commands.run_here("cluster_status", {})
+        assert isinstance(status, dict), status
+        members = status["members"]
+        assert isinstance(members, list), members
+        return {
+            "zookeeper_unreachable": not status["coordinator_answers"],
+            "nodes_unreachable": sum(not member["running"] for member in members),
+        }
 
     async def queue_samples(self, arguments: Arguments) -> Result:
         """How a queue was at the last moments."""
@@ -132,7 +149,7 @@ def _minutes(broker: Broker, count: int) -> Result:
 
 async def _objects(broker: Broker) -> Result:
     """How many there are. Exchanges and queues are the same on all nodes of a cluster."""
-    led = consumers = ready = unacked = delayed = behind = 0
+    led = consumers = ready = unacked = behind = 0
     queues = [queue for vhost in broker.vhosts.values() for queue in vhost.queues.values()]
     for place, queue in enumerate(queues, 1):
         if queue.role != ELSEWHERE:
@@ -140,7 +157,6 @@ async def _objects(broker: Broker) -> Result:
             consumers += len(queue.consumers.all)
             ready += queue.ready_count()
             unacked += queue.unacked_count
-            delayed += queue.retrying_count()
             placement = queue.placement
             if placement is not None:
                 behind += len(placement.copies) - len(placement.in_sync)
@@ -158,7 +174,6 @@ async def _objects(broker: Broker) -> Result:
         "copies_behind": behind,
         "messages_ready": int(ready),
         "messages_unacknowledged": int(unacked),
-        "messages_delayed": int(delayed),
     }
 
 

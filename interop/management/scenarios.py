@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from selenium.webdriver.common.by import By
 
-from interop.management import editing, large
+from interop.management import editing, large, states
 from interop.management.api import Api
 from interop.management.browser import DESKTOP, PHONE, Page
 
@@ -64,7 +64,7 @@ def queue_and_messages(page: Page, _api: Api) -> None:
     page.see("nowhere", "form")
     page.press("Purge")
     page.agree()
-    page.see("The queue is empty.")
+    page.see("1 message dropped.")
 
 
 def attention(page: Page, api: Api) -> None:
@@ -102,7 +102,7 @@ def several_queues(page: Page, api: Api) -> None:
     page.press("Mark all")
     page.press("Delete the marked")
     page.agree()
-    page.see("Deleted: 2 queues.")
+    page.see("Deleted: 2 queues with 0 messages.")
     page.see('No name has "old-" in it.')
 
 
@@ -271,6 +271,7 @@ SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
     *(changed_password, drawn_again, way_back, late_answers, percent, phone, users_and_policies),
     *editing.SCENARIOS,
     *large.SCENARIOS,
+    *states.SCENARIOS,
 )
 
 

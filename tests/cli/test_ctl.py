@@ -162,8 +162,9 @@ def test_no_argument_has_the_name_of_an_option() -> None:
 ROOT = Path(__file__).parents[2]
 # What rabbitmqctl has not.
 OWN = (
-    *("backup", "cancel_move", "change_queue", "get", "let_lead", "list_moves", "move_messages"),
-    *("pause_queue", "peek", "publish", "reload", "renew_cluster", "resume_queue", "take_over"),
+    *("backup", "cancel_move", "change_queue", "get", "let_lead", "list_blocked_groups"),
+    *("list_moves", "move_messages", "pause_queue", "peek", "publish", "reload", "renew_cluster"),
+    *("resume_queue", "retry_now", "take_over"),
 )
 
 

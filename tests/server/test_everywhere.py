@@ -17,7 +17,13 @@ from amqbroker.server.control import (
     Parameter,
     Rows,
 )
-from amqbroker.server.everywhere import TAKES_PARTS, UNDER_WAY_BYTES_MAX, Everywhere, divided
+from amqbroker.server.everywhere import (
+    TAKES_PARTS,
+    UNDER_WAY_BYTES_MAX,
+    Everywhere,
+    divided,
+    without_newest,
+)
 
 
 class OtherNodes:
@@ -361,3 +367,11 @@ def test_an_earlier_version_refuses_a_move_of_some_messages(more):
     older, newer = divided("move_messages", Arguments({**names, **plain, **more}))
     assert older == {"name": "q"}
     assert newer == {"destination": "r", **plain, **more}
+
+
+def test_version_0_3_is_not_asked_for_what_it_refuses():
+    columns = ["name", "messages_delayed", "messages_blocked", "oldest_delayed_s"]
+    known, newest = without_newest("list_queues", Arguments({"columns": columns}))
+    assert (known, newest) == ({"columns": ["name", "messages_delayed"]}, {"columns": columns})
+    known, newest = without_newest("peek", Arguments({"name": "q", "state": ""}))
+    assert (known, newest) == ({"name": "q"}, {"state": ""})

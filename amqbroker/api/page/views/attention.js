@@ -27,6 +27,10 @@ const SENTENCES = {
     queueOf(one),
     " became dead letters in the last hour.",
   ],
+  unreplicated: (one) => [
+    queueOf(one),
+    " is durable but not replicated: it is down whenever its node is. Set cluster.copies or an ha-mode policy.",
+  ],
   behind: (one) =>
     `Node ${one.name} lacks messages of ${counted(one.count, "queue")}. It gets them by itself while it runs.`,
 };
@@ -35,6 +39,7 @@ const MORE = {
   growing: "that grow",
   unconsumed: "without a consumer",
   dying: "with dead letters",
+  unreplicated: "without replicas",
 };
 
 const rest = ({ findings, counts }) =>
@@ -43,15 +48,17 @@ const rest = ({ findings, counts }) =>
     const sorted = link(["queues"], { sort: "messages_ready", down: 1 });
     return (
       more > 0 &&
+      kind in MORE &&
       h("li", { key: kind }, h("a", { href: sorted }, `${counted(more, "more queue")} ${MORE[kind]}`))
     );
   });
 
 export async function attention() {
   const found = await get("attention");
-  const lines = found.findings.map((one) =>
-    h("li", { key: `${one.kind} ${one.vhost} ${one.name}` }, SENTENCES[one.kind](one)),
-  );
+  // A node of a later version may know more kinds.
+  const lines = found.findings
+    .filter((one) => one.kind in SENTENCES)
+    .map((one) => h("li", { key: `${one.kind} ${one.vhost} ${one.name}` }, SENTENCES[one.kind](one)));
   return [
     h("h2", {}, "What needs attention"),
     lines.length

@@ -8,21 +8,23 @@ import { bytes, duration } from "../parts/figures.js";
 import { form } from "../parts/forms.js";
 import { readable } from "../parts/payload.js";
 import { table } from "../parts/table.js";
+import { STATES } from "./states.js";
 
 const COUNT_MAX = 100;
 const BYTES_MAX = 50000;
 
 export function lookForm(source) {
-  const look = async ({ count }, made) => {
+  const look = async ({ count, state }, made) => {
     const found = await ask("POST", `${source}/get`, {
       count: Number(count),
       ackmode: "ack_requeue_true",
       encoding: "auto",
       truncate: BYTES_MAX,
+      state,
     });
     const messages = await Promise.all(found.map(message));
     made.nextElementSibling.replaceChildren(
-      ...(messages.length ? messages : [h("p", {}, "No message is ready.")]),
+      ...(messages.length ? messages : [h("p", {}, state ? "No message is in this state." : "No message is ready.")]),
     );
   };
   const count = {
@@ -34,7 +36,12 @@ export function lookForm(source) {
     max: COUNT_MAX,
     about: /count/,
   };
-  return [form([count], "Look at the first messages", look, ""), h("div", { key: "looked at", own: true })];
+  const choices = [["", "Ready or blocked"], ["ready", "Ready, not blocked"], ...STATES];
+  const state = { name: "state", label: "In the state", choices, about: /state/ };
+  return [
+    form([count, state], "Look at the first messages", look, ""),
+    h("div", { key: "looked at", own: true }),
+  ];
 }
 
 // Messages that consumers have, with the time since they got them.

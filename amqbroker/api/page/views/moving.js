@@ -10,22 +10,26 @@ import { table } from "../parts/table.js";
 
 const COLUMNS = [
   { title: "To", show: (one) => one.destination || "where each message died" },
-  { title: "State", show: (one) => [one.state, one.reason].filter(Boolean).join(": ") },
+  { title: "State", show: (one) => [one.state, one.reason, one.warning].filter(Boolean).join(": ") },
   { title: "Moved", n: true, show: (one) => number(one.moved) },
   { title: "Skipped", n: true, show: (one) => number(one.skipped) },
+  { title: "Dropped by the target", n: true, show: (one) => number(one.dropped) },
   { title: "Left", n: true, show: (one) => number(one.left) },
 ];
 
-export async function moving(source, vhost, name) {
-  const moves = (await get(`moves/${path(vhost)}`)).filter((one) => one.name === name);
+export const movesOf = async (vhost, name) =>
+  (await get(`moves/${path(vhost)}`)).filter((one) => one.name === name);
+
+// `count` is the number of messages that a move without a filter takes.
+export function moving(source, moves, count) {
   const stop = action("Stop", () =>
     attempt("No more messages are moved.", () => ask("DELETE", `${source}/move`)),
   );
   const isGoing = moves.some((one) => ["running", "waiting"].includes(one.state));
-  return [moveForm(source), moves.length > 0 && table(COLUMNS, moves), isGoing && stop];
+  return [moveForm(source, count), moves.length > 0 && table(COLUMNS, moves), isGoing && stop];
 }
 
-function moveForm(source) {
+function moveForm(source, count) {
   const move = async ({ destination, rate, reason }) => {
     await ask("POST", `${source}/move`, {
       destination,
@@ -47,7 +51,7 @@ function moveForm(source) {
       name: "reason",
       label: "Only dead letters that",
       choices: [
-        ["", "all messages"],
+        ["", `all messages: ${number(count)}`],
         ["rejected", "were rejected"],
         ["expired", "expired"],
         ["maxlen", "found no room"],

@@ -6,6 +6,7 @@ import { h } from "../parts/dom.js";
 import { bytes, duration, number, rate } from "../parts/figures.js";
 import { cards, table } from "../parts/table.js";
 import { attention } from "./attention.js";
+import { rareCards } from "./states.js";
 import { welcome } from "./welcome.js";
 
 export async function overview(_names, query) {
@@ -21,6 +22,7 @@ export async function overview(_names, query) {
       cards([
         ["Ready", number(sizes.messages_ready)],
         ["Unacknowledged", number(sizes.messages_unacknowledged)],
+        ...rareCards(sizes),
         ["Published", rate(stats.publish_details.rate)],
         ["Delivered", rate(stats.deliver_get_details.rate)],
         ["Queues", number(totals.queues)],

@@ -13,15 +13,16 @@ import { bindingForm, bindingTable } from "./bindings.js";
 import { argumentForm, pauseButton } from "./changing.js";
 import { consumerTable } from "./consumers.js";
 import { lookForm, unacknowledged } from "./messages.js";
-import { moving } from "./moving.js";
+import { movesOf, moving } from "./moving.js";
 import { publishForm } from "./publish.js";
+import { alsoLost, blockedGroups, rareCards, retryButton, stateTable, underWay, waiting } from "./states.js";
 
 export async function queue([vhost, name], query) {
   const source = `queues/${path(vhost, name)}`;
   const [found, bindings, moves] = await Promise.all([
     get(`${source}?${samplesFor(query)}`),
     get(`${source}/bindings`),
-    moving(source, vhost, name),
+    movesOf(vhost, name),
   ]);
   const isDown = found.state === "down";
   return {
@@ -31,10 +32,13 @@ export async function queue([vhost, name], query) {
       figures(found, isDown),
       traffic(found.message_stats, found, query, true),
       h("h2", {}, "Messages"),
+      stateTable(found),
+      await blockedGroups(source, found),
+      retryButton(source, found),
       lookForm(source),
       unacknowledged(source),
       publishForm(`exchanges/${path(vhost, "amq.default")}`, name),
-      moves,
+      moving(source, moves, waiting(found)),
       h("h2", {}, "Consumers"),
       consumerTable(found.consumer_details),
       h("h2", {}, "Bindings"),
@@ -68,6 +72,7 @@ const figures = (found, isDown) =>
   cards([
     ["Ready", number(found.messages_ready)],
     ["Unacknowledged", number(found.messages_unacknowledged)],
+    ...rareCards(found),
     ["Bytes", bytes(found.message_bytes)],
     ["Oldest message", found.messages_ready ? duration(found.oldest_message_s) : isDown ? "unknown" : "none"],
     ["Consumers", number(found.consumers)],
@@ -96,18 +101,25 @@ function ruleTable(found) {
   return table(columns, rules, { empty: "The queue has no arguments, and no policy applies." });
 }
 
+// Nobody knows the figures of a queue that is down.
+const amount = (found) => (found.state === "down" ? "all messages" : counted(waiting(found), "message"));
+
 function purge(source, found) {
-  const question = `Drop ${counted(found.messages_ready, "ready message")} of ${found.name}? Nobody can bring them back.`;
-  const act = () => attempt("The queue is empty.", () => ask("DELETE", `${source}/contents`));
+  const delayed = found.messages_delayed ? `, ${number(found.messages_delayed)} of them delayed` : "";
+  const question = `Drop ${amount(found)} of ${found.name}${delayed}? Nobody can bring them back.`;
+  const done = ({ messages }) => `${counted(messages, "message")} dropped.`;
+  const act = () => attempt(done, () => ask("DELETE", `${source}/contents?report=true`));
   return action("Purge", () => confirm(question) && act(), "bad");
 }
 
 function remove(source, found) {
-  const question = `Delete ${found.name} with ${counted(found.messages, "message")}? Nobody can bring them back.`;
+  const question = `Delete ${found.name} with ${amount(found)}?${alsoLost(underWay(found))} Nobody can bring them back.`;
+  const done = ({ messages }) => `The queue is deleted, with ${counted(messages, "message")}.`;
   const act = () =>
-    attempt("The queue is deleted.", async () => {
-      await ask("DELETE", source);
+    attempt(done, async () => {
+      const report = await ask("DELETE", `${source}?report=true`);
       go("queues");
+      return report;
     });
   return action("Delete", () => confirm(question) && act(), "bad");
 }

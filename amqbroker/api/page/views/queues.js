@@ -32,6 +32,11 @@ function nodesOf({ node, members, slave_nodes: mirrors = [], in_sync: whole = []
   ];
 }
 
+const readyOf = ({ messages_ready: ready, messages_blocked: blocked }) => [
+  number(ready),
+  blocked > 0 && h("small", {}, `${number(blocked)} blocked`),
+];
+
 function history(one) {
   const samples = one.messages_ready_details?.samples?.map(({ sample }) => sample);
   return (
@@ -53,8 +58,9 @@ const COLUMNS = [
   { title: "Type", key: "type", show: kindOf },
   { title: "State", key: "state", show: (one) => one.state },
   { title: "Node", key: "node", show: nodesOf },
-  { title: "Ready", key: "messages_ready", n: true, show: (one) => number(one.messages_ready) },
+  { title: "Ready", key: "messages_ready", n: true, show: readyOf },
   { title: "5 minutes", show: history },
+  { title: "Delayed", key: "messages_delayed", n: true, show: (one) => number(one.messages_delayed) },
   {
     title: "Unacknowledged",
     key: "messages_unacknowledged",

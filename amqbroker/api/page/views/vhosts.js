@@ -33,6 +33,7 @@ export async function vhosts() {
     { title: "Description", show: (one) => one.description },
     { title: "Type of new queues", show: (one) => one.default_queue_type },
     { title: "Ready", n: true, show: (one) => number(one.messages_ready) },
+    { title: "Delayed", n: true, show: (one) => number(one.messages_delayed) },
     { title: "Unacknowledged", n: true, show: (one) => number(one.messages_unacknowledged) },
     { title: "", show: (one) => has() && action("Delete", () => remove(one), "bad") },
   ];

@@ -1,0 +1,80 @@
+"""The rules of config/alerts.yaml fire on the metrics that real nodes serve, by promtool."""
+
+import json
+import re
+import shutil
+import subprocess
+import urllib.request
+from pathlib import Path
+
+import pika
+import pytest
+
+from amqbroker import testing
+from tests.server.process import wait_until
+
+RULES = Path(__file__).parents[2] / "config" / "alerts.yaml"
+# These depend on the machine.
+IGNORED = "DiskFull|FewFilesLeft"
+
+needs_promtool = pytest.mark.skipif(shutil.which("promtool") is None, reason="needs promtool")
+
+
+def scrape(url):
+    """The samples without labels."""
+    with urllib.request.urlopen(f"{url}/metrics", timeout=10) as answer:
+        return dict(re.findall(r"^(rabbitmq_\w+) (\S+)$", answer.read().decode(), re.MULTILINE))
+
+
+def assert_firing(folder, samples, *alerts):
+    """These alerts fire, and no others, if the samples stay as they are for 20 minutes."""
+    series = [{"series": name, "values": f"{value}x20"} for name, value in samples.items()]
+    check = {
+        "expr": f'count by (alertname) (ALERTS{{alertstate="firing", alertname!~"{IGNORED}"}})',
+        "eval_time": "20m",
+        "exp_samples": [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in alerts],
+    }
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": [check]}
+    file = folder / "test.json"
+    file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))
+    command = ["promtool", "test", "rules", str(file)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_each_metric_of_a_rule_is_served(metrics_url):
+    assert set(re.findall(r"rabbitmq_\w+", RULES.read_text())) <= set(scrape(metrics_url))
+
+
+@needs_promtool
+def test_a_forgotten_queue_is_found_beside_a_served_one(api, metrics_url, tmp_path):
+    with api.connect() as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        for name in ("served", "forgotten"):
+            channel.queue_declare(name)
+        channel.basic_qos(prefetch_count=1)
+        channel.basic_consume("served", lambda *_: None)
+        for _ in range(2):
+            channel.basic_publish("", "served", b"m")
+        assert_firing(tmp_path, scrape(metrics_url))
+        channel.basic_publish("", "forgotten", b"m")
+        assert_firing(tmp_path, scrape(metrics_url), "NobodyConsumes")
+
+
+@needs_promtool
+def test_a_missing_replica_and_a_missing_zookeeper(tmp_path):
+    management = {"listeners": [], "metrics_listeners": ["127.0.0.1:0"]}
+    with testing.cluster(nodes=2, management=management) as nodes:
+        url = f"http://127.0.0.1:{nodes._lives[0].wait().http[0]['port']}"
+        with pika.BlockingConnection(pika.URLParameters(nodes.urls[0])) as connection:
+            quorum = {"x-queue-type": "quorum"}
+            connection.channel().queue_declare("orders", durable=True, arguments=quorum)
+        assert_firing(tmp_path, scrape(url))
+        nodes.stop(1)
+        wait_until(lambda: scrape(url)["rabbitmq_queue_copies_behind"] == "1.0", "a copy lacks")
+        assert_firing(tmp_path, scrape(url), "ReplicasMissing", "NodeUnreachable")
+        nodes._shelf.is_away = True
+        wait_until(lambda: scrape(url)["rabbitmq_zookeeper_unreachable"] == "1.0", "it is missed")
+        alerts = ("ReplicasMissing", "NodeUnreachable", "ZooKeeperUnreachable")
+        assert_firing(tmp_path, scrape(url), *alerts)

@@ -1,0 +1,131 @@
+"""The figures of all message states agree in ctl, the HTTP API and the metrics."""
+
+import json
+import urllib.request
+from types import SimpleNamespace
+
+import pika
+import pytest
+from click.testing import CliRunner
+from prometheus_client.parser import text_string_to_metric_families
+
+from amqbroker import cli, testing
+from tests.api.client import Api
+
+MANAGEMENT = {"listeners": ["127.0.0.1:0"], "metrics_listeners": ["127.0.0.1:0"]}
+# Each state has another number of messages, and bodies of another size.
+BODIES = {
+    "ready": [b"r"] * 5,
+    "blocked": [b"bb"] * 4,
+    "delayed": [b"ddd"] * 3,
+    "unacknowledged": [b"uuuu"] * 2,
+    "dead_lettering": [b"xxxxx"],
+}
+ARGUMENTS = {
+    "x-group-header": "customer",
+    "x-delayed-retry-type": "all",
+    "x-delayed-retry-min": 600_000,
+    "x-dead-letter-exchange": "",
+    "x-dead-letter-routing-key": "full",
+}
+JOBS = "queues/%2F/jobs"
+LOOK = {"count": 10, "ackmode": "ack_requeue_true", "encoding": "auto"}
+
+
+def fill(channel):
+    """Give the queue `jobs` the messages BODIES."""
+    channel.confirm_delivery()
+    channel.queue_declare("full", arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
+    channel.queue_declare("jobs", durable=True, arguments=ARGUMENTS)
+
+    def publish(body, customer=None):
+        headers = {"customer": customer} if customer else None
+        channel.basic_publish("", "jobs", body, pika.BasicProperties(headers=headers))
+
+    for state in ("dead_lettering", "delayed"):
+        for body in BODIES[state]:
+            publish(body)
+            channel.basic_reject(channel.basic_get("jobs")[0].delivery_tag, state == "delayed")
+    for body, customer in zip(BODIES["unacknowledged"], ("bob", "ann"), strict=True):
+        publish(body, customer)
+        channel.basic_get("jobs")
+    for body, customer in zip(BODIES["blocked"], ("bob", "ann", "ann", "ann"), strict=True):
+        publish(body, customer)
+    assert channel.basic_get("jobs")[0] is None
+    for body in BODIES["ready"]:
+        publish(body)
+
+
+@pytest.fixture
+def api():
+    with testing.broker(management=MANAGEMENT) as running, Api(running).connect() as connection:
+        fill(connection.channel())
+        yield Api(running)
+
+
+def ctl(api, *words):
+    result = CliRunner().invoke(
+        cli.main, ["ctl", "--data-dir", api.running.config.data_dir, *words]
+    )
+    assert result.exit_code == 0, result.output
+    return json.loads(result.stdout) if "--json" in words else result.stdout
+
+
+def metrics(api):
+    listeners = api.get("overview")["listeners"]
+    (port,) = (each["port"] for each in listeners if each["protocol"] == "http/prometheus")
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=10) as answer:
+        families = text_string_to_metric_families(answer.read().decode())
+    return {sample.name: sample.value for family in families for sample in family.samples}
+
+
+def test_a_user_without_monitoring_sees_the_totals_of_their_virtual_hosts(api):
+    api.put("users/ann", {"password": "ann", "tags": "management"})
+    assert api.as_user("ann").get("overview")["queue_totals"]["messages_delayed"] == 0
+    api.put("permissions/%2F/ann", {"configure": "", "write": "", "read": ""})
+    ann = api.as_user("ann")
+    assert ann.get("overview")["queue_totals"]["messages_delayed"] == 3
+    assert ann.ask("GET", f"{JOBS}/blocked-groups")[0] == 401
+    assert ann.ask("POST", f"{JOBS}/retry-now")[0] == 401
+
+
+def test_delayed_messages_are_retried_now(api):
+    assert ctl(api, "retry_now", "jobs") == "3 messages released for a retry\n"
+    queue = api.get(JOBS)
+    assert (queue["messages_delayed"], queue["messages_ready"]) == (0, 12)
+    assert api.ask("POST", f"{JOBS}/retry-now") == (200, {"messages": 0})
+    assert api.ask("POST", "queues/%2F/missing/retry-now")[0] == 404
+
+
+@pytest.mark.parametrize("path", [f"{JOBS}/contents"])
+def test_purge_and_delete_report_the_messages_that_waited(api, path):
+    assert api.ask("DELETE", f"{path}?report=true") == (200, {"messages": 12})
+    assert api.ask("DELETE", "queues/%2F/full/contents") == (204, None)
+
+
+def test_on_a_cluster_the_leader_answers_unless_it_is_older():
+    management = {**MANAGEMENT, "metrics_listeners": []}
+    with testing.cluster(nodes=2, management=management) as nodes:
+        other = nodes._lives[1]
+        port = other.wait().http[0]["port"]
+        api = Api(SimpleNamespace(management_url=f"http://127.0.0.1:{port}"))
+        with pika.BlockingConnection(pika.URLParameters(nodes.urls[0])) as connection:
+            fill(connection.channel())
+            findings = api.get("attention")["findings"]
+            assert [row["name"] for row in findings if row["kind"] == "unreplicated"] == ["jobs"]
+            assert api.get(JOBS)["message_bytes_delayed"] == 9
+            assert len(api.ask("POST", f"{JOBS}/get", {**LOOK, "state": "delayed"})[1]) == 3
+            assert len(api.get(f"{JOBS}/blocked-groups")) == 2
+            assert api.ask("POST", f"{JOBS}/retry-now") == (200, {"messages": 3})
+
+            for neighbour in other.runner.node.cluster.election.neighbours.values():
+                neighbour.version = "0.3.0"
+            for method, path, body in (
+                ("POST", "retry-now", None),
+                ("GET", "blocked-groups", None),
+                ("POST", "get", {**LOOK, "state": "delayed"}),
+            ):
+                status, refusal = api.ask(method, f"{JOBS}/{path}", body)
+                assert status == 400
+                assert "node 'node-0', runs the older version 0.3.0" in refusal["reason"]
+            assert api.ask("POST", f"{JOBS}/get", LOOK)[0] == 200
