@@ -21,6 +21,7 @@ The words, from the lowest layer up:
     forwarding    brings a publish to the leader, once, and keeps it until the leader has answered
     proxy         runs the commands of a client whose node does not have the queue
     claim         a consumer with its unsettled messages, as a new leader is told of it
+    reservation   keeps the messages and consumers of a node's clients while its link is down
     failover      other nodes lead the queues of a node that failed; a handover does the same while
                   all is well
 

@@ -3,12 +3,15 @@ begins to lead (new_leader.py), and which messages of an earlier leader they set
 
 A leader that hands its queue over hears nothing of it any more, and says up to which turn it heard
 all (UNHEARD). Then the messages that clients settle wait for the next leader.
+
+The same messages restore the state of clients after a link was reset (clients/reservations.py).
+That includes queues with message groups that are not mirrored. Their term is 0.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from typing import final
+from typing import Final, final
 
 from mypy_extensions import i64
 
@@ -23,7 +26,11 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions import remote_sessions
-from amqbroker.sessions.leader_changes import Claim
+from amqbroker.sessions.leader_changes import Claim, detach
+from amqbroker.sessions.remote_sessions import is_claimed, term_of
+
+# The first release that takes claims on queues that are not mirrored.
+RESERVES_SINCE: Final = 4
 
 
 @final
@@ -38,6 +45,14 @@ class Claims:
         self._settled: dict[str, deque[Settled]] = {}
         # By queue: those that its leader did not hear, and the term of that leader.
         self._unheard: dict[int, tuple[int, list[Settled]]] = {}
+        # The nodes that have been told all claims since their links were made.
+        self._told: dict[str, bool] = {}
+
+    def are_heard(self, queue: Queue) -> bool:
+        """Whether the leader of this queue takes claims on it."""
+        if queue.placement is not None:
+            return True
+        return is_claimed(queue) and not self._nodes.lacks_release(RESERVES_SINCE)
 
     def claim(self, claims: list[Claim]) -> None:
         """Let clients go on with the leaders that their queues have now."""
@@ -52,12 +67,10 @@ class Claims:
             if queue.leader == own_id:
                 continue
             if nodes.link_to(queue.leader) is None:
-                if claim.consumer is not None:
-                    channel.detached[claim.consumer.tag] = claim.consumer
+                detach(claim)
                 continue
             remote_sessions.follow(channel.client, channel, queue.leader, claim.consumer)
-            assert queue.placement is not None, queue.name
-            nodes.tell(queue.leader, protocol.CLAIM, pack_claim(claim, queue.placement.term))
+            nodes.tell(queue.leader, protocol.CLAIM, pack_claim(claim, term_of(queue)))
 
     def all_told(self, version: Version, *, is_awaited: bool) -> None:
         """Tell the rest, and then all nodes that all claims are told, as of these definitions. Of
@@ -78,6 +91,8 @@ class Claims:
         version.pack(packer)
         data = packer.take()
         for link in self._nodes.links.values():
+            if link.id not in self._told:
+                continue
             if is_awaited:
                 link.send(protocol.CLAIMED, data)
             else:
@@ -87,11 +102,13 @@ class Claims:
 
     def link_lost(self, node: str) -> None:
         """Keep all that this node did not answer: it may not have heard it."""
+        self._told.pop(node, None)
         for each in self._settled.get(node, ()):
             each.position = EVERYTHING
 
     def linked(self, node: str) -> None:
         """Tell this node again what it did not answer."""
+        self._told[node] = True
         for each in self._settled.pop(node, ()):
             self._tell(each)
 
@@ -109,8 +126,7 @@ class Claims:
         settled = Settled(
             queue.id, client_id, number, outcome, entry.queue_id, entry.index, position
         )
-        assert queue.placement is not None, queue.name
-        settled.term = queue.placement.term
+        settled.term = term_of(queue)
         if queue.id in self._unheard:
             self._unheard[queue.id][1].append(settled)
         elif entry.deliveries == 0:
@@ -154,25 +170,24 @@ class Claims:
         """The position of this turn, if the queue's leader hears of it. It may have died, and be
         back as a mirror."""
         placement = queue.placement
-        if placement is None or self._nodes.life_of(placement.leader) != placement.life:
-            return EVERYTHING
-        return self._broker.journal.position
+        life = self._nodes.life_of(queue.leader)
+        is_heard = life != 0 if placement is None else life == placement.life
+        return self._broker.journal.position if is_heard else EVERYTHING
 
     def _is_old_news(self, settled: Settled, node: str) -> bool:
         """Whether the queue's leader may not know this, as it was told to `node` in another
         term."""
         queue = self._broker.queues_by_id.get(settled.queue_id)
-        placement = None if queue is None else queue.placement
         return (
             settled.position == EVERYTHING
-            or placement is None
-            or placement.leader != node
-            or placement.term > settled.term
+            or queue is None
+            or queue.leader != node
+            or term_of(queue) > settled.term
         )
 
     def _tell(self, settled: Settled) -> None:
         queue = self._broker.queues_by_id.get(settled.queue_id)
-        if queue is None:
+        if queue is None or not self.are_heard(queue):
             return
         leader, placement = queue.leader, queue.placement
         if leader == self._nodes.own_id:
@@ -186,7 +201,6 @@ class Claims:
             return
         settled.position = self._position_for(queue)
         if settled.position != EVERYTHING:
-            assert placement is not None, queue.name
-            settled.term = placement.term
-            self._nodes.tell(leader, protocol.SETTLE, settled.pack(placement.term))
+            settled.term = term_of(queue)
+            self._nodes.tell(leader, protocol.SETTLE, settled.pack(settled.term))
         self._settled.setdefault(leader, deque()).append(settled)

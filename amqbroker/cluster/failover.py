@@ -57,6 +57,8 @@ class Failover:
         self._claims = claims
         # Queues with another leader, or another term, since `applied` was called last.
         self._moved: dict[int, Queue] = {}
+        # Whether a mirrored queue was deleted since the last tick.
+        self._has_deleted = False
 
     # A new placement.
 
@@ -111,10 +113,16 @@ class Failover:
         queues = {
             int(queue.id): queue
             for queue in self._broker.queues_by_id.values()
-            if queue.placement is not None and queue.leader == node
+            if queue.leader == node and self._claims.are_heard(queue)
         }
         if queues:
             self._claims.claim(leader_changes.gather(self._broker, queues, is_failover=False))
+
+    def tick(self) -> None:
+        """Tell the consumers that waited for a leader of a deleted queue."""
+        if self._has_deleted:
+            self._has_deleted = False
+            leader_changes.cancel_detached(self._broker)
 
     # The part of this node.
 
@@ -167,6 +175,7 @@ class Failover:
         self._mirrored.forget(queue.id)
         if queue.placement is None:
             return
+        self._has_deleted = True
         self._led.give_up(queue.id)
         self._new_leader.give_up(queue.id, NO_TERM)
         if queue.role == ELSEWHERE:

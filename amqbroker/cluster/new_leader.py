@@ -13,6 +13,7 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.clients.forwarding import Forwarding
 from amqbroker.cluster.clients.remote_sessions import RemoteSessions
+from amqbroker.cluster.clients.reservations import RESERVED_S_MAX
 from amqbroker.cluster.definitions.log import NONE, Version, read_version
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
@@ -220,10 +221,13 @@ class NewLeader:
         """Forget this queue: another term begins, or it is deleted (NO_TERM). Returns the messages
         that the next leader is to settle."""
         self.starting.pop(queue_id, None)
-        self._own.pop(queue_id, None)
+        for own in self._own.pop(queue_id, []):
+            leader_changes.detach(own)
         for place in list(self._claims):
             if place[0] == queue_id and place[1] < term:
-                del self._claims[place]
+                for claim in self._claims.pop(place):
+                    if term == NO_TERM:
+                        self._cancel(claim)
         return self._settled.pop(queue_id, [])
 
     # What clients have.
@@ -238,15 +242,20 @@ class NewLeader:
         queue_id, term = unpacker.number(), unpacker.number()
         claim = RemoteClaim(node, unpacker)
         queue = self._broker.queues_by_id.get(queue_id)
-        placement = None if queue is None else queue.placement
-        if queue is None or placement is None or term < placement.term:
+        if queue is None:
+            return
+        own_term = remote_sessions.term_of(queue)
+        if term < own_term:
             return
         if queue_id not in self.starting and queue.role != ELSEWHERE:
-            # The link was broken for a moment: what it held is ready again, or with others.
-            self._join(queue, claim, _pick(queue, claim.places))
+            # The link was broken for a moment.
+            places = self._recover(queue, node, claim.client_id, claim.number, claim.places)
+            self._join(queue, claim, places)
+            for entry in places.values():
+                queue.requeue([entry], True)
             queue.wake()
             return
-        if queue_id in self.starting or term > placement.term:
+        if queue_id in self.starting or term > own_term:
             # Else this node has started anew, or hands the queue over: the next leader hears of it.
             self._claims.setdefault((queue_id, term), []).append(claim)
 
@@ -279,9 +288,28 @@ class NewLeader:
             if entry is not None:
                 settling.finish(channel, [entry], settled.outcome)
             return
-        # The link broke behind the client's word: its message is ready again, or with others.
-        for entry in _pick(queue, [place]).values():
+        # The link broke behind the client's word.
+        found = self._recover(queue, node, settled.client_id, settled.number, [place])
+        for entry in found.values():
             _finish(queue, entry, settled.outcome)
+
+    def _recover(
+        self, queue: Queue, node: str, client_id: int, number: int, places: list[tuple[int, int]]
+    ) -> dict[tuple[int, int], QueueEntry]:
+        """Take the messages that a channel had when its link broke. If their reservation is over,
+        they are ready again, or with others."""
+        found = self._sessions.reservations.take(node, client_id, number, places)
+        # Without terms, a restart may have given an index to another message.
+        if queue.placement is not None:
+            found.update(_pick(queue, [place for place in places if place not in found]))
+        return found
+
+    def _cancel(self, claim: RemoteClaim) -> None:
+        """Tell the consumer of a claim that its queue is deleted."""
+        proxy = self._sessions.proxy(claim.node, claim.client_id)
+        channel = None if proxy is None else proxy.channels.get(claim.number)
+        if channel is not None and claim.tag is not None:
+            channel.client.cancels.tell(channel, claim.tag)
 
     # The end of it.
 
@@ -289,6 +317,7 @@ class NewLeader:
         """Note that a node has told all claims, as of this version of the definitions."""
         if self._nodes.link_to(node) is not None:
             self._claimed[node] = read_version(unpacker)
+            self._sessions.reservations.release(node)
             self.look()
 
     def link_changed(self, node: str) -> None:
@@ -308,12 +337,15 @@ class NewLeader:
                 self._serve(start)
 
     def _have_all_told(self, start: Start, version: Version) -> bool:
+        # Where only one worker may have a message, a member is awaited as after a reset link.
+        is_exclusive = start.queue.groups is not None or start.queue.consumers.single_active
+        patience_s = RESERVED_S_MAX if is_exclusive else SILENT_S
         for node in self._nodes.members():
             if node == self._nodes.own_id:
                 continue
             if self._nodes.link_to(node) is None:
                 # Nobody waits longer for a node that cannot be reached.
-                if self._broker.now - start.began_at < SILENT_S:
+                if self._broker.now - start.began_at < patience_s:
                     return False
             elif self._claimed.get(node, NONE).is_before(version):
                 return False
@@ -387,6 +419,7 @@ class NewLeader:
             channel.consumers[claim.tag] = consumer
             queue.had_consumer = True
             queue.consumers.add(consumer)
+            self._sessions.reservations.resume(claim.node, claim.client_id, claim.number, consumer)
         for place in claim.places:
             entry = places.pop(place, None)
             if entry is None:

@@ -355,6 +355,8 @@ class OtherNodes(Others):
         self.led.tick(now)
         self.forwarding.tick(now)
         self.deletions.tick()
+        self.sessions.reservations.tick(now)
+        self.failover.tick()
         if self.new_leader.starting:
             self.new_leader.look()
         self.mirrored.tell_lost()

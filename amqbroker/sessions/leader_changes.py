@@ -185,3 +185,19 @@ def ask_again(channel: Channel, queue: Queue, no_ack: bool) -> None:
     """Ask the new leader for the message of a basic.get that waited for the disk of this node."""
     command = Method(channel.number, m.BasicGet(0, queue.name, no_ack))
     channel.client.run([command, *channel.take_deferred()])
+
+
+def detach(claim: Claim) -> None:
+    """Let the consumer of a claim wait for a leader again."""
+    if claim.consumer is not None and not claim.channel.closing:
+        claim.channel.detached[claim.consumer.tag] = claim.consumer
+
+
+def cancel_detached(broker: Broker) -> None:
+    """Cancel the detached consumers whose queues are deleted: no leader will do it."""
+    for client in broker.clients.values():
+        for channel in client.channels.values():
+            for tag, consumer in list(channel.detached.items()):
+                if consumer.queue.deleted:
+                    del channel.detached[tag]
+                    client.cancels.tell(channel, tag)

@@ -63,7 +63,7 @@ class RemoteCommand:
         self.node = node
         self.method = method
         self.queue = queue
-        self.term = _term_of(queue)
+        self.term = term_of(queue)
         self.is_asked = False
 
     def is_outdated(self) -> bool:
@@ -73,7 +73,7 @@ class RemoteCommand:
         if queue is None or queue.leader != self.node:
             return queue is not None
         takes = isinstance(self.method.frame, (m.BasicConsume, m.BasicGet))
-        return takes and _term_of(queue) != self.term
+        return takes and term_of(queue) != self.term
 
 
 @final
@@ -321,7 +321,13 @@ class RemoteSession:
             self.tell(number, m.BasicNack(int(tag), False, outcome == REQUEUE))
 
 
-def _term_of(queue: Queue | None) -> int:
+def is_claimed(queue: Queue) -> bool:
+    """Whether clients of other nodes keep their messages of this queue when a link breaks. Those
+    of other queues are requeued."""
+    return queue.placement is not None or queue.groups is not None
+
+
+def term_of(queue: Queue | None) -> int:
     """The term of a queue's leader; 0 for a queue without mirrors."""
     placement = None if queue is None else queue.placement
     return 0 if placement is None else int(placement.term)
@@ -465,7 +471,7 @@ def lost(client: Client, node: str) -> None:
                 # The next proxy gives its tags to other messages.
                 entry.deliveries = 0
         for tag, consumer in remote.consumers.items():
-            if consumer.queue.placement is not None:
+            if consumer.queue.placement is not None and not consumer.queue.deleted:
                 channel.detached[tag] = consumer
             else:
                 client.cancels.tell(channel, tag)
@@ -549,7 +555,7 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
             continue
         number = int(channel.number)
         queue = entry.line.queue
-        if queue.placement is not None and channel.client.broker.others is not None:
+        if is_claimed(queue) and channel.client.broker.others is not None:
             channel.client.broker.others.settled(channel.client.id, number, entry, outcome)
         session = channel.client.remote_sessions.get(queue.leader)
         if session is not None and number in session.channels and entry.deliveries != 0:

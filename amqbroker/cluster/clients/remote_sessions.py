@@ -13,6 +13,7 @@ from typing import final
 from librt.strings import read_i64_be, write_i64_be
 from mypy_extensions import i64
 
+from amqbroker.cluster.clients.reservations import Reservations
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packing import Packer, PacketError, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
@@ -31,6 +32,7 @@ class RemoteSessions:
         self._broker = broker
         self._nodes = nodes
         self._proxies: dict[str, dict[int, Client]] = {}
+        self.reservations = Reservations(broker, nodes)
 
     def proxy(self, node: str, client_id: int) -> Client | None:
         """The proxy of another node's client."""
@@ -146,7 +148,9 @@ class RemoteSessions:
             deliver_reply(requester, Message(0, address, 0, header, body, False))
 
     def link_lost(self, node: str) -> None:
-        """End all sessions with this node."""
+        """End all sessions with this node. The messages and consumers of its clients are reserved
+        for them."""
+        self.reservations.reserve(node, list(self._proxies.get(node, {}).values()))
         for client_id in list(self._proxies.get(node, {})):
             self._end(node, client_id)
         for client in list(self._broker.clients.values()):

@@ -1,0 +1,172 @@
+"""Clients keep their messages and their places as consumers while a link is reset."""
+
+import pytest
+from pamqp.commands import Basic
+
+from amqbroker.cluster.membership.election import CUT_OFF_S
+from tests.cluster import at_rest
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_mirrored import QUORUM
+from tests.cluster.test_sessions import broker, channel, queue
+
+GROUPS = {"x-group-header": "customer"}
+ANN = Basic.Properties(delivery_mode=2, headers={"customer": "ann"})
+
+
+def workers(arguments, **flags):
+    """A queue that `b` leads, with two messages of one group. A worker on `c` has the first one,
+    and a worker on `b` waits. Returns the cluster, both channels and the delivery tag."""
+    cluster = MemoryCluster()
+    second = channel(cluster, "b")
+    second.declare_queue("q", durable=True, arguments=arguments, **flags)
+    cluster.advance(1.0)
+    for body in (b"1", b"2"):
+        second.publish(body, key="q", properties=ANN)
+    first = channel(cluster, "c")
+    first.qos(1)
+    first.consume("q", "first")
+    tag = first.expect_delivery(b"1").tag
+    second.qos(1)
+    second.consume("q", "second")
+    return cluster, first, second, tag
+
+
+def reset_link(cluster, seconds=0.5):
+    cluster.cuts = {frozenset("bc")}
+    cluster.advance(seconds)
+    cluster.cuts = set()
+    cluster.advance(0.5)
+
+
+def stall(cluster, node):
+    cluster.hung = {node}
+    cluster.advance(2.55)
+    cluster.wake()
+    cluster.advance(1.0)
+
+
+FAULTS = {
+    "reset": reset_link,
+    "two resets": lambda cluster: [reset_link(cluster) for _ in range(2)],
+    "leader stalls": lambda cluster: stall(cluster, "b"),
+    "worker's node stalls": lambda cluster: stall(cluster, "c"),
+}
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_group_stays_with_its_worker(fault):
+    cluster, first, second, tag = workers(QUORUM | GROUPS)
+    link = broker(cluster, "b").others.nodes.links["c"]
+    FAULTS[fault](cluster)
+    assert broker(cluster, "b").others.nodes.links["c"] is not link
+    assert first.peer.waiting() == second.peer.waiting() == []
+    second.peer.drop()
+    first.ack(tag)
+    delivery = first.expect_delivery(b"2")
+    assert not delivery.method.redelivered
+    first.ack(delivery.tag)
+    cluster.advance(0.5)
+    assert queue(cluster, "b").unacked_count == queue(cluster, "b").ready_count() == 0
+    at_rest.check_nothing_is_under_way(cluster)
+
+
+@pytest.mark.parametrize("arguments", [QUORUM | GROUPS, GROUPS])
+@pytest.mark.parametrize("is_early", [False, True])
+@pytest.mark.parametrize(("word", "then"), [("ack", b"2"), ("nack", b"1"), ("drop", b"1")])
+def test_a_group_goes_on_when_its_worker_is_done(arguments, is_early, word, then):
+    """It says so while the link is down, or afterwards. The queue is replicated, or not."""
+    cluster, first, second, tag = workers(arguments)
+    first.call(Basic.Cancel("first"), Basic.CancelOk)
+    cluster.cuts = {frozenset("bc")}
+    cluster.advance(0.5)
+    if not is_early:
+        reset_link(cluster)
+    assert second.peer.waiting() == []
+    if word == "drop":
+        first.peer.drop()
+    else:
+        getattr(first, word)(tag)
+    reset_link(cluster, 0.1)
+    second.expect_delivery(then)
+    assert queue(cluster, "b").unacked_count == 1
+    at_rest.check_nothing_is_under_way(cluster)
+
+
+def test_an_ack_from_before_a_restart_settles_no_message_of_an_unreplicated_queue():
+    """The restart lost a transient message, and another one may have its index."""
+    cluster = MemoryCluster()
+    leading = channel(cluster, "b")
+    leading.declare_queue("q", durable=True, arguments=GROUPS)
+    leading.publish(b"old", key="q")
+    ch = channel(cluster, "c")
+    tag = ch.must_get("q").tag
+    cluster.nodes["b"].stop()
+    cluster.cuts = {frozenset("bc")}
+    cluster.nodes["b"].start()
+    cluster.advance(1.0)
+    leading = channel(cluster, "b")
+    leading.publish(b"new", key="q")
+    cluster.cuts = set()
+    cluster.advance(1.0)
+    ch.ack(tag)
+    assert leading.get_bodies("q") == [b"new"]
+
+
+def test_a_single_active_consumer_stays_the_active_one():
+    cluster, first, second, tag = workers(QUORUM | {"x-single-active-consumer": True})
+    reset_link(cluster)
+    first.ack(tag)
+    first.expect_delivery(b"2")
+    assert second.peer.waiting() == []
+    assert len(queue(cluster, "b").consumers.all) == 2
+
+
+def test_messages_that_were_lost_with_the_link_come_before_later_ones():
+    cluster, first, second, tag = workers(QUORUM)
+    second.ack(second.expect_delivery(b"2").tag)
+    second.peer.drop()
+    publisher = channel(cluster, "b")
+    first.ack(tag)
+    cluster.late = {("b", "c")}
+    for body in (b"3", b"4"):
+        publisher.publish(body, key="q")
+    cluster.cuts, cluster.late = {frozenset("bc")}, set()
+    reset_link(cluster)
+    first.expect_delivery(b"3")
+
+
+@pytest.mark.parametrize("has_zookeeper", [True, False])
+def test_others_get_the_messages_of_a_node_that_stays_away(has_zookeeper):
+    cluster, _, second, _ = workers(QUORUM | GROUPS)
+    cluster.register_is_away = not has_zookeeper
+    cluster.nodes["c"].stop()
+    cluster.advance(0.5 if has_zookeeper else CUT_OFF_S + 0.5)
+    assert queue(cluster, "b").consumers.all[0].tag == "second"
+    assert len(queue(cluster, "b").consumers.all) == 1
+    cluster.register_is_away = False
+    cluster.advance(5.0)
+    assert second.expect_delivery(b"1").method.redelivered
+
+
+def test_a_worker_keeps_its_group_if_the_queue_is_handed_over_while_the_link_is_down():
+    cluster, first, second, tag = workers(QUORUM | GROUPS)
+    cluster.cuts = {frozenset("bc")}
+    cluster.run()
+    broker(cluster, "a").others.handovers.move(queue(cluster, "a"), "b")
+    reset_link(cluster)
+    cluster.advance(1.0)
+    assert first.peer.waiting() == second.peer.waiting() == []
+    second.peer.drop()
+    first.ack(tag)
+    first.expect_delivery(b"2")
+
+
+def test_a_queue_can_be_deleted_while_a_link_is_down():
+    cluster, first, second, _ = workers(QUORUM | GROUPS)
+    cluster.cuts = {frozenset("bc")}
+    cluster.run()
+    channel(cluster, "a").delete_queue("q")
+    reset_link(cluster)
+    assert first.expect(Basic.Cancel)
+    assert second.expect(Basic.Cancel)
+    at_rest.check_nothing_is_under_way(cluster)
