@@ -141,6 +141,7 @@ class OtherNodes(Others):
             protocol.COUNT: self.mirrored.on_count,
             protocol.FED: self.mirrored.on_fed,
             protocol.IDS: self.mirrored.on_ids,
+            protocol.WITHDRAWN: self.mirrored.on_withdrawn,
             protocol.RESIGN: self.handovers.on_resign,
             protocol.RESIGNED: self.handovers.on_resigned,
         }

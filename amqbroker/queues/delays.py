@@ -20,7 +20,8 @@ from mypy_extensions import i64
 
 from amqbroker.exchanges.delayed import DELAY, delay_ms
 from amqbroker.message import Message
-from amqbroker.wire.properties import headers_of, with_edited_headers
+from amqbroker.queues.dead_letters import is_marked
+from amqbroker.wire.properties import headers_of, with_edited_headers, with_last_entries
 
 if TYPE_CHECKING:
     from pamqp.common import FieldTable
@@ -54,7 +55,11 @@ def enqueue(queue: Queue, message: Message) -> i64:
         # It comes from a publisher, who may have said anything.
         until = int(wall_ms) + delay
         changes: FieldTable = {DELAY: -delay, UNTIL: until}
-        message = _with_header(message, with_edited_headers(message.header, changes, []))
+        header = with_edited_headers(message.header, changes, [])
+        if is_marked(message.header):
+            # A dead letter is known by its first header.
+            header = with_last_entries(header, [DELAY, UNTIL])
+        message = _with_header(message, header)
     return queue.line.append(message, max(min(wall_ms + queue.rules.message_ttl_ms, until), 1))
 
 
