@@ -114,7 +114,7 @@ def test_two_builds() -> None:
     """This one and itself."""
     quick = ("--workloads", "W3", "--pairs", "1", "--seconds", "0.1")
     found = run("mirrors.py", "--against", str(BENCHMARKS.parent), *quick)
-    assert list(found["pairs"]) == ["W3, one node", "W3, two mirrors"]
+    assert list(found["pairs"]) == ["W3, one node", "W3, two mirrors", "W3, quorum queue"]
     assert all(min(pair) > 0 for pairs in found["pairs"].values() for pair in pairs)
 
 
