@@ -79,6 +79,7 @@ THIRD_PARTY = {
     "msgspec": ["amqbroker.config", "amqbroker.api.words", "amqbroker.testing.brokers"],
     "aiohttp": ["amqbroker.api.bodies", "amqbroker.api.server", "amqbroker.api.sockets"],
     "prometheus_client": ["amqbroker.api.metrics"],
+    "psutil": ["amqbroker.server.measuring"],
     "pcre2": ["amqbroker.patterns"],
     "yaml": ["amqbroker.config"],
     "anyio": [
