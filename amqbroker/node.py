@@ -39,7 +39,7 @@ from amqbroker.queues.memory import ReadRequest
 from amqbroker.queues.paging import messages_read
 from amqbroker.queues.queue import last_served
 from amqbroker.queues.watermark import advance_watermarks
-from amqbroker.sessions import connection_methods
+from amqbroker.sessions import connection_methods, read_ahead
 from amqbroker.sessions.blocking import Watch
 from amqbroker.sessions.client import CLOSING, DONE, Client
 from amqbroker.store.journal import RELIEF, Batch, Journal
@@ -154,12 +154,13 @@ class Node:
         self._broker.clients[connection_id].receive(data)
 
     def client_ended(self, connection_id: int, now: float) -> bool:
-        """The peer sends no more, not even close-ok; True if it is owed the end of a close."""
+        """The peer sends no more, not even close-ok; True if it is owed the end of a close, or the
+        answers to input that still waits."""
         self._broker.now = now
         client = self._broker.clients[connection_id]
         if client.state == CLOSING:
             client.finish()
-        return client.state == DONE
+        return client.state == DONE or read_ahead.depart(client, has_socket=True)
 
     def client_last_heard(self, connection_id: int, seconds: float, now: float) -> None:
         """Word of a connection of `take_unheard`: its last bytes came so long ago."""
@@ -190,12 +191,15 @@ class Node:
 
     def client_lost(self, connection_id: int, reason: str, now: float) -> None:
         """A socket is closed, by either side; `reason` is what the edge knows, empty for a plain
-        end of stream."""
+        end of stream. Input that still waits is carried out later."""
         broker = self._broker
         broker.now = now
-        client = broker.clients.pop(connection_id)
+        client = broker.clients[connection_id]
+        stays = read_ahead.depart(client, has_socket=False)
         client.log_loss(reason)
-        client.lost()
+        if not stays:
+            del broker.clients[connection_id]
+            client.lost()
 
     def password_checked(self, check: PasswordCheck, right: bool, now: float) -> None:
         """A PasswordCheck was carried out."""
@@ -476,6 +480,7 @@ class Node:
     def shut_down(self, reason: str, now: float) -> None:
         """Close every connection with 320."""
         self._broker.now = now
+        read_ahead.flush_all(self._broker)
         for client in self._broker.own_clients():
             client.force_close(f"broker forced connection closure with reason '{reason}'")
 
@@ -530,7 +535,7 @@ class Node:
     def must_close(self, connection_id: int) -> bool:
         """Whether the edge must close the socket once the output is sent."""
         client = self._broker.clients.get(connection_id)
-        return client is None or client.state == DONE
+        return client is None or client.state == DONE or client.is_hung
 
     def must_reset(self, connection_id: int) -> bool:
         """Whether the edge must close it with a reset, as the client does not listen."""

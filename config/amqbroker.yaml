@@ -134,6 +134,9 @@ limits:
   consumer_timeout_action: cancel
   # Maximum number of bytes that wait to be sent to a connection. Its consumers get no more messages until the client reads them.
   outbox_bytes_max: 256KiB
+  # Maximum number of bytes that the broker reads ahead from a connection that is over a publish rate limit. Then it stops reading.
+  # All connections together get at most an eighth of memory.high_watermark.
+  publish_buffer_bytes_max: 32MiB
   # How long a client may read nothing while bytes wait for it, in seconds. Then the broker closes the connection, even if the
   # client sends heartbeats, and other consumers get its messages. 0 means no limit.
   send_timeout_s: 30

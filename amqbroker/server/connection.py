@@ -15,11 +15,15 @@ it is the node that holds it, and its consumers wait.
 A peer that sends no more may still read: clients end their side right behind connection.close and
 wait for close-ok. TLS in asyncio cannot close one side alone: what there is to say is said at once.
 A peer that still sends when all is said is read by closing.py.
+
+When a connection ends, the node gets every byte that has arrived: the slices that wait, and after a
+reset also those that the socket still holds.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
 from collections.abc import Callable
 from functools import partial
@@ -43,6 +47,8 @@ READ_BYTES: Final = 4 * SLICE_BYTES
 # The longest that a publisher is held back for the sake of consumers that it outruns, after each
 # whole slice. One that sends less at a time is not.
 YIELD_S: Final = 0.001
+# More reads than it takes to empty the receive buffer of a socket.
+LAST_READS_MAX: Final = 128
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -120,20 +126,46 @@ class Connection:
 
     def eof_received(self) -> bool:
         """The peer sends no more; True keeps the socket open for what it is still owed."""
+        self._hand_on_all()
         if self._runner.ended(self.id) or self._tls is not None:
             self.flush()
-            return self._tls is None and not self._may_write
+            is_owed = not self._may_write or not self._runner.node.must_close(self.id)
+            return self._tls is None and is_owed
         self.abort()
         return False
 
     def connection_lost(self, exc: Exception | None) -> None:
         """The socket is closed."""
+        transport = self._transport
         self._transport = None
         if self.id == 0:
             return
+        self._hand_on_all()
+        is_broken = exc is not None or self._runner.node.must_reset(self.id)
+        if is_broken and transport is not None and self._tls is None and self._closing is None:
+            self._read_rest(transport)
         # A client that leaves while bytes are on the way to it resets the connection.
         is_closed = exc is None or isinstance(exc, (ConnectionResetError, BrokenPipeError))
         self._runner.lost(self.id, "" if is_closed else str(exc))
+
+    def _hand_on_all(self) -> None:
+        while self._slices:
+            self._runner.received(self.id, self._slices.pop())
+
+    def _read_rest(self, transport: asyncio.Transport) -> None:
+        """Hand on the bytes that a broken socket has received. The event loop gives up a socket at
+        the first write that fails, and closes it after `connection_lost`."""
+        socket = transport.get_extra_info("socket")
+        descriptor = -1 if socket is None else socket.fileno()
+        buffer = self._runner.read_buffer
+        for _ in range(LAST_READS_MAX):
+            try:
+                count = os.readv(descriptor, [buffer])
+            except OSError:
+                return
+            if count == 0:
+                return
+            self._runner.received(self.id, bytes(buffer[:count]))
 
     def pause_writing(self) -> None:
         """The socket does not keep up."""

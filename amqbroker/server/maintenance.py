@@ -17,6 +17,7 @@ from amqbroker.server.admin import Admin
 from amqbroker.server.control import FAILED, Arguments, CommandError, Result
 from amqbroker.server.listeners import Listeners, StartError
 from amqbroker.server.runner import Runner
+from amqbroker.sessions.read_ahead import flush_all
 
 # What clients are told, in RabbitMQ's words.
 REASON: Final = "Node was put into maintenance mode"
@@ -68,6 +69,7 @@ class Maintenance:
         await self.suspend_listeners(arguments)
         self._mark(is_draining=True)
         await self._let_others_lead()
+        self._runner.administer(flush_all)
         closed = self._runner.administer(lambda broker: actions.close_connections(broker, REASON))
         return {"connections": closed}
 

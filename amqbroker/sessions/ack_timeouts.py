@@ -10,7 +10,8 @@ channel is closed with 406, as by RabbitMQ 3.13.
 A delivery costs nothing for that. Each consumer with a timeout has a watch with one timer: it notes
 the delivery tag that comes next, sixteen times in the length of the timeout, and a tag below a note
 of that age is too old. So a timeout is at most an eighth late. What basic.get took is watched for
-each channel and queue.
+each channel and queue. While a publish limit delays the client's input, the age is counted up to
+the arrival of its next command (read_ahead.py): the answer may be waiting behind that.
 
 Source: RabbitMQ's `rabbit_channel` (`evaluate_consumer_timeout`).
 """
@@ -126,7 +127,9 @@ class AckWatch(TimerTarget):
         self._timer = None
         allowed_ms = timeout_ms(self.channel, self.queue, self.consumer)
         if allowed_ms != NO_LIMIT:
-            old = self._take_old(now - allowed_ms / 1000 + TOLERANCE_S)
+            old = self._take_old(
+                (self.channel.client.held.input_time or now) - allowed_ms / 1000 + TOLERANCE_S
+            )
             if old and not self._give_back(old, allowed_ms):
                 return
         self.begin()

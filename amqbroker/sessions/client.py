@@ -51,6 +51,7 @@ from amqbroker.sessions.held_commands import HeldCommands
 from amqbroker.sessions.leaving import ExclusiveQueues
 from amqbroker.sessions.publish_limits import must_wait
 from amqbroker.sessions.publishing import publish
+from amqbroker.sessions.read_ahead import ReadAhead, read_ahead_of
 from amqbroker.sessions.remote_sessions import RemoteSession
 from amqbroker.sessions.settling import ack
 from amqbroker.timers import Timer, TimerTarget
@@ -129,6 +130,7 @@ class Client(TimerTarget):
         self._channel: Channel | None = None
         self.cancels = Cancels(self)
         self.held = HeldCommands(self)
+        self.read_ahead: ReadAhead | None = None
         # Those that are deleted as the connection ends.
         self._exclusive: ExclusiveQueues | None = None
         self.octets = Octets()
@@ -143,10 +145,9 @@ class Client(TimerTarget):
         self.channel_max = limits.channel_max
         # What the channels keep until a reply that waits for the journal is sent.
         self.deferred_bytes: i64 = 0
-        # An alarm, or a limit (publish_limits.py), stops the reading of connections that publish.
+        # An alarm, or a limit (publish_limits.py), stops connections that publish.
         self.reading_blocked = False
         self.is_over_limit = False
-        # The client was told of it.
         self.knows_alarm = False
         self.publishes = False
         # The other node to whose queues it published last.
@@ -227,12 +228,18 @@ class Client(TimerTarget):
             self.broker.awaiting_room -= 1
 
     def must_pause(self) -> bool:
-        """Whether reading must wait: because of an alarm, a client that does not read its answers,
-        a password that is being checked, a slow disk, or dead letters that come faster than they
-        go."""
+        """Whether the socket must not be read for now."""
         if self.state != RUNNING:
             return False
-        if self.held.commands or self.reading_blocked or self.output.answered > UNREAD_ANSWERS_MAX:
+        if self.read_ahead is not None:
+            return self.reading_blocked or self.read_ahead.is_full()
+        return bool(self.held.commands) or self.must_hold_input()
+
+    def must_hold_input(self) -> bool:
+        """Whether further commands must wait: because of an alarm, a client that does not read its
+        answers, a password that is being checked, a slow disk, or dead letters that come faster
+        than they go."""
+        if self.reading_blocked or self.output.answered > UNREAD_ANSWERS_MAX:
             return True
         if self.credentials is not None or self.deferred_bytes > DEFERRED_BYTES_MAX:
             return True
@@ -258,15 +265,21 @@ class Client(TimerTarget):
             data = connection_methods.receive_header(self, data)
             if not data:
                 return
+        if self.read_ahead is not None:
+            self.read_ahead.add(data)
+        elif self.credentials is not None or self.held.commands:
+            self.held.commands.extend(self.parse(data))
+        else:
+            self.run(self.parse(data))
+
+    def parse(self, data: bytes) -> list[object]:
+        """The commands that these bytes complete, and the error if they cannot be read."""
         commands = self.parser.receive(data)
         if self.parser.error is not None:
             commands.append(self.parser.error)
             commands.extend(self.parser.after_error)
             self.parser.after_error = []
-        if self.credentials is not None or self.held.commands:
-            self.held.commands.extend(commands)
-        else:
-            self.run(commands)
+        return commands
 
     def run(self, commands: list[object]) -> None:
         """Carry out commands in order, as far as this turn has time for them; what comes after a
@@ -327,6 +340,7 @@ class Client(TimerTarget):
                         raise TurnOver
                 self.publishes = True
                 if self.broker.limits_publishes and must_wait(self, len(command.body)):
+                    read_ahead_of(self)
                     raise TurnOver
                 publish(channel, command)
         elif isinstance(command, Ack):
@@ -491,6 +505,8 @@ class Client(TimerTarget):
         """Send connection.close and wait for close-ok, at most `patience_s` seconds."""
         level = log.ERROR if error.code != CONNECTION_FORCED else log.INFO
         self.log_end(level, f"closed by the broker: {error.reply_text}{caused_by(error)}")
+        if self.read_ahead is not None and self.state == RUNNING:
+            self.read_ahead.log_discard()
         self.tear_down()
         self.send(
             0, m.ConnectionClose(error.code, error.reply_text, error.class_id, error.method_id)
@@ -538,25 +554,34 @@ class Client(TimerTarget):
     def lost(self) -> None:
         """Clear up after the socket was closed by either side."""
         self.held.commands = []
+        if self.read_ahead is not None:
+            self.read_ahead.close()
         self.tear_down()
         self.state = DONE
-        self._cancel_timers()
+        self.stop_timers()
         self._room_came()
 
     def finish(self) -> None:
         """End the connection as soon as the output buffer is sent."""
         self.state = DONE
-        self._cancel_timers()
-        # The edge must hear of it even if it has left older output where it is.
+        self.stop_timers()
+        self._tell_edge()
+
+    def _tell_edge(self) -> None:
+        # The edge must hear of the end even if it has left older output where it is.
         self.has_output = False
         self.mark_output()
 
     def give_up(self, why: str, explanation: str) -> None:
         """Give up a client that hangs or is gone: its messages go to others, and its socket is
-        reset."""
+        reset. Input that was read ahead is still carried out."""
         self.log_end(log.ERROR, f"closed by the broker: {why}. {explanation}")
-        self.tear_down()
         self.is_hung = True
+        if self.read_ahead is not None and self.state == RUNNING:
+            self.stop_timers()
+            self._tell_edge()
+            return
+        self.tear_down()
         self.finish()
 
     def drop_silently(self) -> None:
@@ -622,6 +647,14 @@ class Client(TimerTarget):
         """Whether the broker has closed, or is about to."""
         return self.state != RUNNING
 
+    def is_done(self) -> bool:
+        """Whether the connection has ended, but for its last output."""
+        return self.state == DONE
+
+    def has_departed(self) -> bool:
+        """Whether the peer sends no more, and some of its input still waits."""
+        return self.read_ahead is not None and self.read_ahead.departure is not None
+
     def _state_name(self) -> str:
         return handshake.STATE_NAMES[self.handshake.state]
 
@@ -650,7 +683,7 @@ class Client(TimerTarget):
         self.user.connections += 1
         self.broker.open_connections += 1
         events.connection_created(self)
-        self._cancel_timers()
+        self.stop_timers()
         if self.credential_until:
             self._timer = self.broker.timers.set(self.credential_until, self, EXPIRY_TIMER)
         if self.heartbeat_s > 0:
@@ -659,13 +692,15 @@ class Client(TimerTarget):
     def add_to(self, account: Account) -> None:
         """Count what this connection takes in memory."""
         buffered = self.output.size() + self.parser.unfinished_bytes() + self.deferred_bytes
+        if self.read_ahead is not None:
+            buffered += self.read_ahead.size
         account.add_connection(self.tls is not None, buffered)
         for channel in self.channels.values():
             account.add_channel(len(channel.consumers), channel.unacked.count)
 
     def settle_in(self) -> None:
         """Stop the timers of a proxy: its client has logged in on its own node."""
-        self._cancel_timers()
+        self.stop_timers()
 
     def last_heard(self, seconds: float) -> None:
         """Take the time of the last bytes from a client that is not read."""
@@ -674,7 +709,8 @@ class Client(TimerTarget):
 
     # Timers.
 
-    def _cancel_timers(self) -> None:
+    def stop_timers(self) -> None:
+        """Stop the heartbeats, and the timer of the handshake, a close or the certificate."""
         if self._timer is not None:
             self.broker.timers.cancel(self._timer)
             self._timer = None
@@ -683,7 +719,7 @@ class Client(TimerTarget):
             self._heartbeat = None
 
     def _set_timer(self, seconds: float, kind: int) -> None:
-        self._cancel_timers()
+        self.stop_timers()
         self._timer = self.broker.timers.set(self.broker.now + seconds, self, kind)
 
     def on_timer(self, kind: int, now: float) -> None:

@@ -16,6 +16,7 @@ from amqbroker.auth.users import NO_LIMIT
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import AmqpError, not_allowed
 from amqbroker.sessions import events
+from amqbroker.sessions.read_ahead import is_in_arrears
 from amqbroker.wire import handshake
 from amqbroker.wire import methods as m
 from amqbroker.wire.tables import decode_table
@@ -210,4 +211,9 @@ def _enter(client: Client, name: str) -> VirtualHost:
         )
     if not client.user.may_enter(name):
         raise not_allowed(text)
+    if is_in_arrears(broker, user):
+        raise not_allowed(
+            f"connection refused for user '{user.name}': messages of its closed connections still "
+            "wait for the publish limit, and the buffers are full"
+        )
     return vhost

@@ -13,14 +13,17 @@ if TYPE_CHECKING:
 @final
 class HeldCommands(Work):
     """Commands of one connection that came and must wait: for another turn, for a password that is
-    being checked, or for the end of an alarm. While there are any, the connection is not read."""
+    being checked, or for the end of an alarm. While there are any, the connection is not read,
+    unless it is over a publish limit (read_ahead.py)."""
 
-    __slots__ = ("_client", "_is_listed", "commands")
+    __slots__ = ("_client", "_is_listed", "commands", "input_time")
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._is_listed = False
         self.commands: list[object] = []
+        # When the next command to be carried out arrived; 0 unless the input is delayed.
+        self.input_time = 0.0
 
     def put_first(self, commands: list[object]) -> None:
         """Put these commands before all others."""
@@ -54,4 +57,7 @@ class HeldCommands(Work):
         """Carry out the commands, as far as the turn has time for them."""
         commands = self.commands
         self.commands = []
-        self._client.run(commands)
+        client = self._client
+        client.run(commands)
+        if client.read_ahead is not None:
+            client.read_ahead.go_on()

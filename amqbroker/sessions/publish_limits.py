@@ -1,7 +1,7 @@
 """Publishers wait while their user, or their virtual host, is over its limit of messages a second.
 
-Their connections are not read meanwhile. Then they go on in turns: a connection that has published
-is behind all that still wait.
+Their input is buffered meanwhile (read_ahead.py). Then they go on in turns: a connection that has
+published is behind all that still wait.
 """
 
 from __future__ import annotations

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from pamqp import commands, frame
 
+from amqbroker.server.closing import RESETS
 from tests.semantics import wire
 from tests.semantics.peer import PROTOCOL_HEADER
 from tests.semantics.transports import SocketTransport
@@ -137,3 +139,39 @@ def test_a_client_may_say_everything_at_once(broker: BrokerProcess) -> None:
     peer.expect(commands.Connection.Tune)
     peer.expect(commands.Connection.OpenOk)
     peer.expect(commands.Connection.CloseOk)
+
+
+EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
+LIMITED = {
+    "vhosts": [{"name": "/", "max_publish_rate": 200}],
+    "users": [{"name": "guest", "password": "guest", "permissions": {"/": EVERYTHING}}],
+}
+
+
+@pytest.mark.parametrize("buffer_bytes", [0, 1_000_000])
+@pytest.mark.parametrize("end", ["reset", "close", "half-close"])
+def test_throttled_publishes_outlive_their_socket(
+    tmp_path: Path, end: str, buffer_bytes: int
+) -> None:
+    """Without a buffer they are still in the socket when the broker fails to send a confirm."""
+    limits = {"publish_buffer_bytes_max": buffer_bytes}
+    with broker_process(tmp_path, limits=limits, **LIMITED) as process:
+        ch, watcher = process.channel(), process.channel()
+        watcher.declare_queue("q")
+        ch.confirm()
+        assert isinstance(ch.peer.transport, SocketTransport)
+        sock = ch.peer.transport._socket
+        message = wire.publish(1, "", "q") + wire.header(1, 1) + wire.body(1, b"m")
+        sock.sendall(message * 260)
+        assert ch.peer.next_item(1) is not None
+        sock.sendall(message * 40)
+        if end == "half-close":
+            sock.sendall(frame.marshal(commands.Connection.Close(200, "", 0, 0), 0))
+            sock.shutdown(socket.SHUT_WR)
+            assert receive_all(sock).endswith(CLOSE_OK)
+        elif end == "reset":
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESETS)
+        sock.close()
+        wait_until(
+            lambda: watcher.declare_queue("q", passive=True).message_count == 300, "all are there"
+        )

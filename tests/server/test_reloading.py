@@ -224,6 +224,7 @@ OTHERS: Settings = {
     "limits.consumer_timeout_ms": 60_000,
     "limits.consumer_timeout_action": "close",
     "limits.outbox_bytes_max": 8192,
+    "limits.publish_buffer_bytes_max": 8192,
     "limits.send_timeout_s": 20,
     "store.journal_file_size_bytes": 1_000_000,
     "store.settle_delay_ms": 9,

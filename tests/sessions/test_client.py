@@ -98,7 +98,7 @@ def test_what_waited_is_forgotten_with_its_channel(house: House, ch: Channel, en
     ch.publish(b"x" * 1000, key="q")
     assert client.deferred_bytes > 1000
     if end == "connection":
-        ch.peer.drop()
+        client.force_close("enough")
     else:
         ch.send(Queue.Purge(queue="missing"))
         ch.publish(b"x" * 1000, key="q")

@@ -107,6 +107,7 @@ def test_who_waits_for_turns_cannot_send_heartbeats(house: House, ch: Channel) -
         house.node.end_turn(house.now)
     assert client.held.commands
     assert not client.is_closing()
+    house.paused = False
 
 
 def test_publishers_wait_for_the_disk_in_the_middle_of_a_read(house: House, ch: Channel) -> None:

@@ -85,12 +85,12 @@ def test_the_log_says_once_whose_limit_is_reached():
     assert [line.partition(" has ")[0] for line in lines] == ["user 'guest'", "vhost 'other'"]
 
 
-def test_who_waits_may_be_disconnected_and_what_was_sent_is_gone(bench):
+def test_an_operator_who_closes_a_waiting_connection_discards_its_input(bench):
     bench.channel().declare_queue("mine-q", durable=True)
     set_user_limits(bench.administered, "guest", {"max-publish-rate": 0})
     bench.broker.run()
     (ch,) = publishers(bench, 1, 10)
-    ch.peer.drop()
+    client_of(bench, ch).force_close("enough")
     bench.advance(1.0)
     assert bench.node.node.broker.over_limit == []
     clear_user_limits(bench.administered, "guest")

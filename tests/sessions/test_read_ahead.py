@@ -1,0 +1,301 @@
+"""Input behind a publish limit is read ahead, and is carried out even if its client is gone."""
+
+import pytest
+from msgspec.structs import replace
+from pamqp.commands import Basic, Connection, Queue, Tx
+
+from amqbroker.management.actions import close_connections
+from amqbroker.management.vhosts import set_vhost_limits
+from tests.cluster.nodes import MemoryCluster
+from tests.core.house import PERSISTENT, House, core
+from tests.semantics import wire
+from tests.semantics.conftest import Bench
+from tests.semantics.transports import NodeBroker
+
+HEARTBEAT = wire.frame(wire.HEARTBEAT, 0, b"")
+
+
+@pytest.fixture(params=[NodeBroker, MemoryCluster])
+def bench(request):
+    """In the cluster, another node than the client's leads the queues."""
+    bench = Bench(request.param())
+    ch = bench.channel()
+    ch.declare_queue("out", durable=True)
+    ch.declare_queue("in", durable=True)
+    ch.fill("in", b"first", b"second")
+    return bench
+
+
+def limit(bench, rate):
+    set_vhost_limits(bench.administered, "/", {"max-publish-rate": rate})
+    bench.broker.run()
+
+
+def configure(bench, **limits):
+    broker = bench.node.node.broker
+    broker.config = replace(broker.config, limits=replace(broker.config.limits, **limits))
+
+
+def burst(ch, count, size=0):
+    """Publish to "out", each message in a write of its own; their bodies."""
+    bodies = [b"%d" % number + bytes(size) for number in range(count)]
+    for body in bodies:
+        ch.publish(body, key="out", properties=PERSISTENT)
+    return bodies
+
+
+def ready(bench, name):
+    return bench.channel().declare_queue(name, passive=True).message_count
+
+
+def test_a_burst_is_read_at_once_and_published_at_the_rate(bench):
+    limit(bench, 10)
+    ch = bench.channel()
+    bodies = burst(ch, 50)
+    assert ch.peer.transport.unread == b""
+    bench.advance(2)
+    assert ready(bench, "out") == pytest.approx(20, abs=2)
+    bench.advance(3.5)
+    assert bench.channel().get_bodies("out") == bodies
+    broker = bench.node.node.broker
+    assert broker.read_ahead_bytes == 0
+    assert all(client.read_ahead is None for client in broker.clients.values())
+
+
+def test_the_buffer_has_a_limit_and_counts_as_memory(bench):
+    configure(bench, publish_buffer_bytes_max=10_000)
+    limit(bench, 0)
+    ch = bench.channel()
+    before = bench.node.node.memory_account().buffers
+    bodies = burst(ch, 30, 1000)
+    assert len(ch.peer.transport.unread) > 15_000
+    assert 10_000 <= bench.node.node.memory_account().buffers - before < 12_000
+    limit(bench, -1)
+    bench.advance(0.2)
+    assert bench.channel().get_bodies("out") == bodies
+
+
+def test_all_buffers_together_take_an_eighth_of_the_watermark(bench):
+    bench.node.node.limit_memory(80_000, 40_000)
+    limit(bench, 0)
+    for _ in range(4):
+        burst(bench.channel(), 6, 1000)
+    assert 10_000 < bench.node.node.broker.read_ahead_bytes < 12_000
+
+
+@pytest.mark.parametrize("says_close", [False, True])
+def test_the_input_of_a_closed_connection_is_published_at_the_rate(bench, says_close):
+    limit(bench, 10)
+    ch = bench.channel()
+    bodies = burst(ch, 30)
+    if says_close:
+        ch.peer.send(0, Connection.Close(200, "", 0, 0))
+    ch.peer.drop()
+    bench.advance(1)
+    assert ready(bench, "out") == pytest.approx(10, abs=2)
+    bench.advance(2.5)
+    assert bench.channel().get_bodies("out") == bodies
+    assert ch.peer.transport._id not in bench.node.node.broker.clients
+    assert bench.node.node.broker.read_ahead_bytes == 0
+
+
+def test_a_buffered_transaction_is_committed_after_the_close(bench):
+    ch = bench.channel()
+    ch.call(Tx.Select(), Tx.SelectOk)
+    tag = ch.must_get("in").tag
+    limit(bench, 10)
+    bodies = burst(ch, 5)
+    ch.ack(tag)
+    ch.send(Tx.Commit())
+    ch.peer.drop()
+    bench.advance(1)
+    assert bench.channel().get_bodies("out") == bodies
+    assert bench.channel().get_bodies("in") == [b"second"]
+
+
+@pytest.mark.parametrize("multiple", [False, True])
+def test_a_closed_connection_keeps_only_the_deliveries_that_it_acknowledges(bench, multiple):
+    ch = bench.channel()
+    ch.consume("in", "c")
+    tag = ch.expect_delivery(b"first").tag
+    limit(bench, 0)
+    burst(ch, 1)
+    ch.ack(tag, multiple=multiple)
+    ch.peer.drop()
+    other = bench.channel()
+    assert other.declare_queue("in", passive=True).consumer_count == 0
+    assert other.get_bodies("in") == [b"second"]
+    limit(bench, -1)
+    bench.advance(0.2)
+    assert (ready(bench, "in"), ready(bench, "out")) == (0, 1)
+
+
+def test_a_closed_connection_takes_no_messages(bench):
+    limit(bench, 0)
+    ch = bench.channel()
+    burst(ch, 1)
+    ch.send(Basic.Get(queue="in", no_ack=True))
+    ch.send(Basic.Consume(queue="in", no_ack=True))
+    ch.peer.drop()
+    limit(bench, -1)
+    bench.advance(0.2)
+    assert (ready(bench, "in"), ready(bench, "out")) == (2, 1)
+
+
+def test_a_client_that_connects_again_finds_its_exclusive_queue_free(bench):
+    ch = bench.channel()
+    ch.declare_queue("own", exclusive=True)
+    limit(bench, 0)
+    burst(ch, 1)
+    ch.send(Queue.Bind(queue="own", exchange="amq.direct", nowait=True))
+    burst(ch, 1)
+    ch.peer.drop()
+    bench.channel().declare_queue("own", exclusive=True)
+    limit(bench, -1)
+    bench.advance(0.2)
+    assert ready(bench, "out") == 2
+
+
+def test_a_client_that_closes_only_its_own_side_gets_its_answers():
+    house = House()
+    ch = house.channel()
+    ch.confirm()
+    set_vhost_limits(core(house.node), "/", {"max-publish-rate": 10})
+    burst(ch, 5)
+    ch.peer.send(0, Connection.Close(200, "", 0, 0))
+    assert house.node.client_ended(ch.peer.transport._id, house.now)
+    house.advance(1)
+    ch.expect_confirms(4)
+    ch.peer.expect(Connection.CloseOk)
+    assert not core(house.node).clients
+
+
+@pytest.mark.parametrize("buffer_bytes", [0, 1_000_000])
+def test_an_ack_behind_throttled_publishes_is_not_late(buffer_bytes):
+    bench = Bench(NodeBroker())
+    configure(bench, publish_buffer_bytes_max=buffer_bytes)
+    ch = bench.channel()
+    ch.declare_queue("in", durable=True, arguments={"x-consumer-timeout": 1000})
+    ch.fill("in", b"work")
+    ch.consume("in", "c")
+    tag = ch.expect_delivery().tag
+    limit(bench, 10)
+    burst(ch, 40)
+    ch.ack(tag)
+    bench.advance(8)
+    assert not ch.peer.waiting()
+    assert ready(bench, "in") == 0
+
+
+def test_a_consumer_that_is_late_times_out_although_it_is_throttled():
+    bench = Bench(NodeBroker())
+    ch = bench.channel()
+    ch.declare_queue("in", durable=True, arguments={"x-consumer-timeout": 1000})
+    ch.fill("in", b"work")
+    ch.consume("in", "c")
+    ch.expect_delivery()
+    limit(bench, 10)
+    for _ in range(30):
+        burst(ch, 2)
+        bench.advance(0.1)
+    assert ready(bench, "in") == 1
+
+
+@pytest.mark.parametrize("buffer_bytes", [0, 1_000_000])
+def test_heartbeats_behind_throttled_publishes_are_not_late(bench, buffer_bytes):
+    configure(bench, publish_buffer_bytes_max=buffer_bytes)
+    limit(bench, 0)
+    ch = bench.connect(heartbeat=1).open_channel()
+    burst(ch, 3)
+    for _ in range(10):
+        ch.peer.send_raw(HEARTBEAT)
+        bench.advance(0.5)
+    assert not ch.peer.transport.closed
+
+
+def test_the_input_of_a_client_that_misses_its_heartbeats_is_published(bench):
+    limit(bench, 0)
+    ch = bench.connect(heartbeat=1).open_channel()
+    bodies = burst(ch, 3)
+    bench.advance(4)
+    assert ch.peer.transport.closed
+    limit(bench, -1)
+    bench.advance(0.2)
+    assert bench.channel().get_bodies("out") == bodies
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_a_clean_stop_publishes_the_buffers(is_closed):
+    bench = Bench(NodeBroker())
+    ch = bench.channel()
+    ch.declare_queue("out", durable=True)
+    limit(bench, 1)
+    bodies = burst(ch, 600)
+    if is_closed:
+        ch.peer.drop()
+    bench.broker.restart(clean=True)
+    assert bench.channel().get_bodies("out") == bodies
+
+
+def test_an_operator_can_discard_the_input_of_a_closed_connection():
+    house = House()
+    set_vhost_limits(core(house.node), "/", {"max-publish-rate": 0})
+    ch = house.channel()
+    burst(ch, 3)
+    ch.peer.drop()
+    assert close_connections(core(house.node), "enough") == 1
+    house.advance(0.2)
+    assert not core(house.node).clients
+    assert core(house.node).read_ahead_bytes == 0
+    assert sum("still waiting, and are discarded" in line for line in house.log_lines) == 1
+
+
+def test_a_user_whose_closed_connections_fill_the_buffers_is_refused(bench):
+    bench.node.node.limit_memory(80_000, 40_000)
+    limit(bench, 0)
+    ch = bench.channel()
+    burst(ch, 12, 1000)
+    bench.connect()
+    ch.peer.drop()
+    bench.connect("alice", "alice-pw")
+    with pytest.raises(AssertionError, match="still wait for the publish limit"):
+        bench.connect()
+    limit(bench, -1)
+    bench.advance(0.2)
+    bench.connect()
+
+
+def test_commands_that_wait_for_their_turn_outlive_the_connection():
+    house = House()
+    ch = house.channel()
+    ch.declare_queue("out")
+    core(house.node).turn.work_max = 16
+    house.paused = True
+    bodies = burst(ch, 100)
+    house.hand_over()
+    ch.peer.drop()
+    house.paused = False
+    assert house.channel().get_bodies("out") == bodies
+
+
+def test_publishes_behind_an_unanswered_command_outlive_the_connection():
+    house = House()
+    ch = house.channel()
+    house.disk_is_slow = True
+    ch.send(Queue.Declare(queue="out", durable=True))
+    bodies = burst(ch, 3)
+    ch.peer.drop()
+    house.disk_is_slow = False
+    house.advance(0.1)
+    assert house.channel().get_bodies("out") == bodies
+
+
+def test_publishes_that_an_alarm_blocked_go_with_their_connection_and_are_logged():
+    house = House()
+    house.channel().declare_queue("out")
+    house.measured(disk_is_low=True)
+    ch = house.channel()
+    burst(ch, 1)
+    ch.peer.drop()
+    assert ch.peer.transport._id not in core(house.node).clients
+    assert any("are discarded" in line for line in house.log_lines)
