@@ -9,6 +9,7 @@ from typing import final
 from mypy_extensions import i64
 
 from amqbroker.cluster.claims import Claims
+from amqbroker.cluster.clients.commit_checks import CommitChecks
 from amqbroker.cluster.clients.forwarding import Forwarding
 from amqbroker.cluster.clients.remote_sessions import RemoteSessions
 from amqbroker.cluster.clients.uncommitted import UncommittedChanges
@@ -24,16 +25,18 @@ from amqbroker.cluster.replication.leader import LedQueues
 from amqbroker.cluster.replication.loads import Loads
 from amqbroker.cluster.replication.mirror import MirroredQueues
 from amqbroker.cluster.replication.placement import Placements
+from amqbroker.cluster.replication.policies import needed_in_sync
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.cluster.replication.reports import Reports
 from amqbroker.core.broker import Broker
-from amqbroker.core.others import EVERYTHING, Others, Publisher
+from amqbroker.core.others import EVERYTHING, Committer, Others, Publisher, Question
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.settings import Settings
 from amqbroker.sessions import remote_sessions
+from amqbroker.sessions.commit_checks import CHECKS_SINCE
 
 
 @final
@@ -70,6 +73,7 @@ class OtherNodes(Others):
         self.forwarding = Forwarding(broker, nodes, self.led, self.numbers)
         self.led.publishers = self.forwarding
         self.sessions = RemoteSessions(broker, nodes)
+        self.commit_checks = CommitChecks(broker, nodes, self.sessions)
         self.uncommitted = UncommittedChanges(broker, self.sessions)
         self.new_leader = NewLeader(broker, nodes, self.led, self.forwarding, self.sessions)
         self.claims = Claims(broker, nodes, self.new_leader)
@@ -123,6 +127,9 @@ class OtherNodes(Others):
             protocol.SESSION: self.sessions.on_session,
             protocol.SESSION_ROOM: self.sessions.on_session_room,
             protocol.SESSION_END: self.sessions.on_session_end,
+            protocol.SESSION_DELAY: self._on_session_delay,
+            protocol.CHECK_COMMIT: self.commit_checks.on_check,
+            protocol.COMMIT_CHECKED: self.commit_checks.on_checked,
             protocol.REPLY: self.sessions.on_reply,
             protocol.TURNED_AWAY: self.forwarding.on_turned_away,
             protocol.NOT_TAKEN: self.forwarding.on_not_taken,
@@ -289,6 +296,30 @@ class OtherNodes(Others):
         leads, or led when it was delivered."""
         self.claims.settled(client_id, number, entry, outcome)
 
+    def takes_publishes(self, queue: Queue) -> bool:
+        """Whether the queue can have a leader, and has as many replicas in sync as it needs."""
+        placement = queue.placement
+        is_short = placement is not None and len(placement.in_sync) < needed_in_sync(queue)
+        return not is_short and self.can_be_led(queue)
+
+    def check_commit(self, committer: Committer, questions: list[Question]) -> None:
+        """Ask the leaders of these queues whether a transaction can be committed."""
+        self.commit_checks.ask(committer, questions)
+
+    def delay_session(self, node: str, client_id: int, delay_ms: int) -> None:
+        """Tell for how long the next command of this client has waited here; 0 if none waits."""
+        if not self.nodes.lacks_release(CHECKS_SINCE):
+            packer = Packer()
+            packer.number(client_id)
+            packer.number(delay_ms)
+            self.nodes.tell(node, protocol.SESSION_DELAY, packer)
+
+    def _on_session_delay(self, node: str, unpacker: Unpacker) -> None:
+        proxy = self.sessions.proxy(node, unpacker.number())
+        delay_ms = unpacker.number()
+        if proxy is not None:
+            proxy.held.input_time = self._broker.now - delay_ms / 1000 if delay_ms > 0 else 0.0
+
     def reply(self, node: str, key: str, message: Message) -> None:
         """Send a direct reply to a requester on this node."""
         self.sessions.reply(node, key, message)
@@ -355,6 +386,7 @@ class OtherNodes(Others):
         self.mirrored.tick()
         self.led.tick(now)
         self.forwarding.tick(now)
+        self.commit_checks.tick()
         self.deletions.tick()
         self.sessions.reservations.tick(now)
         self.failover.tick()
@@ -420,6 +452,7 @@ class OtherNodes(Others):
     def link_lost(self, node: str) -> None:
         """Forget what was under way to and from this node."""
         self.forwarding.link_lost(node)
+        self.commit_checks.link_lost(node)
         self.led.link_lost(node)
         self.mirrored.link_lost(node)
         self.claims.link_lost(node)

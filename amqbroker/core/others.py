@@ -5,7 +5,7 @@ A broker without a cluster has none: `Broker.others` is None.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
@@ -59,6 +59,29 @@ class Publisher:
 
     def refused(self, sequence: i64) -> None:
         """A queue does not take this publish after all."""
+        raise NotImplementedError
+
+
+@final
+class Question:
+    """The part of a transaction that concerns one queue: the messages that it publishes there, and
+    the deliveries from there that it settles."""
+
+    def __init__(self, queue: Queue) -> None:
+        self.queue = queue
+        self.messages: list[Message] = []
+        self.deliveries: list[QueueEntry] = []
+
+
+class Committer:
+    """A channel whose commit waits until the leaders of its queues have agreed."""
+
+    def __init__(self, client_id: int, channel_number: int) -> None:
+        self.client_id = client_id
+        self.channel_number = channel_number
+
+    def decided(self, verdict: int) -> None:
+        """Take the verdict of the leaders (sessions/held.py)."""
         raise NotImplementedError
 
 
@@ -156,6 +179,18 @@ class Others(Forwarder):
     ) -> i64:
         """A message for a queue that another node leads, or that has mirrors; the journal position
         to wait for. Without a publisher the queue takes it whatever its limits."""
+        raise NotImplementedError
+
+    def takes_publishes(self, queue: Queue) -> bool:
+        """Whether the queue can have a leader, and has as many replicas in sync as it needs."""
+        raise NotImplementedError
+
+    def check_commit(self, committer: Committer, questions: list[Question]) -> None:
+        """Ask the leaders of these queues whether a transaction can be committed."""
+        raise NotImplementedError
+
+    def delay_session(self, node: str, client_id: int, delay_ms: int) -> None:
+        """Tell for how long the next command of this client has waited here; 0 if none waits."""
         raise NotImplementedError
 
     def reply(self, node: str, key: str, message: Message) -> None:

@@ -3,9 +3,9 @@
 Off unless asked for: by `x-consumer-timeout` of the consumer, else by the smaller one of that
 argument of the queue and the policy `consumer-timeout`, else by `limits.consumer_timeout_ms`. What
 is too old is requeued, and the consumer is cancelled, as RabbitMQ 4.3 does on quorum queues; the
-channel lives on, and may still settle what it was too late for, without effect. Where
-`limits.consumer_timeout_action` says so, and if the client does not understand basic.cancel, the
-channel is closed with 406, as by RabbitMQ 3.13.
+channel lives on, and may still settle what it was too late for, without effect; a transaction
+that acknowledges it fails. Where `limits.consumer_timeout_action` says so, and if the client does
+not understand basic.cancel, the channel is closed with 406, as by RabbitMQ 3.13.
 
 A delivery costs nothing for that. Each consumer with a timeout has a watch with one timer: it notes
 the delivery tag that comes next, sixteen times in the length of the timeout, and a tag below a note
@@ -102,6 +102,8 @@ class AckWatch(TimerTarget):
         # Notes, the oldest first: when, and which delivery tag was to come next.
         self._times: list[float] = []
         self._tags: list[int] = []
+        # Of a proxy: the tags of deliveries that a commit is about to settle (commit_checks.py).
+        self.spared: dict[int, bool] = {}
 
     def begin(self) -> None:
         """Make a note now and the next one in a part of the timeout, which may be a new one."""
@@ -158,7 +160,8 @@ class AckWatch(TimerTarget):
         for entry in self.channel.unacked.entries():
             if entry.delivery_tag >= limit:
                 break
-            if entry.consumer is self.consumer and entry.line.queue is self.queue:
+            is_watched = entry.consumer is self.consumer and entry.line.queue is self.queue
+            if is_watched and entry.delivery_tag not in self.spared:
                 old.append(entry)
         for entry in old:
             self.channel.unacked.take(entry.delivery_tag)

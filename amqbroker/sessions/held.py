@@ -17,6 +17,12 @@ REJECT: Final = 2
 # Requeued, as the client failed to process it. Nodes of earlier releases do not know this one.
 FAIL: Final = 3
 
+# Transaction.verdict, and the answer of a leader that was asked (commit_checks.py).
+UNDECIDED: Final = 0
+ACCEPTED: Final = 1
+NO_ROOM: Final = 2
+TAKEN_BACK: Final = 3
+
 
 @final
 class HeldPublish:
@@ -44,7 +50,16 @@ class HeldSettle:
 class Transaction:
     """The publishes and acknowledgements of one channel since its last commit or rollback."""
 
-    __slots__ = ("has_begun", "is_atomic", "position", "publishes", "refused", "settles")
+    __slots__ = (
+        "has_begun",
+        "has_room",
+        "is_atomic",
+        "position",
+        "publishes",
+        "refused",
+        "settles",
+        "verdict",
+    )
 
     def __init__(self) -> None:
         self.publishes: list[HeldPublish] = []
@@ -57,6 +72,9 @@ class Transaction:
         self.is_atomic = False
         self.position = 0
         self.refused = False
+        # Whether it can be committed, and whether all its queues were asked if they have room.
+        self.verdict = UNDECIDED
+        self.has_room = True
 
     def settle(self, entries: list[QueueEntry], outcome: int) -> None:
         """Hold back deliveries with this outcome, together with those of the same outcome just

@@ -84,6 +84,7 @@ class ReadAhead(TimerTarget):
         self.departure: Departure | None = None
         self._timer: Timer = client.broker.timers.set(client.broker.now + LOOK_S, self, 0)
         client.held.input_time = client.broker.now
+        self._tell_delay(1)
 
     def add(self, data: bytes) -> None:
         """Keep bytes behind all others."""
@@ -172,6 +173,8 @@ class ReadAhead(TimerTarget):
             self._note_pause()
         elif now - self._paused_at >= CATCH_UP_S:
             self._unread_since = 0.0
+        if any(channel.unacked.count > 0 for channel in client.channels.values()):
+            self._tell_delay(max(1, int((now - client.held.input_time) * 1000)))
         if self.departure is not None or self._has_commands():
             self.go_on()
         elif not self._unread_since and not client.is_over_limit:
@@ -186,6 +189,12 @@ class ReadAhead(TimerTarget):
         self.departure = None
         client.read_ahead = None
         client.held.input_time = 0.0
+        self._tell_delay(0)
+
+    def _tell_delay(self, delay_ms: int) -> None:
+        """Tell other nodes, which watch the timeouts of the queues that they lead."""
+        for session in self._client.remote_sessions.values():
+            session.others.delay_session(session.node, self._client.id, delay_ms)
 
     def log_discard(self) -> None:
         """Log that the broker ends the connection while input waits."""
@@ -363,8 +372,12 @@ def has_publish(commands: list[object]) -> bool:
 
 
 def has_deferred(client: Client) -> bool:
-    """Whether publishes wait behind a command of their channel that is not answered yet."""
-    return any(has_publish(channel.deferred) for channel in client.channels.values())
+    """Whether publishes, or their commit, wait on a channel for an answer."""
+    for channel in client.channels.values():
+        is_open = channel.transaction is not None and bool(channel.transaction.publishes)
+        if has_publish(channel.deferred) or (is_open and channel.deferred):
+            return True
+    return False
 
 
 def depart(client: Client, *, has_socket: bool) -> bool:

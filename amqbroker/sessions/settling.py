@@ -17,7 +17,7 @@ from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.unacked import forget_limited
 from amqbroker.sessions import remote_sessions
-from amqbroker.sessions.held import ACK, FAIL, REJECT, REQUEUE
+from amqbroker.sessions.held import ACK, FAIL, REJECT, REQUEUE, TAKEN_BACK
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Ack
 
@@ -31,7 +31,7 @@ SETTLED_AT_ONCE: Final = 512
 def ack(channel: Channel, command: Ack) -> None:
     """basic.ack."""
     if channel.transaction is not None:
-        channel.transaction.settle(take(channel, command.delivery_tag, command.multiple), ACK)
+        settle(channel, int(command.delivery_tag), command.multiple, ACK)
     elif command.multiple:
         command.delivery_tag = command.delivery_tag or channel.unacked.last_tag()
         _finish_part(channel, command.delivery_tag, ACK)
@@ -70,11 +70,20 @@ def reject(channel: Channel, frame: Frame) -> None:
 
 def settle(channel: Channel, delivery_tag: int, multiple: bool, outcome: int) -> None:
     """Settle one delivery or all up to it; a transaction holds that back."""
-    entries = take(channel, delivery_tag, multiple)
-    if channel.transaction is not None:
-        channel.transaction.settle(entries, outcome)
-    else:
-        finish(channel, entries, outcome)
+    transaction = channel.transaction
+    if transaction is None:
+        finish(channel, take(channel, delivery_tag, multiple), outcome)
+        return
+    if channel.forgiven and outcome in (ACK, REJECT) and _is_late(channel, delivery_tag, multiple):
+        transaction.verdict = TAKEN_BACK
+    transaction.settle(take(channel, delivery_tag, multiple), outcome)
+
+
+def _is_late(channel: Channel, delivery_tag: int, multiple: bool) -> bool:
+    """Whether an answer is about a delivery that a consumer timeout has taken back."""
+    if not multiple:
+        return delivery_tag in channel.forgiven
+    return delivery_tag == 0 or min(channel.forgiven) <= delivery_tag
 
 
 def _finish_part(channel: Channel, delivery_tag: i64, outcome: int) -> None:
@@ -163,7 +172,9 @@ def check_forgiven(channel: Channel, delivery_tag: i64) -> None:
     because this answer was late."""
     if not channel.forgiven or delivery_tag not in channel.forgiven:
         raise unknown_delivery_tag(delivery_tag)
-    del channel.forgiven[delivery_tag]
+    # After a rollback the client may answer again.
+    if channel.transaction is None:
+        del channel.forgiven[delivery_tag]
 
 
 def unknown_delivery_tag(delivery_tag: i64) -> AmqpError:

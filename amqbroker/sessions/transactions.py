@@ -2,15 +2,16 @@
 
 A transaction keeps the channel's publishes, routed when they came, and its acks, nacks and rejects.
 Commit publishes first, settles second, and answers once everything is durable. If a queue has no
-room for its messages, nothing happens, and the channel is closed. Rollback drops the publishes and
-makes the settled deliveries outstanding again.
+room for its messages, or a consumer timeout has taken its input back, nothing happens, and the
+channel is closed (commit_checks.py). Rollback drops the publishes and makes the settled deliveries
+outstanding again.
 
 On a single node a commit is atomic: one batch of the journal has all of it, and a crash leaves all
 or nothing. A very large one is not: it goes in pieces, each behind those before.
 
 In a cluster it settles only when its publishes are with all nodes that must have them. If a node
 fails in between, the deliveries come again, and the publishes are there twice; neither is lost.
-A queue of another node may refuse a message after others have theirs: then nothing is settled.
+Only a failure lets a queue refuse a message after others have theirs: then nothing is settled.
 
 Source: AMQP 0-9-1 class tx. RabbitMQ's `rabbit_channel` (`tx.commit`) settles also if a queue
 refuses a message.
@@ -27,9 +28,9 @@ from amqbroker import log
 from amqbroker.core.work import TurnOver
 from amqbroker.errors import broken_journal, precondition_failed
 from amqbroker.queues.dead_letters import has_bcc
-from amqbroker.queues.limits import REFUSED, have_room
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.unacked import delivery_tag_of
+from amqbroker.sessions.commit_checks import check, refusal, targets
 from amqbroker.sessions.held import HeldPublish, Transaction
 from amqbroker.sessions.publishing import deliver, expect_expiry
 from amqbroker.sessions.settling import SETTLED_AT_ONCE, finish
@@ -37,8 +38,6 @@ from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Method
 
 if TYPE_CHECKING:
-    from amqbroker.message import Message
-    from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
 
 # While a commit is carried out nothing is written, and nobody's publishes are confirmed. So one
@@ -61,12 +60,14 @@ def commit(channel: Channel, frame: Frame) -> None:
     all is done."""
     transaction = _transaction(channel)
     if not transaction.has_begun:
+        if not check(channel, transaction, frame):
+            return
         _begin(channel, transaction)
     if not carry_out(channel, transaction):
         # From here on what was settled goes back if the channel goes.
         transaction.has_begun = False
         if transaction.refused:
-            raise _partial()
+            raise refusal()
         if channel.client.broker.journal.broken:
             raise broken_journal()
         channel.committing = True
@@ -79,12 +80,8 @@ def commit(channel: Channel, frame: Frame) -> None:
     channel.reply_when_durable(position, m.TxCommitOk())
 
 
-def _partial() -> Exception:
-    return precondition_failed("partial tx completion")
-
-
 def _begin(channel: Channel, transaction: Transaction) -> None:
-    """Begin a commit. Raises 406 if a queue has no room."""
+    """Begin a commit that has passed its checks."""
     broker = channel.client.broker
     count: i64 = len(transaction.publishes)
     for settle in transaction.settles:
@@ -93,7 +90,6 @@ def _begin(channel: Channel, transaction: Transaction) -> None:
     for publish in transaction.publishes:
         size += len(publish.message.body)
     if count <= ATOMIC_COUNT_MAX and size <= ATOMIC_BYTES_MAX:
-        _check_room(channel, transaction)
         transaction.is_atomic = broker.others is None
     elif broker.others is None:
         broker.log(
@@ -109,20 +105,6 @@ def _begin(channel: Channel, transaction: Transaction) -> None:
         settle.entries.sort(key=delivery_tag_of)
     if transaction.is_atomic:
         broker.journal.hold()
-
-
-def _check_room(channel: Channel, transaction: Transaction) -> None:
-    """Raise 406 if any queue of this node has no room for all that it would get."""
-    wanted: dict[int, list[Message]] = {}
-    queues: dict[int, Queue] = {}
-    for publish in transaction.publishes:
-        for queue in _targets(channel, publish):
-            if queue.has_rules and queue.role != ELSEWHERE:
-                queues[queue.id] = queue
-                wanted.setdefault(queue.id, []).append(publish.message)
-    for queue_id, messages in wanted.items():
-        if not have_room(queues[queue_id], messages):
-            raise _partial()
 
 
 def carry_out(channel: Channel, transaction: Transaction) -> bool:
@@ -167,25 +149,14 @@ def _settle(channel: Channel, transaction: Transaction, work_max: i64) -> bool:
     return True
 
 
-def _targets(channel: Channel, publish: HeldPublish) -> list[Queue]:
-    """The queues of a publish, found by their names again: one may have gone since, or come
-    again."""
-    present = channel.vhost.queues
-    return [
-        present.get(queue.name, queue)
-        for queue in publish.queues
-        if queue.name in present or queue.delays
-    ]
-
-
 def _publish(channel: Channel, transaction: Transaction, publish: HeldPublish) -> None:
-    queues = _targets(channel, publish)
+    queues = targets(channel, publish)
     expect_expiry(publish.message, queues)
     if has_bcc(publish.message.header):
         for queue in queues:
             queue.expect_bcc()
     turn = channel.client.broker.turn
-    turn.room_is_known = transaction.is_atomic
+    turn.room_is_known = transaction.has_room
     needed = deliver(channel, publish.message, queues)
     turn.room_is_known = False
     transaction.position = max(transaction.position, needed)

@@ -239,7 +239,7 @@ def test_late_answers_in_a_transaction(house: House, ch: Channel) -> None:
     ch.ack(1)
     house.advance(LATE_S)
     ch.expect(Basic.Cancel)
-    ch.ack(2)
+    ch.nack(2)
     ch.call(Tx.Commit(), Tx.CommitOk)
     assert house.channel().get_bodies("q") == [b"2"]
 

@@ -48,6 +48,15 @@ def ready(bench, name):
     return bench.channel().declare_queue(name, passive=True).message_count
 
 
+def working(bench):
+    """A consumer that has a second for its message, and the delivery tag."""
+    ch = bench.channel()
+    ch.declare_queue("timed", durable=True, arguments={"x-consumer-timeout": 1000})
+    ch.fill("timed", b"work")
+    ch.consume("timed", "c")
+    return ch, ch.expect_delivery().tag
+
+
 def test_a_burst_is_read_at_once_and_published_at_the_rate(bench):
     limit(bench, 10)
     ch = bench.channel()
@@ -171,34 +180,28 @@ def test_a_client_that_closes_only_its_own_side_gets_its_answers():
 
 
 @pytest.mark.parametrize("buffer_bytes", [0, 1_000_000])
-def test_an_ack_behind_throttled_publishes_is_not_late(buffer_bytes):
-    bench = Bench(NodeBroker())
+def test_an_ack_behind_throttled_publishes_is_not_late(bench, buffer_bytes):
     configure(bench, publish_buffer_bytes_max=buffer_bytes)
-    ch = bench.channel()
-    ch.declare_queue("in", durable=True, arguments={"x-consumer-timeout": 1000})
-    ch.fill("in", b"work")
-    ch.consume("in", "c")
-    tag = ch.expect_delivery().tag
+    ch, tag = working(bench)
     limit(bench, 10)
     burst(ch, 40)
     ch.ack(tag)
     bench.advance(8)
     assert not ch.peer.waiting()
-    assert ready(bench, "in") == 0
+    assert ready(bench, "timed") == 0
+    # Afterwards the timeout runs as before.
+    ch.publish(b"more", key="timed")
+    bench.advance(1.5)
+    assert ready(bench, "timed") == 1
 
 
-def test_a_consumer_that_is_late_times_out_although_it_is_throttled():
-    bench = Bench(NodeBroker())
-    ch = bench.channel()
-    ch.declare_queue("in", durable=True, arguments={"x-consumer-timeout": 1000})
-    ch.fill("in", b"work")
-    ch.consume("in", "c")
-    ch.expect_delivery()
+def test_a_consumer_that_is_late_times_out_although_it_is_throttled(bench):
+    ch, _ = working(bench)
     limit(bench, 10)
     for _ in range(30):
         burst(ch, 2)
         bench.advance(0.1)
-    assert ready(bench, "in") == 1
+    assert ready(bench, "timed") == 1
 
 
 @pytest.mark.parametrize("buffer_bytes", [0, 1_000_000])

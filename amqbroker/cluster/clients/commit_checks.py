@@ -1,0 +1,175 @@
+"""Asks the leaders of queues whether a transaction can be committed, and answers such questions
+(sessions/commit_checks.py).
+
+CHECK_COMMIT has a number for the answer, the client and its channel. For each queue follow its id
+and term, the number of deliveries and {tag, line, index}, then the number of messages and {size of
+the body, header}. The header is empty unless the queue reads ids or groups from it.
+
+If a leader cannot be reached, or no longer leads, the commit starts over at the next tick.
+"""
+
+from __future__ import annotations
+
+from typing import final
+
+from amqbroker.cluster.clients.remote_sessions import RemoteSessions
+from amqbroker.cluster.links import protocol
+from amqbroker.cluster.links.packing import Packer, PacketError, Unpacker
+from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.config.model import MESSAGE_SIZE_BYTES_CAP
+from amqbroker.core.broker import Broker
+from amqbroker.core.others import Committer, Question
+from amqbroker.message import Message
+from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.queue import Queue
+from amqbroker.sessions.channel import Channel
+from amqbroker.sessions.commit_checks import has_room, spare
+from amqbroker.sessions.held import ACCEPTED, NO_ROOM, TAKEN_BACK, UNDECIDED
+
+
+@final
+class Check:
+    """One commit that waits. `leaders` has each queue with the node that was asked about it, and
+    `awaited` the nodes that have not answered."""
+
+    def __init__(self, committer: Committer, questions: list[Question]) -> None:
+        self.committer = committer
+        self.leaders = [(each.queue, each.queue.leader) for each in questions]
+        self.awaited = {node: True for _, node in self.leaders}
+        self.must_start_over = False
+
+    def is_outdated(self) -> bool:
+        """Whether the answers may never come, or would be those of earlier leaders."""
+        return self.must_start_over or any(
+            queue.deleted or queue.leader != node for queue, node in self.leaders
+        )
+
+
+@final
+class CommitChecks:
+    """Both sides of one node."""
+
+    def __init__(self, broker: Broker, nodes: Nodes, sessions: RemoteSessions) -> None:
+        self._broker = broker
+        self._nodes = nodes
+        self._sessions = sessions
+        self._checks: dict[int, Check] = {}
+        self._number = 0
+
+    # Commits of this node's clients.
+
+    def ask(self, committer: Committer, questions: list[Question]) -> None:
+        """Send each leader the questions about its queues."""
+        self._number += 1
+        check = Check(committer, questions)
+        self._checks[self._number] = check
+        if any(self._nodes.link_to(node) is None for node in check.awaited):
+            check.must_start_over = True
+            return
+        for node in check.awaited:
+            packer = Packer()
+            for number in (self._number, committer.client_id, committer.channel_number):
+                packer.number(number)
+            for question in questions:
+                if question.queue.leader == node:
+                    _pack(packer, question)
+            self._nodes.tell(node, protocol.CHECK_COMMIT, packer)
+
+    def on_checked(self, node: str, unpacker: Unpacker) -> None:
+        """Take the verdict of one leader. Raises PacketError."""
+        number, verdict = unpacker.number(), unpacker.number()
+        if verdict not in (UNDECIDED, ACCEPTED, NO_ROOM, TAKEN_BACK):
+            raise PacketError(f"a commit has the unknown verdict {verdict}")
+        check = self._checks.get(number)
+        if check is None:
+            return
+        check.awaited.pop(node, None)
+        if verdict == UNDECIDED:
+            check.must_start_over = True
+        elif verdict != ACCEPTED or not (check.awaited or check.is_outdated()):
+            del self._checks[number]
+            check.committer.decided(verdict)
+
+    def link_lost(self, node: str) -> None:
+        """Give up the answers of this node."""
+        for check in self._checks.values():
+            if any(leader == node for _, leader in check.leaders):
+                check.must_start_over = True
+
+    def tick(self) -> None:
+        """Start the commits over that wait in vain."""
+        for number, check in list(self._checks.items()):
+            if check.is_outdated():
+                del self._checks[number]
+                check.committer.decided(UNDECIDED)
+
+    # Commits of other nodes' clients.
+
+    def on_check(self, node: str, unpacker: Unpacker) -> None:
+        """Answer the questions of another node. Raises PacketError."""
+        packer = Packer()
+        packer.number(unpacker.number())
+        proxy = self._sessions.proxy(node, unpacker.number())
+        number = unpacker.number()
+        packer.number(self._judge(unpacker, None if proxy is None else proxy.channels.get(number)))
+        self._nodes.tell(node, protocol.COMMIT_CHECKED, packer)
+
+    def _judge(self, unpacker: Unpacker, channel: Channel | None) -> int:
+        tags: list[int] = []
+        while unpacker.has_more():
+            queue = self._broker.queues_by_id.get(unpacker.number())
+            term = unpacker.number()
+            tags.extend(_read_tags(unpacker, channel))
+            messages = _read_messages(unpacker)
+            if queue is None or queue.role == ELSEWHERE or _term_of(queue) != term:
+                return UNDECIDED
+            if not has_room(queue, messages):
+                return NO_ROOM
+        return ACCEPTED if channel is None or spare(channel, tags) else TAKEN_BACK
+
+
+def _term_of(queue: Queue) -> int:
+    return 0 if queue.placement is None else int(queue.placement.term)
+
+
+def _pack(packer: Packer, question: Question) -> None:
+    queue = question.queue
+    packer.number(queue.id)
+    packer.number(_term_of(queue))
+    packer.number(len(question.deliveries))
+    for entry in question.deliveries:
+        for number in (entry.deliveries, entry.queue_id, entry.index):
+            packer.number(number)
+    reads_headers = queue.seen is not None or queue.groups is not None
+    packer.number(len(question.messages))
+    for message in question.messages:
+        packer.number(len(message.body))
+        packer.blob(message.header if reads_headers else b"")
+
+
+def _read_tags(unpacker: Unpacker, channel: Channel | None) -> list[int]:
+    """Read deliveries, as tags of the proxy's channel. One that came from an earlier leader has the
+    tag that its claim was given; without a claim it is left out."""
+    tags: list[int] = []
+    for _ in range(unpacker.number()):
+        tag = unpacker.number()
+        place = (unpacker.number(), unpacker.number())
+        if tag == 0 and channel is not None:
+            tag = channel.claimed.get(place, 0)
+        if tag != 0:
+            tags.append(tag)
+    return tags
+
+
+def _read_messages(unpacker: Unpacker) -> list[Message]:
+    """Read messages, with bodies of zeros."""
+    messages: list[Message] = []
+    bodies: dict[int, bytes] = {}
+    for _ in range(unpacker.number()):
+        size = unpacker.number()
+        if not 0 <= size <= MESSAGE_SIZE_BYTES_CAP:
+            raise PacketError(f"a commit has a body of {size} octets")
+        if size not in bodies:
+            bodies[size] = bytes(size)
+        messages.append(Message(0, b"", 0, unpacker.blob(), bodies[size], False))
+    return messages

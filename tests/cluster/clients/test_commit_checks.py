@@ -1,0 +1,157 @@
+"""A commit first asks the leaders of its queues: `a` leads "debits" and `b` leads "credits"."""
+
+import pytest
+from pamqp.commands import Tx
+
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_sessions import PERSISTENT, channel, queue
+from tests.core.test_older_nodes import run_version
+from tests.sessions.test_commit_checks import REFUSED, TIMED_OUT
+
+QUORUM = {"x-queue-type": "quorum"}
+ONE_PLACE = {"x-max-length": 1, "x-overflow": "reject-publish"}
+
+
+def bank(debits=QUORUM, credits=QUORUM | ONE_PLACE):
+    cluster = MemoryCluster()
+    channel(cluster, "a").declare_queue("debits", durable=True, arguments=debits)
+    channel(cluster, "b").declare_queue("credits", durable=True, arguments=credits)
+    cluster.advance(3)
+    assert [queue(cluster, "c", name).leader for name in ("debits", "credits")] == ["a", "b"]
+    return cluster
+
+
+def transfer(cluster, home):
+    """A channel that is about to commit a message for each queue."""
+    ch = channel(cluster, home)
+    ch.call(Tx.Select(), Tx.SelectOk)
+    for name in ("debits", "credits"):
+        ch.publish(b"10", key=name, properties=PERSISTENT)
+    return ch
+
+
+def fill(cluster):
+    channel(cluster, "b").fill("credits", b"full", properties=PERSISTENT)
+
+
+def count(cluster, name):
+    return channel(cluster, "c").declare_queue(name, passive=True).message_count
+
+
+@pytest.mark.parametrize("home", "abc")
+def test_a_refused_commit_publishes_nothing(home):
+    cluster = bank()
+    fill(cluster)
+    ch = transfer(cluster, home)
+    ch.send(Tx.Commit())
+    ch.expect_channel_close(406, REFUSED)
+    assert count(cluster, "debits") == 0
+
+
+def test_a_leader_that_has_agreed_takes_the_message_although_it_is_full_by_then():
+    cluster = bank(QUORUM | ONE_PLACE)
+    ch = transfer(cluster, "c")
+    cluster.late.add(("a", "c"))
+    ch.send(Tx.Commit())
+    fill(cluster)
+    cluster.late.clear()
+    ch.expect(Tx.CommitOk)
+    assert (count(cluster, "debits"), count(cluster, "credits")) == (1, 2)
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+def test_the_next_leader_is_asked_if_the_first_one_dies(is_full):
+    cluster = bank()
+    if is_full:
+        fill(cluster)
+    ch = transfer(cluster, "c")
+    cluster.late.add(("b", "c"))
+    ch.send(Tx.Commit())
+    cluster.nodes["b"].stop()
+    cluster.advance(10)
+    if is_full:
+        ch.expect_channel_close(406, REFUSED)
+    else:
+        ch.expect(Tx.CommitOk)
+    assert (count(cluster, "debits"), count(cluster, "credits")) == (int(not is_full), 1)
+
+
+@pytest.mark.parametrize("down_s", [0, 10])
+def test_nothing_is_published_if_the_only_node_of_a_queue_is_down(down_s):
+    cluster = bank(credits=None)
+    ch = transfer(cluster, "c")
+    cluster.nodes["b"].stop()
+    cluster.advance(down_s)
+    ch.send(Tx.Commit())
+    cluster.advance(30)
+    ch.expect_channel_close(406, REFUSED)
+    assert count(cluster, "debits") == 0
+
+
+def test_nothing_is_published_if_a_queue_has_too_few_replicas():
+    cluster = bank(debits=None, credits=QUORUM)
+    cluster.nodes["b"].stop()
+    cluster.nodes["c"].stop()
+    cluster.advance(15)
+    ch = transfer(cluster, "a")
+    ch.send(Tx.Commit())
+    ch.expect_channel_close(406, REFUSED)
+    assert queue(cluster, "a", "debits").ready_count() == 0
+
+
+def test_a_commit_that_waits_for_its_check_outlives_the_connection():
+    cluster = bank()
+    ch = transfer(cluster, "c")
+    cluster.late.add(("b", "c"))
+    ch.send(Tx.Commit())
+    ch.peer.drop()
+    cluster.late.clear()
+    cluster.advance(0.2)
+    assert (count(cluster, "debits"), count(cluster, "credits")) == (1, 1)
+    assert ch.peer.transport._id not in cluster.nodes["c"].node.broker.clients
+
+
+def test_an_older_node_is_not_asked_and_its_limit_holds():
+    cluster = bank()
+    fill(cluster)
+    run_version(cluster, "b", "0.3.0")
+    ch = transfer(cluster, "c")
+    ch.send(Tx.Commit())
+    ch.expect_channel_close(406, REFUSED)
+    assert (count(cluster, "debits"), count(cluster, "credits")) == (1, 1)
+
+
+def hand_over(timeout_ms):
+    """A worker on `c` has taken a debit, and is about to commit a credit for it."""
+    cluster = bank(QUORUM | {"x-consumer-timeout": timeout_ms})
+    channel(cluster, "a").fill("debits", b"10", properties=PERSISTENT)
+    ch = channel(cluster, "c")
+    ch.call(Tx.Select(), Tx.SelectOk)
+    ch.ack(ch.must_get("debits").tag)
+    ch.publish(b"10", key="credits", properties=PERSISTENT)
+    return cluster, ch
+
+
+def test_the_input_does_not_time_out_while_the_output_is_replicated():
+    cluster, ch = hand_over(500)
+    cluster.slow_disks.add("b")
+    ch.send(Tx.Commit())
+    cluster.advance(0.9)
+    assert queue(cluster, "a", "debits").ready_count() == 0
+    cluster.slow_disks.clear()
+    ch.expect(Tx.CommitOk)
+    assert (count(cluster, "debits"), count(cluster, "credits")) == (0, 1)
+
+
+@pytest.mark.parametrize("timeout_ms", [8000, 60_000])
+def test_the_next_leader_knows_whether_the_input_has_timed_out(timeout_ms):
+    cluster, ch = hand_over(timeout_ms)
+    cluster.nodes["a"].stop()
+    cluster.advance(20)
+    is_late = timeout_ms == 8000
+    ch.send(Tx.Commit())
+    if is_late:
+        ch.expect_channel_close(406, TIMED_OUT)
+    else:
+        ch.expect(Tx.CommitOk)
+    assert (count(cluster, "debits"), count(cluster, "credits")) == (is_late, not is_late)

@@ -1,0 +1,145 @@
+"""A commit that fails changes nothing, on one node and through a node that leads no queue."""
+
+import pytest
+from pamqp.commands import Basic, Tx
+
+from amqbroker.sessions.commit_checks import TAKEN_BACK_TEXT
+from tests.cluster.nodes import MemoryCluster
+from tests.semantics.conftest import Bench
+from tests.semantics.transports import NodeBroker
+
+TIMED_OUT = f"PRECONDITION_FAILED - {TAKEN_BACK_TEXT}"
+REFUSED = "PRECONDITION_FAILED - partial tx completion"
+REJECTS = {"x-overflow": "reject-publish"}
+DEDUPLICATES = {"x-message-deduplication": True, "x-deduplication-header": "key"}
+
+
+@pytest.fixture(params=[NodeBroker, MemoryCluster])
+def bench(request):
+    return Bench(request.param())
+
+
+def worker(bench, **arguments):
+    """A transactional channel, and the queues "free" and "out"."""
+    ch = bench.channel()
+    ch.declare_queue("free", durable=True)
+    ch.declare_queue("out", durable=True, arguments=arguments)
+    ch.call(Tx.Select(), Tx.SelectOk)
+    return ch
+
+
+def with_input(bench, *, gets=False):
+    """A worker that has the only message of "in" for a second, with the tag 1."""
+    filler = bench.channel()
+    filler.declare_queue("in", durable=True, arguments={"x-consumer-timeout": 1000})
+    filler.fill("in", b"input")
+    ch = worker(bench)
+    if gets:
+        ch.must_get("in")
+    else:
+        ch.consume("in", "c")
+        ch.expect_delivery()
+    return ch
+
+
+def publish(ch, *keys):
+    for key in keys:
+        ch.publish(b"output", key="out", properties=Basic.Properties(headers={"key": key}))
+
+
+def counts(bench, *names):
+    ch = bench.channel()
+    return [ch.declare_queue(name, passive=True).message_count for name in names]
+
+
+@pytest.mark.parametrize("gets", [False, True])
+@pytest.mark.parametrize(
+    "answer",
+    [Basic.Ack(1), Basic.Ack(1, True), Basic.Ack(0, True), Basic.Reject(1, False)],
+    ids=["ack", "multiple", "all", "reject"],
+)
+def test_a_commit_fails_after_its_input_timed_out(bench, answer, gets):
+    ch = with_input(bench, gets=gets)
+    bench.advance(2)
+    if not gets:
+        ch.expect(Basic.Cancel)
+    publish(ch, "a")
+    ch.send(answer)
+    ch.send(Tx.Commit())
+    ch.expect_channel_close(406, TIMED_OUT)
+    assert counts(bench, "in", "out") == [1, 0]
+
+
+def test_a_commit_in_time_succeeds(bench):
+    ch = with_input(bench)
+    publish(ch, "a")
+    ch.ack(1)
+    ch.call(Tx.Commit(), Tx.CommitOk)
+    bench.advance(2)
+    assert counts(bench, "in", "out") == [0, 1]
+
+
+def test_a_multiple_ack_fails_for_an_earlier_delivery_that_timed_out(bench):
+    ch = with_input(bench, gets=True)
+    bench.advance(2)
+    ch.ack(ch.must_get("in").tag, multiple=True)
+    ch.send(Tx.Commit())
+    ch.expect_channel_close(406, TIMED_OUT)
+    assert counts(bench, "in") == [1]
+
+
+def test_a_rollback_forgets_the_late_ack(bench):
+    ch = with_input(bench, gets=True)
+    bench.advance(2)
+    ch.ack(1)
+    ch.call(Tx.Rollback(), Tx.RollbackOk)
+    ch.nack(1)
+    ch.ack(ch.must_get("in").tag)
+    publish(ch, "a")
+    ch.call(Tx.Commit(), Tx.CommitOk)
+    assert counts(bench, "in", "out") == [0, 1]
+
+
+@pytest.mark.parametrize("limit", [{"x-max-length": 2}, {"x-max-length-bytes": 12}])
+@pytest.mark.parametrize("count", [2, 3])
+def test_all_messages_come_in_or_none(bench, limit, count):
+    ch = worker(bench, **limit, **REJECTS)
+    ch.publish(key="free")
+    publish(ch, *"abc"[:count])
+    ch.send(Tx.Commit())
+    if count == 2:
+        ch.expect(Tx.CommitOk)
+    else:
+        ch.expect_channel_close(406, REFUSED)
+    assert counts(bench, "free", "out") == ([1, 2] if count == 2 else [0, 0])
+
+
+def test_a_commit_that_is_too_large_to_be_atomic_is_checked_too(bench):
+    ch = worker(bench, **{"x-max-length": 0}, **REJECTS)
+    ch.publish(key="free")
+    publish(ch, "a")
+    held = bench.node.node.broker.clients[ch.peer.transport._id].channels[1].transaction.publishes
+    held[:1] *= 65_536
+    ch.send(Tx.Commit())
+    ch.expect_channel_close(406, REFUSED)
+    assert counts(bench, "free") == [0]
+
+
+def test_duplicates_need_no_room(bench):
+    ch = worker(bench, **{"x-max-length": 2}, **REJECTS, **DEDUPLICATES)
+    publish(ch, "a")
+    ch.call(Tx.Commit(), Tx.CommitOk)
+    publish(ch, "a", "b", "b")
+    ch.call(Tx.Commit(), Tx.CommitOk)
+    publish(ch, "a", "b")
+    ch.call(Tx.Commit(), Tx.CommitOk)
+    assert counts(bench, "out") == [2]
+
+
+def test_messages_without_an_id_need_room(bench):
+    ch = worker(bench, **{"x-max-length": 1}, **REJECTS, **DEDUPLICATES)
+    ch.publish(key="out")
+    ch.publish(key="out")
+    ch.send(Tx.Commit())
+    ch.expect_channel_close(406, REFUSED)
+    assert counts(bench, "out") == [0]
