@@ -57,6 +57,8 @@ class Alarms:
         self._disk_look_bytes: i64 = 0
         self.disk_is_low = False
         self.disk_full = False
+        # MEMORY and DISK, if a command has raised their alarms regardless of the measurements.
+        self.raised: list[str] = []
         # Other nodes of a cluster, by name, that block publishers everywhere; and those that were
         # left out of it, and may still be the only ones to have a queue.
         self.nodes_low_on_memory: list[str] = []
@@ -80,7 +82,9 @@ class Alarms:
         self.memory_kept = kept
         used = max(accounted_bytes, resident_bytes - kept)
         watermark = self.memory_watermark
-        if watermark == NO_WATERMARK:
+        if MEMORY in self.raised:
+            self.memory_is_low = True
+        elif watermark == NO_WATERMARK:
             self.memory_is_low = False
         elif used > watermark:
             self.memory_is_low = True
@@ -98,7 +102,7 @@ class Alarms:
         self.disk_waiting_bytes = waiting_bytes
         limit = self.disk_free_limit
         left = max(0, free_bytes - waiting_bytes)
-        if left < limit:
+        if left < limit or DISK in self.raised:
             self.disk_is_low = True
         elif left >= limit + limit // DISK_DIVISOR:
             self.disk_is_low = False
