@@ -3,8 +3,13 @@
 import pytest
 from pamqp.commands import Basic
 
+from amqbroker.cluster.replication.catch_up import IdFeed
+from amqbroker.management.policies import set_policy
+from amqbroker.queues.copies import attach
+from amqbroker.store.journal import RELIEF
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_sessions import channel, queue
+from tests.interpreted import needs_interpreted
 from tests.server.test_answered import Command
 
 ONCE = {"x-queue-type": "quorum", "x-message-deduplication": True}
@@ -155,3 +160,107 @@ def test_a_mirror_that_leads_before_it_was_told_the_ids_again_knows_them(cluster
     cluster.advance(8.0)
     assert queue(cluster, "c").leader == "a"
     assert confirmed(cluster, "c", 1, 2).get_bodies("q") == [b"2"]
+
+
+def fail_over_with_a_stray_publish(cluster, **arguments):
+    """Kill the leader `b`, and wait until `a` leads. Only `c` has the unconfirmed message 1, with
+    index 1. Only `a` knows that the confirmed message 0 is consumed."""
+    ch = channel(cluster, "b")
+    ch.declare_queue("q", durable=True, arguments=ONCE | arguments)
+    # Node c leads more queues than a, so a is the next leader.
+    channel(cluster, "c").declare_queue("other", durable=True, arguments={"x-queue-type": "quorum"})
+    cluster.advance(1.0)
+    confirmed(cluster, "b", 0)
+    cluster.late = {("b", "a")}
+    publish(channel(cluster, "b"), 1)
+    cluster.advance(0.2)
+    attach(queue(cluster, "a").line, None).drop(0, 0)
+    assert indexes(cluster, "c") == [(0, 1)]
+    cluster.nodes["b"].stop()
+    cluster.late = set()
+
+
+def indexes(cluster, node):
+    return attach(queue(cluster, node).line, None).indexes()
+
+
+def lead_again(cluster, node):
+    """Let this node lead before the two others return."""
+    cluster.advance(8.0)
+    assert queue(cluster, node).leader == node
+    for name in "ab":
+        cluster.nodes[name].start()
+    cluster.advance(8.0)
+
+
+@pytest.fixture
+def ids_are_late(monkeypatch):
+    """The ids of a leader take longer than its life, as a million of them do."""
+    monkeypatch.setattr(IdFeed, "step", lambda self: 0)
+    return monkeypatch
+
+
+@needs_interpreted
+@pytest.mark.parametrize("arguments", [{}, {"x-max-length": 10}])
+@pytest.mark.parametrize("place", ["journal", "segment"])
+@pytest.mark.parametrize("trouble", ["none", "resent", "crash", "full disk"])
+def test_a_mirror_has_the_id_of_an_unconfirmed_message_only_with_the_message(
+    cluster, ids_are_late, arguments, place, trouble
+):
+    """The next leader lacks the message, and fails before it has told the mirror its ids. The id of
+    the consumed message stays."""
+    fail_over_with_a_stray_publish(cluster, **arguments)
+    mirror = cluster.nodes["c"]
+    if place == "segment":
+        attach(queue(cluster, "c").line, None).store(0)
+    cluster.until(
+        lambda: queue(cluster, "c").leader == "a" and queue(cluster, "c").seen.count() == 0
+    )
+    if trouble == "full disk":
+        only_relief(mirror, ids_are_late)
+    if trouble == "resent":
+        publish(channel(cluster, "a"), 1)
+    cluster.advance(1.5)
+    cluster.nodes["a"].stop()
+    ids_are_late.undo()
+    if trouble in ("crash", "full disk"):
+        mirror.stop()
+        mirror.start()
+    lead_again(cluster, "c")
+    ch = confirmed(cluster, "c", 0)
+    assert queue(cluster, "c").seen.dropped == 1
+    confirmed(cluster, "c", 1)
+    assert ch.get_bodies("q").count(b"1") == 1
+
+
+def only_relief(node, monkeypatch):
+    """The disk of this node takes only the batches that make room."""
+    take_batch = node.node.take_batch
+
+    def take(now):
+        batch = take_batch(now)
+        if batch is not None and batch.position != RELIEF:
+            node.node.journal_refused("no space left on device", now)
+            return None
+        return batch
+
+    monkeypatch.setattr(node.node, "take_batch", take)
+
+
+def test_two_leaders_never_give_one_index_to_the_first_messages_of_a_priority(cluster):
+    set_policy(cluster.administered, "/", "copies", "q", {"ha-mode": "all"})
+    cluster.advance(1.0)
+    channel(cluster, "b").declare_queue("q", durable=True, arguments={"x-max-priority": 1})
+    cluster.advance(1.0)
+    urgent = Basic.Properties(priority=1, delivery_mode=2)
+    cluster.late = {("b", "a"), ("b", "c")}
+    channel(cluster, "b").publish(b"unconfirmed", key="q", properties=urgent)
+    cluster.advance(0.2)
+    cluster.nodes["b"].stop()
+    cluster.late = set()
+    cluster.advance(8.0)
+    channel(cluster, "a").publish(b"confirmed", key="q", properties=urgent)
+    cluster.nodes["b"].start()
+    cluster.advance(8.0)
+    entries = attach(queue(cluster, "b").level(1), None).entries
+    assert [entry.message.body for entry in entries.values()] == [b"confirmed"]
