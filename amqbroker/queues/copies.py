@@ -345,6 +345,10 @@ class Copy(Witness):
             if last >= self.had_until and first < term_begins
         ]
 
+    def may_have_missed(self, index: i64) -> bool:
+        """Whether this index is of a term so early that `never_had` cannot tell."""
+        return self.had_until != NO_INDEX and index >> TERM_BITS < self.had_until >> TERM_BITS
+
     def _absent(self, index: i64) -> QueueEntry:
         """A message that a client holds, and that is only on disk here."""
         entry = QueueEntry(absent_message(0), self.line, index)

@@ -453,7 +453,9 @@ class LedQueue(Copier):
             gone = difference(theirs, own)
             if gone:
                 self._drop(mirror, line.id, gone)
-                has_more = has_more or bool(copy.never_had(gone))
+                newest = theirs[-1][1]
+                is_stray = gone[-1][1] == newest and copy.may_have_missed(newest)
+                has_more = has_more or is_stray or bool(copy.never_had(gone))
             lacks = difference(own, theirs)
             returned = copy.returned_among(difference(own, lacks))
             if lacks or returned:
