@@ -180,6 +180,6 @@ async def _objects(broker: Broker) -> Result:
 def _open_files() -> int:
     """How many files the process has open; 0 where the system does not tell."""
     try:
-        return len(os.listdir("/proc/self/fd"))
+        return len(os.listdir("/dev/fd"))
     except OSError:
         return 0
