@@ -33,6 +33,7 @@ POLICIES: Final[dict[str, dict[str, object]]] = {
 ARGUMENTS: Final = {
     "x-dead-letter-exchange": "",
     "x-dead-letter-routing-key": "dead",
+    "x-deduplication-header": ["id", "retries"],
     "x-single-active-consumer": False,
     "x-max-length-bytes": 2**62 + 1,
     "x-of-the-application": {"owner": "", "share": 1.0},

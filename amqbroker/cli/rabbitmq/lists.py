@@ -17,7 +17,7 @@ NOT_COUNTED: Final = {
     "list_queues": (
         *("disk_reads", "disk_writes", "head_message_timestamp"),
         *("message_bytes_persistent", "message_bytes_ready"),
-        *("message_bytes_unacknowledged", "messages_persistent", "messages_ready_ram"),
+        *("messages_persistent", "messages_ready_ram"),
         *("messages_unacknowledged_ram", "pid"),
     ),
     "list_connections": (

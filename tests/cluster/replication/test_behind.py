@@ -14,10 +14,11 @@ def behind(cluster, name):
     return sorted(each.name for each in queues_behind(found, found.others.nodes))
 
 
-@pytest.mark.parametrize("away_s", [5.0, 70.0])
-def test_a_returning_node_is_behind_until_it_is_in_sync(away_s):
+@pytest.mark.parametrize(("away_s", "replication"), [(5.0, "sync"), (5.0, "async"), (70.0, "sync")])
+def test_a_returning_node_is_behind_until_it_is_in_sync(away_s, replication):
     cluster = MemoryCluster(front="a")
-    set_policy(cluster.administered, "/", "all", "^all", {"ha-mode": "all"})
+    definition = {"ha-mode": "all", "replication": replication}
+    set_policy(cluster.administered, "/", "all", "^all", definition)
     cluster.front.is_draining = cluster.front.node.broker.others.is_draining = False
     cluster.advance(2.0)
     ch = channel(cluster, "a")
