@@ -71,16 +71,23 @@ def names() -> Iterator[str]:
     yield f"import amqbroker.__version__ {type(amqbroker.__version__).__name__}"
     for name in ("broker", "Broker"):
         yield f"import amqbroker.testing.{name}{inspect.signature(getattr(testing, name))}"
-    for name, thing in vars(testing.Broker).items():
+    for name, thing in inspect.getmembers(testing.Broker):
         if not name.startswith("_"):
-            shown = "" if isinstance(thing, property) else inspect.signature(thing)
-            yield f"import amqbroker.testing.Broker.{name}{shown}"
+            shown = [""] if isinstance(thing, property) else signatures(inspect.signature(thing))
+            yield from (f"import amqbroker.testing.Broker.{name}{each}" for each in shown)
     assert pytest_plugin.amqp_broker
     yield "pytest fixtures amqp_broker"
     markers: list[str] = []
     configured = SimpleNamespace(addinivalue_line=lambda _name, line: markers.append(line))
     pytest_plugin.pytest_configure(configured)  # type: ignore[arg-type]
     yield from (f"pytest markers @pytest.mark.{marker}" for marker in markers)
+
+
+def signatures(signature: inspect.Signature) -> list[inspect.Signature]:
+    """A signature with and without its optional keyword-only parameters, which break no caller."""
+    parameters = signature.parameters.values()
+    kept = [p for p in parameters if p.kind != p.KEYWORD_ONLY or p.default is p.empty]
+    return list(dict.fromkeys([signature, signature.replace(parameters=kept)]))
 
 
 def commands(command: click.Command, path: str) -> Iterator[str]:
