@@ -38,6 +38,7 @@ from amqbroker.queues.expiry import clock_was_set
 from amqbroker.queues.memory import ReadRequest
 from amqbroker.queues.paging import messages_read
 from amqbroker.queues.queue import last_served
+from amqbroker.queues.waiting import Waiting
 from amqbroker.queues.watermark import advance_watermarks
 from amqbroker.sessions import connection_methods, read_ahead
 from amqbroker.sessions.blocking import Watch
@@ -259,6 +260,8 @@ class Node:
         go to disk beyond `queue_bytes_max`."""
         self._broker.alarms.memory_watermark = watermark_bytes
         self._broker.memory.bytes_max = queue_bytes_max
+        self._broker.turn.blocked_quota.limit_to(watermark_bytes)
+        self._broker.turn.delayed_quota.limit_to(watermark_bytes)
 
     def limit_disk(self, free_bytes: int) -> None:
         """Publishers are blocked while the disk takes less than this."""
@@ -307,7 +310,7 @@ class Node:
             turn.clock_behind -= step
             return
         for queue in self._broker.all_queues():
-            clock_was_set(queue)
+            clock_was_set(queue, step)
 
     def disk_measured(self, free_bytes: int, now: float) -> None:
         """The disk takes so much more."""
@@ -498,6 +501,9 @@ class Node:
         for line in self._broker.all_lines():
             if line.log is not None:
                 redelivered.extend([entry for entry in line.ready.entries() if entry.redelivered])
+        for holder in self._broker.holders():
+            if isinstance(holder, Waiting):
+                redelivered.extend([entry for entry in holder.held() if entry.redelivered])
         redelivered.extend(self._broker.dead_letters.entries())
         for queue in self._broker.all_queues():
             if queue.reloading is not None:

@@ -44,7 +44,7 @@ def move_messages(
     name: str,
     destination: str,
 ) -> None:
-    """Move the messages that are ready in a queue to another one, or with --back to the queues
+    """Move the waiting messages of a queue to another one, or with --back to the queues
     where they died. Ctrl-C ends the move."""
     if back == bool(destination):
         raise click.UsageError("either a DESTINATION or --back is needed")
@@ -81,6 +81,8 @@ def _report(answer: Answer) -> None:
     say(f"{shown_count(moved, 'message')} moved")
     if skipped:
         say(f"{shown_count(skipped, 'message')} stayed: no queue is known where they died")
+    if answer.get("warning"):
+        click.echo(f"warning: {answer['warning']}", err=True)
 
 
 @click.command("list_moves")

@@ -430,7 +430,7 @@ class NewLeader:
             entry.consumer = consumer
             channel.unacked.add(entry)
             channel.claimed[place] = int(tag)
-            queue.unacked_count += 1
+            queue.hand_out(entry)
             if queue.groups is not None:
                 queue.groups.hold(entry, claim.keys.get(place, NO_KEY))
             if consumer is not None:

@@ -18,7 +18,7 @@ from amqbroker.auth.logins import Logins
 from amqbroker.auth.publish_limits import PublishLimit
 from amqbroker.auth.users import UserStore
 from amqbroker.config import Config
-from amqbroker.core.alarms import Alarms
+from amqbroker.core.alarms import Alarms, megabytes
 from amqbroker.core.dead_lettering import DeadLettering
 from amqbroker.core.events import Events
 from amqbroker.core.new_queues import Misspelt
@@ -74,7 +74,7 @@ class Broker:
         self.users = users
         self.journal = journal
         self.random = random
-        self.turn = Turn(Memory(journal.segments, config.memory.queue_bytes_max))
+        self.turn = Turn(Memory(journal.segments, config.memory.queue_bytes_max), self.holders)
         self.memory = self.turn.memory
         self.timers = self.turn.timers
         self.dead_letters = DeadLettering(self)
@@ -207,6 +207,7 @@ class Broker:
         found: list[Holder] = [*self.own_channels, *self.leaving.values(), *self.lenders]
         found.extend(self.turn.retries.values())
         found.extend(self.turn.parking.values())
+        found.extend(self.turn.skipped.values())
         for client in self.clients.values():
             found.extend(client.channels.values())
         return found
@@ -288,11 +289,11 @@ class Broker:
         return queues
 
     def delete_queue(self, vhost: VirtualHost, queue: Queue) -> tuple[int, int]:
-        """Delete a queue with its bindings, messages and consumers; ready messages and the position
-        to wait for."""
+        """Delete a queue with its bindings, messages and consumers. Returns the number of ready,
+        blocked and delayed messages, and the position to wait for."""
         others = self.others
         if others is not None and not others.is_controller():
-            return int(queue.ready_count()), int(others.delete_queue(queue))
+            return int(queue.waiting_count()), int(others.delete_queue(queue))
         return self.drop_queue(vhost, queue)
 
     def drop_queue(self, vhost: VirtualHost, queue: Queue) -> tuple[int, int]:
@@ -395,8 +396,3 @@ class QueueExpiry(TimerTarget):
             self.broker.delete_queue(self.vhost, queue)
         else:
             queue.expiry = self.broker.timers.set(expires_at, self, kind)
-
-
-def megabytes(count: int) -> str:
-    """A number of bytes in MB, for people."""
-    return f"{count / 1_000_000:,.1f} MB"

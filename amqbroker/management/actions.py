@@ -51,14 +51,15 @@ def find_queue(broker: Broker, vhost: str, name: str) -> Queue:
 
 
 def purge_queue(broker: Broker, vhost: str, name: str) -> int:
-    """Drop the ready messages of a queue; how many there were."""
+    """Drop the ready, blocked and delayed messages of a queue; how many there were."""
     return find_queue(broker, vhost, name).purge()
 
 
 def delete_queue(
     broker: Broker, vhost: str, name: str, if_empty: bool = False, if_unused: bool = False
 ) -> tuple[int, int]:
-    """Delete a queue, also an exclusive one; how many messages were ready, and the position."""
+    """Delete a queue, also an exclusive one. Returns the number of ready, blocked and delayed
+    messages, and the journal position."""
     queue = find_queue(broker, vhost, name)
     resource = queue_resource(name, vhost)
     if if_empty and queue.spare_count() + queue.retrying_count() > 0:

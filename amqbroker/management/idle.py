@@ -16,6 +16,8 @@ def idle_reason(consumer: Consumer) -> str:
         return "the queue is paused"
     if consumers.single_active and consumers.active is not consumer:
         return "another consumer is the active one"
+    if queue.retries is not None and queue.retries.is_full:
+        return "too many messages wait for their next attempt"
     if queue.holds_back:
         return "dead letters of the queue wait for room in theirs"
     if isinstance(consumer, ChannelConsumer):
@@ -29,6 +31,8 @@ def idle_reason(consumer: Consumer) -> str:
     groups = queue.groups
     if groups is not None and groups.parked_count == queue.ready_count():
         return "all waiting messages are of groups that are out"
+    if groups is not None and not groups.can_go:
+        return "too many messages are blocked by their groups to look for others"
     if any(other.priority > consumer.priority and not other.blocked for other in consumers.all):
         return "consumers of a higher priority come first"
     return ""

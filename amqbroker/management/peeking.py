@@ -16,6 +16,8 @@ from __future__ import annotations
 from typing import Final, final
 
 from amqbroker.message import Message
+from amqbroker.queues.absent import AbsentMessages
+from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.states import BLOCKED, READY, entries_in
@@ -29,7 +31,7 @@ PIECE_BYTES: Final = 64 * 1024
 
 @final
 class Seen:
-    """A message that waits in a queue."""
+    """A message of a queue."""
 
     __slots__ = ("deliveries", "index", "message", "redelivered")
 
@@ -47,7 +49,9 @@ class Peek:
 
     def __init__(self, queue: Queue, count: int, state: str | None = None) -> None:
         self._count = count
-        self._lines = [_LinePeek(line, count, state) for line in queue.lines()]
+        states = (READY, BLOCKED) if state is None else (state,)
+        others = [entry for each in states for entry in entries_in(queue, each, count)]
+        self._lines = [_LinePeek(line, count, READY in states, others) for line in queue.lines()]
 
     def next_piece(self) -> SegmentPiece | None:
         """The piece to read next; None if there is none, or if `is_in_flight`."""
@@ -74,25 +78,31 @@ class Peek:
 
     def problems(self) -> list[str]:
         """The problems of pieces that could not be read, with file and offset."""
-        return [problem for line in self._lines for problem in line.problems]
+        return [problem for line in self._lines for problem in line.problems + line.absent.problems]
 
 
 @final
 class _LinePeek:
     """The first messages of one line: some before those on disk, some among them, some behind."""
 
-    def __init__(self, line: Line, count: int, state: str | None) -> None:
+    def __init__(self, line: Line, count: int, shows_ready: bool, others: list[QueueEntry]) -> None:
+        """`others` are the messages to show that are not in a ready list."""
         ready = line.ready
         self.problems: list[str] = []
         self.in_flight = False
         self._count = count
-        shows_ready = state in (None, READY)
         found = ready.first(count) if shows_ready else []
-        others = entries_in(line.queue, state or BLOCKED)
-        found += [each for each in others if each.line is line and not each.message.is_absent()]
+        found += [entry for entry in others if entry.line is line]
         self._memory = [
             Seen(entry.index, entry.message, entry.redelivered, entry.deliveries) for entry in found
         ]
+        self._line = line
+        self.absent = AbsentMessages()
+        # The messages that are not ready and whose bodies are still to be read, the first one last.
+        self._unread = [seen for seen in self._memory if seen.message.is_absent()]
+        self._unread.sort(key=lambda seen: -seen.index)
+        self._unread_piece: SegmentPiece | None = None
+        self._find_unread()
         self._disk: list[Seen] = []
         before = sum(1 for seen in self._memory if seen.index < ready.disk_next)
         self._wanted = count - before if shows_ready and ready.on_disk > 0 else 0
@@ -106,12 +116,29 @@ class _LinePeek:
         self._length = PIECE_BYTES
         self._searching = False
 
+    def _find_unread(self) -> None:
+        """Fill in the bodies that were read, and choose the piece for the next one. A message that
+        has left the disk meanwhile is left out."""
+        while self._unread:
+            seen = self._unread[-1]
+            message = self.absent.find(self._line, seen.index)
+            if message is not None:
+                seen.message = message
+            else:
+                self._unread_piece = self.absent.next_piece(self._line, seen.index)
+                if self._unread_piece is not None:
+                    return
+            self._unread.pop()
+        self._unread_piece = None
+
     def wants_more(self) -> bool:
         """Whether something is to be read."""
-        return bool(self._segments) and len(self._disk) < self._wanted
+        return bool(self._unread) or (bool(self._segments) and len(self._disk) < self._wanted)
 
     def next_piece(self) -> SegmentPiece | None:
         """Only if this `wants_more`; None if that is in flight."""
+        if self._unread:
+            return self._unread_piece
         segment = self._segments[0]
         available = int(segment.readable) - self._offset
         self.in_flight = available <= 0
@@ -123,6 +150,10 @@ class _LinePeek:
 
     def piece_read(self, data: bytes) -> None:
         """Take the messages out of a piece."""
+        if self._unread:
+            self.absent.piece_read(data)
+            self._find_unread()
+            return
         assert self._backlog is not None
         segment = self._segments[0]
         redelivered = self._backlog.redelivered
@@ -151,6 +182,6 @@ class _LinePeek:
 
     def messages(self) -> list[Seen]:
         """The messages that were found, in order."""
-        found = self._memory + self._disk
+        found = [seen for seen in self._memory if not seen.message.is_absent()] + self._disk
         found.sort(key=lambda seen: seen.index)
         return found[: self._count]

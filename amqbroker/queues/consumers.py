@@ -125,6 +125,10 @@ class WaitingGet:
         """Whether an administrator wants it, who does not wait for others of its group."""
         return False
 
+    def can_be_answered(self, queue: Queue) -> bool:
+        """Whether the wait is over."""
+        return queue.is_head_known(self.takes_all())
+
     def answer(self) -> None:
         """The message is there, or the queue is empty: `queue.take()` tells."""
         raise NotImplementedError

@@ -26,21 +26,36 @@ class QueueEntry(Entry):
 
     While it is outstanding, `delivery_tag` is its tag on the channel that has it and `consumer` is
     who got it, None for basic.get. `limited` says that it counts in the channel's global prefetch.
-    `outstanding` is False as soon as it is settled or requeued.
+    `outstanding` is False as soon as it is settled or requeued. `counted_bytes` is its share of the
+    line's `unacked_bytes` or `dead_letter_bytes`: the message may be gone when that is taken off.
+
+    Outside a channel `delivery_tag` is free for other uses: a blocked entry has the number of its
+    group there, and a delayed one the end of its wait. `is_dead` marks an entry that is being
+    dead-lettered.
 
     `acyclic` keeps entries out of garbage collection, which saves 16 bytes and 80 instructions
     each. An entry and its queue do know each other, but a deleted queue lets go of its entries.
     """
 
-    __slots__ = ("consumer", "delivery_tag", "limited", "line", "outstanding")
+    __slots__ = (
+        "consumer",
+        "counted_bytes",
+        "delivery_tag",
+        "is_dead",
+        "limited",
+        "line",
+        "outstanding",
+    )
 
     def __init__(self, message: Message, line: Line, index: i64) -> None:
         super().__init__(message, line.id, index)
         self.line = line
         self.delivery_tag: i64 = 0
         self.consumer: Consumer | None = None
+        self.counted_bytes: i64 = 0
         self.limited = False
         self.outstanding = False
+        self.is_dead = False
 
     def is_of_earlier_term(self) -> bool:
         """Whether this came to a leader before the one that its mirrored queue has now."""

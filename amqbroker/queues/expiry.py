@@ -4,7 +4,8 @@ When a message enters a queue its time to die is fixed: the smaller of the queue
 its own `expiration` from now, in wall time. A policy that changes later does not touch it, a
 requeue keeps it. It is looked at when the message is the first of its queue, and only then: behind
 a message that lives longer it stays and counts. In a queue with priorities the first message is
-that of the highest priority that has any.
+that of the highest priority that has any. Blocked and delayed messages expire on time wherever they
+are.
 
 The first message is looked at before every delivery and whenever anything happens to its queue;
 for a queue to which nothing happens there is a timer, at most one a queue. What has just come is
@@ -58,7 +59,9 @@ def drop_expired(queue: Queue, drops_max: i64, with_new: bool) -> i64:
     """
     wall_ms = queue.turn.wall_ms()
     expired: list[QueueEntry] = []
-    drops: i64 = 0
+    if queue.groups is not None or queue.skipped is not None:
+        expired = _take_expired_aside(queue, wall_ms, drops_max)
+    drops: i64 = len(expired)
     while True:
         line = queue.first_line()
         ready = line.ready
@@ -87,6 +90,31 @@ def drop_expired(queue: Queue, drops_max: i64, with_new: bool) -> i64:
     return drops
 
 
+def _take_expired_aside(queue: Queue, wall_ms: i64, count_max: i64) -> list[QueueEntry]:
+    """Take the expired messages among the blocked ones, and from the head of the skipped ones."""
+    expired: list[QueueEntry] = []
+    while (entry := _next_expiring_aside(queue)) is not None and entry.expires_at <= wall_ms:
+        if len(expired) >= count_max:
+            queue.is_overdue = True
+            break
+        if queue.skipped is not None and entry is queue.skipped.entries.first():
+            queue.skipped.take(entry)
+        else:
+            assert queue.groups is not None, queue.name
+            queue.groups.drop(entry)
+        expired.append(entry)
+    return expired
+
+
+def _next_expiring_aside(queue: Queue) -> QueueEntry | None:
+    """Return the blocked or skipped message that is the next to expire."""
+    blocked = None if queue.groups is None else queue.groups.expiring.first()
+    skipped = None if queue.skipped is None else queue.skipped.entries.first()
+    if skipped is None or skipped.expires_at == 0:
+        return blocked
+    return skipped if blocked is None or skipped.expires_at < blocked.expires_at else blocked
+
+
 def _segment_has_expired(queue: Queue, line: Line, wall_ms: i64, with_new: bool) -> bool:
     """Whether the line's next segment can be dropped unread, as all of it has expired. If some of
     it has, or was not offered to consumers yet and must be, ask for its head."""
@@ -106,21 +134,25 @@ def _segment_has_expired(queue: Queue, line: Line, wall_ms: i64, with_new: bool)
     return False
 
 
-def set_head_timer(queue: Queue) -> None:
-    """See to it that the queue is looked at when its first message expires."""
+def _head_expiry(queue: Queue) -> i64:
+    """Return the time at which to look at the first ready message; 0 for never."""
     line = queue.first_line()
-    ready = line.ready
-    if ready.count == 0 or line.is_head_uncommitted():
-        return
-    if not line.is_loaded():
-        backlog = line.backlog
-        assert backlog is not None, queue.name
-        if queue.wants_head:
-            # When it is there it wakes the queue.
-            return
-        expires_at = backlog.next_segment().expires_from
-    else:
-        expires_at = ready.head().expires_at
+    if line.ready.count == 0 or line.is_head_uncommitted():
+        return 0
+    if line.is_loaded():
+        return line.ready.head().expires_at
+    backlog = line.backlog
+    assert backlog is not None, queue.name
+    # A head that is being read wakes the queue when it is there.
+    return 0 if queue.wants_head else backlog.next_segment().expires_from
+
+
+def set_head_timer(queue: Queue) -> None:
+    """See to it that the queue is looked at when its next message expires."""
+    expires_at = _head_expiry(queue)
+    aside = _next_expiring_aside(queue)
+    if aside is not None and (expires_at == 0 or aside.expires_at < expires_at):
+        expires_at = aside.expires_at
     if expires_at == 0:
         return
     turn = queue.turn
@@ -135,8 +167,10 @@ def set_head_timer(queue: Queue) -> None:
     queue.head_timer = turn.timers.set(deadline, HeadTimer(queue), 0)
 
 
-def clock_was_set(queue: Queue) -> None:
-    """Look at the queue now: its timer was set by another time of day."""
+def clock_was_set(queue: Queue, step_s: float) -> None:
+    """Look at the queue now: its timers were set before the time of day jumped by this much."""
+    if queue.retries is not None and step_s > 0:
+        queue.retries.pass_time(step_s)
     if queue.head_timer is not None:
         queue.turn.timers.cancel(queue.head_timer)
         queue.head_timer = None

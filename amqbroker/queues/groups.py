@@ -1,31 +1,34 @@
 """Message groups: the messages of one key, such as a customer, are processed in order, and those of
 other keys at the same time.
 
-`x-group-header` names the header with the key. Of each key at most `x-group-limit` messages have a
-slot, and only a message with a slot is delivered. It keeps the slot until it is settled, also while
-it waits for its next attempt. The queue looks at its messages in order. One whose key has no slot
-left is parked until another message of its key is settled, and gets that slot.
+`x-group-header` names the header with the key. Each key has `x-group-limit` slots. A message takes
+a slot when it leaves the ready list, and keeps it until it is settled or ready again, so also while
+it is delayed or being dead-lettered. Ready messages have no slots.
 
-A slot whose message left the queue unseen, as it has expired or was purged, is found when the queue
-comes to a later message (`_sweep`).
+The queue looks at its messages in order. The first ready message is delivered if its key has a free
+slot and no earlier blocked message. Without a free slot it becomes blocked, and the queue looks at
+the next one. When a slot is freed, the first blocked message of the key is released: it returns to
+its place in the ready list. If it leaves that list unseen, because it expires or is purged, `sweep`
+releases the next one.
 
-Administrators who look at messages or move them get all, parked ones first. A message that they
-have takes a slot, too, so the others of its key wait for them.
+Administrators get blocked messages too. Such a message takes a slot beyond the limit, so the others
+of its key wait for it.
 """
 
 from __future__ import annotations
 
 import heapq
-from collections import deque
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
 from amqbroker.exchanges.terms import term
+from amqbroker.log import WARNING
 from amqbroker.message import LET_GO, Message
-from amqbroker.queues.expiry import drop_expired
-from amqbroker.queues.unacked import Holder
-from amqbroker.wire.properties import find_header, headers_of
+from amqbroker.queues.message_ids import find_value
+from amqbroker.queues.sorted_entries import BY_EXPIRY, SortedEntries
+from amqbroker.queues.waiting import Waiting
+from amqbroker.wire.properties import headers_of
 from amqbroker.wire.tables import LONG_STRING, checked_value_end
 
 if TYPE_CHECKING:
@@ -33,10 +36,8 @@ if TYPE_CHECKING:
     from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
 
-# The key of a message without the header, which has no limit.
+# The key of a message whose header is missing, null or empty. It has no limit.
 NO_KEY: Final = b""
-# The indexes of no messages. Most groups share it, and nobody changes it.
-NOTHING: Final[list[int]] = []
 # So many messages are passed over at once for somebody who asks for one.
 AT_ONCE: Final = 4096
 
@@ -44,7 +45,7 @@ AT_ONCE: Final = 4096
 def key_of(message: Message, name: str) -> bytes:
     """The key of a message: the value of this header. Numbers are equal whatever their width."""
     header = message.header
-    place = find_header(header, name)
+    place = find_value(header, name)
     if place < 0:
         return NO_KEY
     if header[place] == LONG_STRING:
@@ -67,7 +68,7 @@ def groups_for(queue: Queue, groups: Groups | None) -> Groups | None:
         groups.limit_changed()
         return groups
     if groups is not None:
-        queue.line.put_back(groups.take_parked())
+        queue.line.put_back(groups.take_all())
     return Groups(queue, header) if header else None
 
 
@@ -79,191 +80,141 @@ def only_key(key: bytes) -> Message:
 
 @final
 class Group:
-    """One key: how many slots are taken, and the messages that wait for one, in order. `ready` has
-    the indexes of the ready messages with a slot."""
+    """One key. `out` of its messages have a slot, and `released` are ready and expected to take
+    one. `number` identifies the group in the entries that are `blocked`."""
 
-    __slots__ = ("key", "parked", "ready", "taken")
+    __slots__ = ("blocked", "key", "number", "out", "released")
 
     def __init__(self, key: bytes) -> None:
         self.key = key
-        self.taken: i64 = 0
-        self.parked: deque[QueueEntry] | None = None
-        self.ready: list[int] = NOTHING
+        self.out: i64 = 0
+        self.released: i64 = 0
+        self.number: i64 = 0
+        self.blocked: SortedEntries | None = None
 
 
 @final
-class Groups(Holder):
-    """All keys of one queue that have a message with a slot."""
+class Groups(Waiting):
+    """The groups of one queue that are in use. `entries` are all their blocked messages."""
 
     __slots__ = (
-        "_back",
-        "_back_indexes",
-        "_brought",
         "_by_key",
+        "_by_number",
+        "_has_warned",
+        "_head_index",
+        "_head_key",
+        "_last_number",
         "_line",
-        "_next",
-        "_next_index",
         "_out",
         "_queue",
-        "_waiting",
+        "_released",
+        "_released_indexes",
         "can_go",
+        "expiring",
         "header",
-        "parked_bytes",
-        "parked_count",
     )
 
     def __init__(self, queue: Queue, header: str) -> None:
+        super().__init__()
         self.header = header
         self._queue = queue
         self._line: Line = queue.line
         self._by_key: dict[bytes, Group] = {}
-        # Those with parked messages.
-        self._waiting: dict[bytes, Group] = {}
-        # The slots by the indexes of their messages: of those that were taken from the queue, and
-        # of those that are ready.
+        # The groups with blocked messages.
+        self._by_number: dict[int, Group] = {}
+        self._last_number: i64 = 0
+        # The blocked messages that have a time to live.
+        self.expiring = SortedEntries(BY_EXPIRY)
+        # The groups of the messages with a slot and of the released ones, by index; and the indexes
+        # of the released ones as a heap.
         self._out: dict[int, Group] = {}
-        self._back: dict[int, Group] = {}
-        self._back_indexes: list[int] = []
-        # The group of the first ready message, as `pass_over` has found it.
-        self._next: Group | None = None
-        self._next_index: i64 = -1
-        # A message that is no longer parked only because an administrator wants to have it.
-        self._brought: i64 = -1
+        self._released: dict[int, Group] = {}
+        self._released_indexes: list[int] = []
+        # The key that was parsed last, and the index of its message.
+        self._head_key = NO_KEY
+        self._head_index: i64 = -1
         # Whether the first ready message may be delivered; after `pass_over`.
         self.can_go = True
-        self.parked_count: i64 = 0
-        self.parked_bytes: i64 = 0
+        self._has_warned = False
+
+    @property
+    def parked_count(self) -> i64:
+        """The number of blocked messages."""
+        return self.entries.count
 
     # The way of a message.
 
     def pass_over(self, count_max: i64) -> i64:
-        """Park the first ready messages while their keys have no slot, at most so many. The answer
-        is 0 if the first ready message is the one that it was; another one may have expired."""
-        line = self._line
-        ready = line.ready
-        limit = self._queue.rules.group_limit
-        self.can_go = True
-        parked = self._sweep() if self._back_indexes else 0
-        while True:
-            if ready.count == 0 or not line.is_loaded():
-                return parked
-            entry = ready.head()
-            if entry.index in self._back:
-                return parked
-            group = self._group_of(entry)
-            if group is None or group.taken < limit:
-                return parked
-            if group.ready:
-                # A later one has a slot, and this one has returned since.
-                self._take_back(max(group.ready))
-                group.taken -= 1
-                return parked
-            if parked >= count_max or self.parked_count >= self._queue.turn.held_back_max:
-                self.can_go = False
-                return parked
-            self._park(group, ready.take())
-            parked += 1
-
-    def find_next(self, takes_all: bool) -> bool:
-        """Pass over all messages that must wait, for somebody who asks for one; False if there are
-        too many for one turn. Who `takes_all` gets parked messages first."""
+        """Block the first ready messages while their keys have no free slot, at most so many.
+        Returns the amount of work. Unless that is 0, the ready list has another head, which may
+        have expired."""
         queue = self._queue
-        left = AT_ONCE
-        if takes_all:
-            is_served = queue.catch_up()
-            self._bring()
-            while left > 0 and drop_expired(queue, left, True) > 0:
-                left -= 1
-                self._bring()
-            return is_served and left > 0
-        while queue.catch_up():
-            # The first message may have expired, and so may the one behind it.
-            parked = self.pass_over(left)
-            if parked == 0:
+        ready = self._line.ready
+        self.can_go = True
+        work = self.sweep()
+        while True:
+            if queue.restore_skipped():
+                return work + 1
+            if ready.count == 0 or not self._line.is_loaded() or self._line.is_head_uncommitted():
+                return work
+            entry = ready.head()
+            group = self._released.get(entry.index) or self._by_key.get(self._key_of(entry))
+            if group is None:
+                return work
+            if group.out < queue.rules.group_limit:
+                earlier = None if group.blocked is None else group.blocked.first()
+                if earlier is None or earlier.index > entry.index:
+                    return work
+                self._release([earlier])
+                return work + 1
+            if work >= count_max or not self._may_block():
+                self.can_go = False
+                return work
+            self._block(group, ready.take())
+            work += 1
+
+    def find_next(self) -> bool:
+        """Pass over all messages that must wait, for somebody who asks for one; False if there are
+        too many for one turn."""
+        left: i64 = AT_ONCE
+        while left > 0 and self._queue.catch_up():
+            work = self.pass_over(left)
+            if work == 0:
                 return True
-            left -= parked
-            if left == 0:
-                break
+            left -= work
         return False
 
-    def let_next_go(self, takes_all: bool) -> bool:
-        """Give a slot to the first ready message, for somebody who asks for one; False if there is
-        none that may go."""
-        ready = self._line.ready
-        if not self.find_next(takes_all) or not (self.can_go or takes_all):
-            return False
-        if ready.count == 0 or not self._line.is_loaded():
-            return False
-        self.goes_out(ready.head())
-        return True
+    def release_oldest(self) -> None:
+        """Make the oldest blocked message ready if it precedes all ready ones: an administrator
+        wants the next message, whatever its group does."""
+        oldest = self.entries.first()
+        if oldest is not None and oldest.index < self._line.first_index():
+            self._release([oldest])
 
     def goes_out(self, entry: QueueEntry) -> None:
-        """Give a slot to a message that was taken from the queue."""
-        group = self._take_back(entry.index)
-        if group is None:
-            group = self._group_of(entry)
-            if group is None:
-                return
-            # Administrators may take more than the limit.
-            if group.taken == 0:
-                self._by_key[group.key] = group
-            group.taken += 1
-        self._out[entry.index] = group
-        if entry.index == self._brought:
-            self._brought = -1
-
-    def came_back(self, entries: list[QueueEntry]) -> None:
-        """Note that messages are ready again. Each keeps its slot, unless too many are taken or an
-        earlier message is parked."""
-        limit = self._queue.rules.group_limit
-        for entry in entries:
-            group = self._out.pop(entry.index, None)
-            if group is None:
-                continue
-            if group.taken > limit:
-                group.taken -= 1
-                continue
-            if group.parked and group.parked[0].index < entry.index:
-                self._unpark(group)
-                continue
-            index = int(entry.index)
-            self._back[index] = group
-            heapq.heappush(self._back_indexes, index)
-            group.ready = [*group.ready, index]
-
-    def _take_back(self, index: i64) -> Group | None:
-        """Take the slot of a ready message off it; its group, if it had one."""
-        group = self._back.pop(index, None)
-        if group is not None:
-            group.ready = [each for each in group.ready if each != index] or NOTHING
-        return group
-
-    def settled(self, entry: QueueEntry) -> None:
-        """Give the slot of a message that is settled to the next one of its key."""
-        group = self._out.pop(entry.index, None)
-        if group is not None:
-            self._free(group)
-        elif entry.index in self._back:
-            # It was ready. `pass_over` finds that.
-            self._queue.wake()
+        """Give a slot to a message that is taken from the ready list."""
+        is_released = entry.index in self._released
+        self.hold(entry, NO_KEY if is_released else self._key_of(entry))
 
     def hold(self, entry: QueueEntry, key: bytes) -> None:
-        """Give a slot to a message that a client has from an earlier leader of the queue, unless it
-        has one."""
+        """Give a slot to a message with this key, unless it has one. A client may have it from an
+        earlier leader of the queue."""
         if entry.index in self._out:
             return
-        group = self._take_back(entry.index)
+        group = self._forget_released(entry.index)
         if group is None:
             if key == NO_KEY:
                 return
-            group = self._by_key.setdefault(key, Group(key))
-            group.taken += 1
-            self._next_index = -1
+            group = self._by_key.get(key)
+            if group is None:
+                group = Group(key)
+                self._by_key[key] = group
+        group.out += 1
         self._out[entry.index] = group
 
     def keeps(self, entry: QueueEntry) -> bool:
-        """See to it that a message has a slot while it waits for its next attempt. False if its key
-        is not known: a client of an earlier leader had it, and it is only on disk here."""
+        """Make sure that a message has a slot while it is delayed. False if its key is not known: a
+        client of an earlier leader had it, and it is only on disk here."""
         if entry.index in self._out:
             return True
         if entry.message.is_absent():
@@ -271,145 +222,197 @@ class Groups(Holder):
         self.hold(entry, key_of(entry.message, self.header))
         return True
 
+    def came_back(self, entries: list[QueueEntry]) -> None:
+        """Free the slots of messages that are ready again. They count as released."""
+        for entry in entries:
+            group = self._out.pop(entry.index, None)
+            if group is not None:
+                group.out -= 1
+                self._note_released(group, entry.index)
+
+    def settled(self, entry: QueueEntry) -> None:
+        """Free the slot of a settled message for the next one of its key."""
+        group = self._out.pop(entry.index, None)
+        if group is not None:
+            group.out -= 1
+            self._fill(group)
+        if not self.can_go or entry.index in self._released:
+            self._queue.wake()
+
+    def sweep(self) -> i64:
+        """Replace the released messages that have left the ready list without taking a slot, and
+        return their number."""
+        gone: i64 = 0
+        while self._released_indexes:
+            index = self._released_indexes[0]
+            if index in self._released and not self._is_gone(index):
+                break
+            heapq.heappop(self._released_indexes)
+            group = self._forget_released(index)
+            if group is not None:
+                self._fill(group)
+                gone += 1
+        return gone
+
+    def limit_changed(self) -> None:
+        """Release more messages of each key, if the limit is higher now."""
+        for group in list(self._by_number.values()):
+            self._fill(group)
+
+    def claim_slot(self, message: Message, claimed: dict[bytes, int]) -> bool:
+        """Whether a new message would find a free slot, after the earlier ones that are counted in
+        `claimed` by their keys. If so, it is counted too."""
+        key = key_of(message, self.header)
+        if key == NO_KEY:
+            return True
+        taken: i64 = claimed.get(key, 0)
+        group = self._by_key.get(key)
+        in_use = taken if group is None else taken + group.out + group.released
+        if in_use >= self._queue.rules.group_limit:
+            return False
+        claimed[key] = taken + 1
+        return True
+
     def key_at(self, index: i64) -> bytes:
-        """The key of a message that was taken from the queue."""
+        """The key of a message that has a slot."""
         group = self._out.get(index)
         return NO_KEY if group is None else group.key
 
     def largest(self, count_max: int) -> list[tuple[str, int]]:
-        """List the keys with the most parked messages, each with their number."""
-        sizes = [(-len(group.parked or ()), key) for key, group in self._waiting.items()]
+        """List the keys with the most blocked messages, each with their number."""
+        sizes = [
+            (-int(group.blocked.count), group.key)
+            for group in self._by_number.values()
+            if group.blocked is not None
+        ]
         return [(key_text(key), -size) for size, key in heapq.nsmallest(count_max, sizes)]
 
-    def limit_changed(self) -> None:
-        """Let more messages of each key go, if the limit is higher now."""
-        limit = self._queue.rules.group_limit
-        for group in list(self._waiting.values()):
-            while group.parked and group.taken < limit:
-                group.taken += 1
-                self._unpark(group)
-
-    def _group_of(self, entry: QueueEntry) -> Group | None:
-        """The group of a ready message; None if it has no key. One without slots is a new one."""
-        if entry.index != self._next_index:
-            key = key_of(entry.message, self.header)
-            self._next = None
-            if key != NO_KEY:
-                self._next = self._by_key.get(key) or Group(key)
-            self._next_index = entry.index
-        return self._next
-
-    def _free(self, group: Group) -> None:
-        if group.parked and group.taken <= self._queue.rules.group_limit:
-            self._unpark(group)
-            return
-        group.taken -= 1
-        if group.taken == 0:
-            del self._by_key[group.key]
-            self._next_index = -1
-
-    def _sweep(self) -> i64:
-        """Free the slots of messages that are not ready any more, though nobody took them: those
-        before the first ready one. How many that were."""
-        freed: i64 = 0
-        while self._back_indexes:
-            index = self._back_indexes[0]
-            if index in self._back and not self._is_gone(index):
-                break
-            heapq.heappop(self._back_indexes)
-            group = self._take_back(index)
-            if group is not None:
-                self._free(group)
-                freed += 1
-        return freed
+    def _key_of(self, entry: QueueEntry) -> bytes:
+        if entry.index != self._head_index:
+            self._head_key = key_of(entry.message, self.header)
+            self._head_index = entry.index
+        return self._head_key
 
     def _is_gone(self, index: i64) -> bool:
-        """Whether the message with this index is not ready any more."""
+        """Whether the message with this index has left the ready list."""
         ready = self._line.ready
         if ready.count == 0:
             return True
         return self._line.is_loaded() and ready.head().index > index
 
-    # Parked messages.
+    # Released messages.
 
-    def _park(self, group: Group, entry: QueueEntry) -> None:
-        parked = group.parked
-        if parked is None:
-            parked = deque()
-            group.parked = parked
-            self._waiting[group.key] = group
-        place: i64 = len(parked)
-        # Nearly always it is the last one.
-        while place > 0 and parked[place - 1].index > entry.index:
-            place -= 1
-        parked.insert(place, entry)
-        entry.outstanding = True
-        if self.parked_count == 0:
-            self._queue.turn.parking[self._queue.id] = self
-        if entry.index == self._brought:
-            self._brought = -1
-        self.parked_count += 1
-        self.parked_bytes += entry.message.body_bytes()
+    def _fill(self, group: Group) -> None:
+        """Release a blocked message for each free slot of a group."""
+        if group.blocked is None:
+            self._forget_if_idle(group)
+            return
+        free = self._queue.rules.group_limit - group.out - group.released
+        if free > 0:
+            self._release(group.blocked.some(free))
 
-    def _unpark(self, group: Group) -> None:
-        """Let the first parked message have a slot, and return to its place."""
-        entry = self._take_parked(group)
-        self._out[entry.index] = group
-        self._line.put_back([entry])
+    def _release(self, entries: list[QueueEntry]) -> None:
+        for entry in entries:
+            self._note_released(self._unblock(entry), entry.index)
+        self._line.put_back(entries)
         self._queue.wake()
 
-    def _take_parked(self, group: Group) -> QueueEntry:
-        parked = group.parked
-        assert parked is not None, group.key
-        entry = parked.popleft()
-        if not parked:
-            group.parked = None
-            del self._waiting[group.key]
-        self._count_off(entry)
-        return entry
+    def _note_released(self, group: Group, index: i64) -> None:
+        group.released += 1
+        self._released[index] = group
+        heapq.heappush(self._released_indexes, int(index))
 
-    def _bring(self) -> None:
-        """Make a parked message ready without a slot, if none is."""
-        if self._waiting and (self._brought < 0 or self._is_gone(self._brought)):
-            key, group = self._waiting.popitem()
-            self._waiting[key] = group
-            entry = self._take_parked(group)
-            self._brought = entry.index
-            self._line.put_back([entry])
+    def _forget_released(self, index: i64) -> Group | None:
+        """Stop counting a message as released. Returns its group if it was."""
+        group = self._released.pop(index, None)
+        if group is not None:
+            group.released -= 1
+            if not self._released:
+                self._released_indexes = []
+        return group
 
-    def _count_off(self, entry: QueueEntry) -> None:
-        entry.outstanding = False
-        self.parked_count -= 1
-        self.parked_bytes -= entry.message.body_bytes()
-        if self.parked_count == 0:
-            del self._queue.turn.parking[self._queue.id]
+    def _forget_if_idle(self, group: Group) -> None:
+        if group.out == 0 and group.released == 0 and group.blocked is None:
+            del self._by_key[group.key]
 
-    def take_parked(self) -> list[QueueEntry]:
-        """Take all parked messages."""
-        entries = self.held()
-        for entry in entries:
-            self._count_off(entry)
-        for group in self._waiting.values():
-            group.parked = None
-        self._waiting = {}
-        return entries
+    # Blocked messages.
 
-    def held(self) -> list[QueueEntry]:
-        found: list[QueueEntry] = []
-        for group in self._waiting.values():
-            if group.parked is not None:
-                found.extend(group.parked)
-        return found
+    def _may_block(self) -> bool:
+        queue = self._queue
+        if queue.turn.blocked_quota.allows(queue, self.entries.count):
+            return True
+        if not self._has_warned:
+            self._has_warned = True
+            queue.turn.log(
+                WARNING,
+                f"queue '{queue.name}' has {self.entries.count} blocked messages and looks no "
+                "further: later messages wait until these groups go on. Find the largest groups "
+                "and process or move their messages, or raise memory.high_watermark",
+                queue=queue.name,
+            )
+        return False
 
-    def loaded(self) -> list[QueueEntry]:
-        return [entry for entry in self.held() if not entry.message.is_absent()]
+    def _block(self, group: Group, entry: QueueEntry) -> None:
+        self._forget_released(entry.index)
+        blocked = group.blocked
+        if blocked is None:
+            blocked = SortedEntries()
+            group.blocked = blocked
+            self._last_number += 1
+            group.number = self._last_number
+            self._by_number[group.number] = group
+        turn = self._queue.turn
+        if self.entries.count == 0:
+            turn.parking[self._queue.id] = self
+        turn.blocked_quota.count += 1
+        entry.delivery_tag = group.number
+        blocked.add(entry)
+        self.enter(entry)
+        if entry.expires_at != 0:
+            self.expiring.add(entry)
+
+    def _unblock(self, entry: QueueEntry) -> Group:
+        """Remove a message from the blocked ones, and return its group."""
+        group = self._by_number[entry.delivery_tag]
+        blocked = group.blocked
+        assert blocked is not None, group.key
+        blocked.remove(entry)
+        if blocked.count == 0:
+            group.blocked = None
+            del self._by_number[group.number]
+        self.leave(entry)
+        if entry.expires_at != 0:
+            self.expiring.remove(entry)
+        turn = self._queue.turn
+        if self.entries.count == 0:
+            del turn.parking[self._queue.id]
+        turn.blocked_quota.release(1)
+        return group
+
+    def take(self, entry: QueueEntry) -> None:
+        """Remove a blocked message for a move. It takes a slot."""
+        self.hold(entry, self._unblock(entry).key)
+
+    def drop(self, entry: QueueEntry) -> None:
+        """Remove a blocked message that has expired."""
+        self._forget_if_idle(self._unblock(entry))
+
+    def take_all(self) -> list[QueueEntry]:
+        """Remove and return all blocked messages."""
+        for group in self._by_number.values():
+            group.blocked = None
+            self._forget_if_idle(group)
+        self._by_number = {}
+        self.expiring = SortedEntries(BY_EXPIRY)
+        turn = self._queue.turn
+        turn.parking.pop(self._queue.id, None)
+        turn.blocked_quota.release(self.entries.count)
+        return self.leave_all()
 
     def let_go(self) -> None:
-        """Forget everything. Parked messages are taken before, unless the broker ends."""
+        self.take_all()
         self._by_key = {}
-        self._waiting = {}
         self._out = {}
-        self._back = {}
-        self._back_indexes = []
-        self._next = None
-        self._next_index = -1
+        self._released = {}
+        self._released_indexes = []
+        self._head_index = -1

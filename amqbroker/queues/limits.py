@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64
 
+from amqbroker.message import MOVED
 from amqbroker.queues import delays
 from amqbroker.queues.discard import EXPIRED, MAXLEN
 from amqbroker.queues.entry import QueueEntry
@@ -78,9 +79,10 @@ def refuses(queue: Queue, message: Message) -> bool:
 
 def _promised(queue: Queue) -> i64:
     """The number of uncommitted messages that consumers have room for. They would be delivered by
-    now without a watermark, so they take no room in the queue."""
+    now without a watermark, so they take no room in the queue. A message with a group may yet be
+    blocked, so it does take room."""
     watermark = queue.watermark
-    if watermark is None or watermark.count == 0 or queue.holds_back:
+    if watermark is None or watermark.count == 0 or queue.holds_back or queue.groups is not None:
         return 0
     return queue.consumers.room(min(watermark.count, queue.ready_count()))
 
@@ -113,9 +115,11 @@ def have_room(queue: Queue, messages: list[Message]) -> bool:
     promised = _promised(queue)
     count = queue.ready_count() - promised
     size = queue.ready_bytes() - _promised_bytes(queue, promised)
-    # The first ones go to consumers that wait.
+    # The first ones go to consumers that wait, unless their groups block them.
+    groups = queue.groups
+    claimed: dict[bytes, int] = {}
     room: i64 = 0
-    if count == 0 and not queue.holds_back:
+    if count == (0 if groups is None else groups.entries.count) and not queue.holds_back:
         room = queue.consumers.room(promised + len(messages)) - promised
     for message in messages:
         body_bytes: i64 = len(message.body)
@@ -123,7 +127,7 @@ def have_room(queue: Queue, messages: list[Message]) -> bool:
             return False
         if rules.max_length_bytes != NO_LIMIT and size + body_bytes > rules.max_length_bytes:
             return False
-        if room > 0:
+        if room > 0 and (groups is None or groups.claim_slot(message, claimed)):
             room -= 1
         else:
             count += 1
@@ -132,8 +136,9 @@ def have_room(queue: Queue, messages: list[Message]) -> bool:
 
 
 def _refuse(queue: Queue, line: Line, message: Message) -> None:
-    """The message does not come in; it may be dead-lettered all the same."""
-    if queue.rules.overflow == REJECT_PUBLISH_DLX:
+    """The message does not come in; it may be dead-lettered all the same. A moved message is not:
+    it stays in the queue that it comes from."""
+    if queue.rules.overflow == REJECT_PUBLISH_DLX and message.bits & MOVED == 0:
         line.memory.hold(message)
         queue.discard([QueueEntry(message, line, line.next_index)], MAXLEN)
 
@@ -197,9 +202,13 @@ def _drop_down_to(
     while True:
         excess = _excess(_committed_count(queue), max_length)
         excess_bytes = _excess(_committed_bytes(queue), max_length_bytes)
+        if excess == 0 and excess_bytes == 0:
+            break
+        queue.restore_skipped()
         line = queue.first_line()
         ready = line.ready
-        if (excess == 0 and excess_bytes == 0) or ready.count == 0 or line.is_head_uncommitted():
+        before = ready.count
+        if before == 0 or line.is_head_uncommitted():
             break
         if drops == drops_max:
             queue.is_overdue = True
@@ -217,6 +226,8 @@ def _drop_down_to(
                     dropped = []
                 reason = EXPIRED if has_expired else MAXLEN
             dropped.append(entry)
+        if reason == MAXLEN:
+            line.pushed_out += before - ready.count
         drops += 1
     if dropped:
         _push_out(queue, dropped, reason)

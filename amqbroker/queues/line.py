@@ -35,6 +35,7 @@ from amqbroker.queues.arrivals import Arrivals
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.memory import NOTHING, READ_BYTES, SMALL_READ_BYTES, ReadRequest
 from amqbroker.queues.ready import Ready
+from amqbroker.queues.sorted_entries import SortedEntries
 from amqbroker.queues.watermark import ALL_COMMITTED
 from amqbroker.store.backlog import Backlog
 from amqbroker.store.queue_log import QueueLog
@@ -61,6 +62,8 @@ class Line:
         "arrivals",
         "backlog",
         "came_back",
+        "dead_letter_bytes",
+        "dead_letters",
         "flying_out",
         "flying_out_bytes",
         "id",
@@ -69,12 +72,15 @@ class Line:
         "log",
         "memory",
         "next_index",
+        "oldest_unacked",
+        "pushed_out",
         "queue",
         "ready",
         "seen_index",
         "spill_down_to",
         "timed_at",
         "timed_index",
+        "unacked_bytes",
         "uncommitted_from",
         "window",
     )
@@ -109,6 +115,14 @@ class Line:
         self.timed_index: i64 = NOT_TIMED
         self.timed_at = 0.0
         self.arrivals = Arrivals()
+        # The body sizes of the unacknowledged messages, and their lowest index at the last sample.
+        self.unacked_bytes: i64 = 0
+        self.oldest_unacked: i64 = 0
+        # The messages that are being dead-lettered; None until there is one.
+        self.dead_letters: SortedEntries | None = None
+        self.dead_letter_bytes: i64 = 0
+        # The number of messages that a length limit has dropped.
+        self.pushed_out: i64 = 0
 
     def append(self, message: Message, expires_at: i64) -> i64:
         """A new message; the journal position to wait for, 0 if there is nothing to wait for."""
@@ -165,13 +179,13 @@ class Line:
             turn = self.queue.turn
             turn.waits.add(turn.now - self.timed_at)
 
-    def look_at_arrivals(self, now: float) -> None:
-        """Once in a while: what came up to now?"""
-        first = self.first_index()
-        if self.timed_index < first:
+    def look_at_arrivals(self, now: float, oldest: i64) -> None:
+        """Note once in a while how far the line has come. `oldest` is the lowest index in any
+        state."""
+        if self.timed_index < self.first_index():
             # It went without having been delivered.
             self.timed_index = NOT_TIMED
-        self.arrivals.note(now, first, self.next_index)
+        self.arrivals.note(now, oldest, self.next_index)
 
     def first_index(self) -> i64:
         """The index of the oldest ready message, or that of the next one that comes."""
@@ -184,6 +198,8 @@ class Line:
 
     def settle(self, entry: QueueEntry) -> None:
         """This entry is done with, for ever."""
+        if entry.is_dead:
+            self._dead_letter_left(entry)
         if entry.file == IN_SEGMENT and entry.message.is_absent():
             self._settle_absent(entry)
         else:
@@ -194,6 +210,31 @@ class Line:
                 log.settle(entry)
         if self.queue.groups is not None:
             self.queue.groups.settled(entry)
+
+    def add_dead_letter(self, entry: QueueEntry) -> None:
+        """Count an entry as being dead-lettered until it is settled."""
+        if self.dead_letters is None:
+            self.dead_letters = SortedEntries()
+        entry.is_dead = True
+        entry.counted_bytes = entry.message.body_bytes()
+        self.dead_letter_bytes += entry.counted_bytes
+        self.dead_letters.add(entry)
+
+    def _dead_letter_left(self, entry: QueueEntry) -> None:
+        assert self.dead_letters is not None, self.id
+        entry.is_dead = False
+        self.dead_letter_bytes -= entry.counted_bytes
+        self.dead_letters.remove(entry)
+
+    def forget_states(self) -> None:
+        """Count no message as unacknowledged or being dead-lettered: this node no longer serves the
+        queue."""
+        self.unacked_bytes = 0
+        self.dead_letter_bytes = 0
+        if self.dead_letters is not None:
+            for entry in self.dead_letters.entries():
+                entry.is_dead = False
+            self.dead_letters = None
 
     def _settle_absent(self, entry: QueueEntry) -> None:
         self.memory.unloaded -= 1
@@ -256,6 +297,7 @@ class Line:
     def forget(self) -> None:
         """The broker is done with, its messages are not."""
         self.ready.take_all()
+        self.forget_states()
         self.flying_out = []
 
     def _tell_unread(self, segment: Segment) -> None:

@@ -28,10 +28,10 @@ from amqbroker.queues.groups import groups_for
 from amqbroker.queues.line import Line
 from amqbroker.queues.placement import ALONE, Placement
 from amqbroker.queues.reloading import Reloading, has_absent
-from amqbroker.queues.retries import count_returns
+from amqbroker.queues.retries import count_returns, is_shorter
 from amqbroker.queues.rules import Rules
 from amqbroker.queues.seen import see_ids
-from amqbroker.queues.settings import Settings
+from amqbroker.queues.settings import UNCHANGED, Settings
 from amqbroker.queues.watermark import Watermark, update_watermark
 from amqbroker.store.journal import Journal
 from amqbroker.timers import Timer
@@ -40,6 +40,7 @@ from amqbroker.wire.properties import priority_of
 
 if TYPE_CHECKING:
     from amqbroker.queues.retries import Retries
+    from amqbroker.queues.skipped import Skipped
     from amqbroker.queues.turn import Turn
 
 # Messages that one queue may send in one turn, so that others and the sockets get theirs, and those
@@ -59,23 +60,23 @@ class QueueHost:
 
 @final
 class Queue:
-    """One queue. `owner` is the connection that it is exclusive to, 0 for none. `declared` are the
-    arguments that its application declares, if others hold (settings.py). With `delays`, delayed
-    messages wait in it (delays.py).
+    """One queue. `owner` is the connection that it is exclusive to, 0 for none. With `delays`,
+    delayed messages wait in it (delays.py).
 
     `line` is the only line, or that of priority 0. `levels` has all lines of a queue with
     priorities, the highest first; it is None for one without. `retries` are the messages that
     returned, and wait for their next attempt. `groups` are the keys of messages of which only some
-    may be out at once.
+    may be out at once. `skipped` are the ready messages that a move has passed. states.py lists the
+    states of a message.
     """
 
     __slots__ = (
         "_journal",
+        "_settings",
         "arguments",
         "auto_delete",
         "consumers",
         "copier",
-        "declared",
         "delays",
         "deleted",
         "dirty",
@@ -109,6 +110,7 @@ class Queue:
         "seen",
         "served",
         "serving",
+        "skipped",
         "surplus",
         "surplus_bytes",
         "traffic",
@@ -144,7 +146,7 @@ class Queue:
         self.placement: Placement | None = None
         self.copier: Copier | None = None
         self.arguments = arguments
-        self.declared: Table | None = None
+        self._settings = UNCHANGED
         self.rules = Rules(arguments)
         self._journal: Journal | None = None
         self.line = Line(self, queue_id, turn.memory)
@@ -164,10 +166,10 @@ class Queue:
         self.held: i64 = 0
         self.held_bytes: i64 = 0
         self.holds_back = False
-        # This queue is full, and dead letters wait for room in it.
-        self.is_awaited = False
+        self.is_awaited = False  # It is full, and dead letters wait for room in it.
         self.reloading: Reloading | None = None
         self.retries: Retries | None = None
+        self.skipped: Skipped | None = None
         self.watermark: Watermark | None = None
         self.seen = see_ids(self, None)
         self.groups = groups_for(self, None)
@@ -196,7 +198,7 @@ class Queue:
         """Other rules hold from now on: what they ask of the messages that are here is done at the
         turn's end. Messages keep the expiry that they have. If the waits between attempts get
         shorter, those that are under way end."""
-        if self.retries is not None and rules.longest_wait_ms() < self.rules.longest_wait_ms():
+        if self.retries is not None and is_shorter(rules.backoff, self.rules.backoff):
             self.retries.end()
         is_same_id = rules.deduplication_header == self.rules.deduplication_header
         self.rules = rules
@@ -206,6 +208,8 @@ class Queue:
             if self.seen is not None:
                 self.seen.close()
             self.seen = see_ids(self, self._journal)
+        elif self.seen is not None:
+            self.seen.rules_changed()
         update_watermark(self)
         if rules.limit_messages() and not self.has_rules:
             self.has_rules = True
@@ -215,12 +219,13 @@ class Queue:
 
     def settings(self) -> Settings:
         """Everything about the queue that an administrator can change."""
-        return Settings(self.arguments, self.declared, self.consumers.is_paused)
+        last = self._settings
+        return Settings(self.arguments, last.declared, self.consumers.is_paused, last.history)
 
     def set_settings(self, settings: Settings) -> None:
         """Take over other settings. The rules that follow from them are for `set_rules`."""
         self.arguments = settings.arguments
-        self.declared = settings.declared
+        self._settings = settings
         self.consumers.single_active = is_single_active(settings.arguments)
         self.consumers.pause(settings.is_paused)
         # Mirrors keep all messages, too.
@@ -294,21 +299,21 @@ class Queue:
         return self.line
 
     def ready_count(self) -> i64:
-        """How many messages wait."""
+        """How many messages are ready or blocked."""
+        count: i64 = 0 if self.skipped is None else self.skipped.entries.count
         if self.levels is None:
-            count = self.line.ready.count
-            return count if self.groups is None else count + self.groups.parked_count
-        count = 0
+            count += self.line.ready.count
+            return count if self.groups is None else count + self.groups.entries.count
         for line in self.levels:
             count += line.ready.count
         return count
 
     def ready_bytes(self) -> i64:
-        """The bytes of the bodies of all ready messages."""
+        """The bytes of the bodies of all ready and blocked messages."""
+        size: i64 = 0 if self.skipped is None else self.skipped.body_bytes
         if self.levels is None:
-            size = self.line.body_bytes()
-            return size if self.groups is None else size + self.groups.parked_bytes
-        size = 0
+            size += self.line.body_bytes()
+            return size if self.groups is None else size + self.groups.body_bytes
         for line in self.levels:
             size += line.body_bytes()
         return size
@@ -381,6 +386,8 @@ class Queue:
         self.dirty = False
         if self.reloading is not None:
             self.reloading.go_on()
+        if self.holds_back and self.retries is not None:
+            self.retries.check_full()
         goes_on = self._serve()
         if self.is_overdue and self._drops_max() == 0:
             # It goes on when dead letters do.
@@ -442,7 +449,10 @@ class Queue:
                 drops += drop_expired(self, drops_max - drops, False)
                 if self.is_overdue:
                     break
-                if groups is not None and consumers.first() is not None:
+                if groups is None:
+                    if self.skipped is not None and self._restore_for_consumer():
+                        continue
+                elif consumers.first() is not None:
                     parked = groups.pass_over(limit - sent)
                     if parked > 0:
                         sent += parked
@@ -472,22 +482,40 @@ class Queue:
         if has_rules:
             if sent < DELIVERIES_A_TURN and not awaits_head and not self._has_surplus():
                 drops += self._drop_rest(drops_max - drops)
-            if not self.holds_back and not self.is_overdue:
-                set_head_timer(self)
+            self._prepare_next_look()
         self.passes = False
         if sent > 0 or drops > 0:
             self.turn.served += 1
             self.served = self.turn.served
         if has_levels:
             line = self.first_line()
-        if has_rules and line.ready.count == 0 and not self.rules.limit_messages():
-            # The last message that could expire is gone.
-            self.has_rules = False
         if line.ready.paged:
             line.read_ahead(self.wants_head, drops > 0)
         self.turn.work += 1 + sent + drops
         self.serving = False
         return self.is_overdue or (sent >= DELIVERIES_A_TURN and self.ready_count() > 0)
+
+    def _restore_for_consumer(self) -> bool:
+        return self.consumers.first() is not None and self.restore_skipped()
+
+    def restore_skipped(self) -> bool:
+        """Put skipped messages back if they precede the ready list; False if there are none."""
+        return self.skipped is not None and self.skipped.restore_head()
+
+    def _prepare_next_look(self) -> None:
+        """Replace released messages that rules have dropped, and set the timer for expiry."""
+        if self.ready_count() == 0 and not self.rules.limit_messages():
+            # The last message that could expire is gone.
+            self.has_rules = False
+        if self.groups is not None:
+            self.groups.sweep()
+        if self.may_expire() and not self.is_overdue:
+            set_head_timer(self)
+
+    def may_expire(self) -> bool:
+        """Whether messages expire now. They do not while too many dead letters are refused."""
+        is_full_of_retries = self.retries is not None and self.retries.is_full
+        return not self.holds_back or (is_full_of_retries and self.held == 0)
 
     def _drops_max(self) -> i64:
         """How much rules may drop now: not more dead letters than are sent on."""
@@ -509,12 +537,12 @@ class Queue:
         drops: i64 = 0
         # As if each had come alone: what does not live on is in nobody's way.
         rules = self.rules
-        lives = not self.holds_back and rules.max_length != 0 and rules.max_length_bytes != 0
+        lives = self.may_expire() and rules.max_length != 0 and rules.max_length_bytes != 0
         if lives:
             drops = drop_expired(self, drops_max, True)
         # What new messages push out goes at once: publishers wait if that is too much.
         drops += limits.drop_head(self, max(drops_max - drops, come), lives)
-        if not self.holds_back:
+        if self.may_expire():
             drops += drop_expired(self, max(drops_max - drops, 0), True)
         return drops
 
@@ -522,6 +550,8 @@ class Queue:
         """Entries that are neither ready nor outstanding leave for this reason: to the dead-letter
         exchange at the end of the turn (dead_lettering.py), or for ever."""
         if self.rules.dead_letter_exchange is not None and not self.deleted:
+            for entry in entries:
+                entry.line.add_dead_letter(entry)
             if self.reloading is None and has_absent(entries):
                 self.reloading = Reloading(self)
             if self.reloading is not None:
@@ -559,30 +589,58 @@ class Queue:
         """Whether `take` can answer now: it may have to wait for the disk, or for rules."""
         if not self.has_spare():
             return True
-        is_served = self.catch_up() if self.groups is None else self.groups.find_next(takes_all)
+        is_served = self._find_next(takes_all)
         line = self.first_line()
         if self.watermark is not None and takes_all and line.is_head_uncommitted():
             # The commands of clients have waited for the commit already (sessions/commit_wait.py).
             return not self.watermark.is_pending()
         return is_served and line.is_loaded()
 
+    def _find_next(self, takes_all: bool) -> bool:
+        """Bring the message that `take` gives out to the head of the ready list; False if that is
+        too much for one turn."""
+        groups = self.groups
+        if groups is not None and not takes_all:
+            return groups.find_next()
+        is_served = self.catch_up()
+        while is_served and self.restore_skipped():
+            is_served = self.catch_up()
+        if groups is not None:
+            groups.release_oldest()
+        return is_served
+
     def take(self, takes_all: bool = False) -> QueueEntry | None:
         """The next message, for somebody who asked for one; None if there is none. Who `takes_all`
         does not wait for other messages of a group."""
         if self.holds_back or not self.has_spare():
             return None
-        if self.groups is not None:
-            self.groups.find_next(takes_all)
-        if self.first_line().is_head_uncommitted():
+        groups = self.groups
+        if (groups is not None or self.skipped is not None) and not self._find_next(takes_all):
             return None
-        if self.groups is not None and not self.groups.let_next_go(takes_all):
+        line = self.first_line()
+        if line.ready.count == 0 or not line.is_loaded() or line.is_head_uncommitted():
             return None
-        entry = self.first_line().ready.take()
+        if groups is not None:
+            if not (groups.can_go or takes_all):
+                return None
+            groups.goes_out(line.ready.head())
+        entry = line.ready.take()
         if self.has_rules:
             # What has expired behind it does not count as left.
             self.catch_up()
             self.wake()
         return entry
+
+    def hand_out(self, entry: QueueEntry) -> None:
+        """Count an entry as unacknowledged."""
+        self.unacked_count += 1
+        entry.counted_bytes = entry.message.body_bytes()
+        entry.line.unacked_bytes += entry.counted_bytes
+
+    def hand_in(self, entry: QueueEntry) -> None:
+        """Stop counting an entry as unacknowledged."""
+        self.unacked_count -= 1
+        entry.line.unacked_bytes -= entry.counted_bytes
 
     def answer_gets(self) -> None:
         """Messages came from disk, or there are none any more: answer who waits for them."""
@@ -591,7 +649,7 @@ class Queue:
         for get in waiting:
             if not get.is_wanted():
                 continue
-            if self.is_head_known(get.takes_all()):
+            if get.can_be_answered(self):
                 get.answer()
             else:
                 self.waiting_gets.append(get)
@@ -618,6 +676,14 @@ class Queue:
 
     def come_back(self, entries: list[QueueEntry]) -> None:
         """Entries that were taken are ready again, at their places."""
+        self.put_back(entries)
+        if self.has_rules:
+            # Before anybody gets them: what is too much goes, even if it has just come back.
+            limits.came_back(self, entries, DROPS_A_TURN)
+        self.wake()
+
+    def put_back(self, entries: list[QueueEntry]) -> None:
+        """Insert entries into the ready lists of their lines."""
         for entry in entries:
             if entry.expires_at != 0:
                 self.has_rules = True
@@ -628,10 +694,6 @@ class Queue:
                 back = [entry for entry in entries if entry.line is line]
                 if back:
                     line.put_back(back)
-        if self.has_rules:
-            # Before anybody gets them: what is too much goes, even if it has just come back.
-            limits.came_back(self, entries, DROPS_A_TURN)
-        self.wake()
 
     def lie_down(self) -> None:
         """Another node serves this queue: no rule acts here, and nothing is on its way."""
@@ -645,6 +707,8 @@ class Queue:
             self.reloading.let_go()
         if self.groups is not None:
             self.groups.let_go()
+        for line in self.lines():
+            line.forget_states()
         if self.watermark is not None:
             self.watermark.reset()
         self.surplus = 0
@@ -659,7 +723,11 @@ class Queue:
 
     def retrying_count(self) -> i64:
         """How many messages wait for their next attempt."""
-        return 0 if self.retries is None else self.retries.count
+        return 0 if self.retries is None else self.retries.entries.count
+
+    def waiting_count(self) -> i64:
+        """How many messages are ready, blocked or delayed."""
+        return self.ready_count() + self.retrying_count()
 
     def purge(self) -> int:
         """Drop every message that no consumer is about to get; how many there were."""
@@ -671,17 +739,19 @@ class Queue:
         self._drop_held_back()
         for line in self.lines():
             line.purge()
-        if self.waiting_gets:
+        if self.waiting_gets or self.groups is not None:
             self.wake()
         return count
 
     def take_held_back(self) -> list[QueueEntry]:
-        """Take the messages that wait for their next attempt, or for others of their group."""
+        """Take the delayed, the blocked and the skipped messages."""
         found: list[QueueEntry] = []
         if self.retries is not None:
             found = self.retries.take_all()
         if self.groups is not None:
-            found.extend(self.groups.take_parked())
+            found.extend(self.groups.take_all())
+        if self.skipped is not None:
+            found.extend(self.skipped.take_all())
         return found
 
     def _drop_held_back(self) -> None:
@@ -689,8 +759,8 @@ class Queue:
             entry.line.settle(entry)
 
     def delete(self) -> int:
-        """Drop everything, for ever; how many messages were ready. Outstanding ones settle into
-        nothing."""
+        """Drop everything, for ever; how many messages were ready, blocked or delayed. Outstanding
+        ones settle into nothing."""
         self.deleted = True
         if self.head_timer is not None:
             self.turn.timers.cancel(self.head_timer)
@@ -699,7 +769,7 @@ class Queue:
             self.reloading.give_up()
         if self.watermark is not None:
             self.watermark.reset()
-        count = self.ready_count()
+        count = self.waiting_count()
         for line in self.lines():
             line.close()
         self._drop_held_back()

@@ -31,7 +31,7 @@ from amqbroker.queues.entry import QueueEntry
 
 COMPACT_MIN: Final = 512
 # So many returned entries are put to their places one by one.
-INSERTS_MAX: Final = 4
+INSERTS_MAX: Final = 64
 
 
 @final

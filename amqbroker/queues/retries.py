@@ -2,23 +2,24 @@
 
 They are neither ready nor with a consumer: other messages overtake them, and length limits do not
 count them. When its time is over, a message goes back to its place. It waits no longer than it
-lives. Only its return is written down, not its wait: a restart and another leader end all waits.
+lives, and then it expires. Only its return is written down, not its wait: a restart and another
+leader end all waits.
 
-Messages that return in one turn and wait equally long share one moment, so that a million of them
-cost little more than their entries.
+Waits are measured on the monotonic clock. If the time of day jumps forward, they are shortened by
+as much, as the lives of messages are.
 """
 
 from __future__ import annotations
 
-import heapq
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
 from amqbroker.log import WARNING
-from amqbroker.queues.discard import DELIVERY_LIMIT, HELD_BYTES_MAX, HELD_MAX
+from amqbroker.queues.discard import DELIVERY_LIMIT, EXPIRED, HELD_BYTES_MAX, HELD_MAX
 from amqbroker.queues.rules import NO_LIMIT
-from amqbroker.queues.unacked import Holder
+from amqbroker.queues.sorted_entries import BY_TAG, SortedEntries
+from amqbroker.queues.waiting import Waiting
 from amqbroker.timers import TimerTarget
 
 if TYPE_CHECKING:
@@ -30,6 +31,10 @@ if TYPE_CHECKING:
 # So many go back to the queue at once, and the next ones a little later.
 BACK_AT_ONCE: Final = 2048
 PAUSE_S: Final = 0.001
+MICROSECONDS: Final = 1_000_000
+# Two backoffs are compared at these numbers of returns. An exponential one has reached its maximum
+# after 64, and a linear one after the last.
+COMPARED_RETURNS: Final = (*range(1, 65), 1 << 40)
 
 
 def count_returns(queue: Queue, entries: list[QueueEntry], failed: bool) -> list[QueueEntry]:
@@ -56,9 +61,7 @@ def _hold_back(
     queue: Queue, entries: list[QueueEntry], backoff: Backoff, failed: bool
 ) -> list[QueueEntry]:
     """Let messages wait; those that do not."""
-    retries = queue.retries
-    if retries is None:
-        retries = Retries(queue)
+    retries = queue.retries or Retries(queue)
     groups = queue.groups
     at_once: list[QueueEntry] = []
     for entry in entries:
@@ -73,55 +76,60 @@ def _hold_back(
     return at_once
 
 
-@final
-class Retries(Holder):
-    """All that one queue has of them. The queue knows it while there are any."""
-
-    __slots__ = (
-        "_at",
-        "_has_warned",
-        "_moments",
-        "_places",
-        "_queue",
-        "_timer",
-        "count",
-        "is_full",
+def is_shorter(new: Backoff | None, old: Backoff | None) -> bool:
+    """Whether some message would wait less under the new backoff than under the old one."""
+    if old is None or new is None:
+        return old is not None
+    return any(
+        new.wait_ms(returns, failed) < old.wait_ms(returns, failed)
+        for returns in COMPARED_RETURNS
+        for failed in (False, True)
     )
 
+
+def delay_again(queue: Queue, entry: QueueEntry, due_at: float) -> None:
+    """Let a message that was taken from the delayed ones wait for the rest of its time."""
+    retries = queue.retries or Retries(queue)
+    retries.add(entry, due_at)
+    retries.settle_in()
+
+
+@final
+class Retries(Waiting):
+    """The delayed messages of one queue. The queue knows this object while there are any."""
+
+    __slots__ = ("_ahead_s", "_by_time", "_has_warned", "_queue", "_timer", "is_full")
+
     def __init__(self, queue: Queue) -> None:
+        super().__init__()
         self._queue = queue
-        # What goes back at each moment, and these moments as a heap. None is in the place of a
-        # message that was picked.
-        self._at: dict[float, list[QueueEntry | None]] = {}
-        self._moments: list[float] = []
-        # A moment and a place in its list for each message, by line and index; None until somebody
-        # picks one.
-        self._places: dict[tuple[int, int], tuple[float, int]] | None = None
+        # The tag of an entry is the end of its wait in microseconds, on a clock that is `_ahead_s`
+        # ahead of the monotonic one.
+        self._by_time = SortedEntries(BY_TAG)
+        self._ahead_s = 0.0
         self._timer: Timer | None = None
-        self.count: i64 = 0
         # With so many messages that wait, the queue gives its consumers no others.
         self.is_full = False
         self._has_warned = False
 
-    def add(self, entry: QueueEntry, moment: float) -> None:
-        """Let a message wait until this moment; `settle_in` must follow."""
-        entry.outstanding = True
-        self.count += 1
-        self._places = None
-        known = self._at.get(moment)
-        if known is None:
-            self._at[moment] = [entry]
-            heapq.heappush(self._moments, moment)
-        else:
-            known.append(entry)
+    def add(self, entry: QueueEntry, due_at: float) -> None:
+        """Let a message wait until this monotonic time; `settle_in` must follow."""
+        entry.delivery_tag = int((due_at + self._ahead_s) * MICROSECONDS)
+        self.enter(entry)
+        self._by_time.add(entry)
+        self._queue.turn.delayed_quota.count += 1
+
+    def due_at(self, entry: QueueEntry) -> float:
+        """Return the monotonic time at which the wait of a message ends."""
+        return float(entry.delivery_tag) / MICROSECONDS - self._ahead_s
 
     def settle_in(self, not_before: float = 0.0) -> None:
-        """Set the timer for the next moment. Without any the queue forgets this object."""
+        """Set the timer for the next message. Without any the queue forgets this object."""
         queue = self._queue
         timer = self._timer
-        if self.is_full != (self.count >= queue.turn.held_back_max):
-            self._change_full()
-        if self.count == 0:
+        self.check_full()
+        first = self._by_time.first()
+        if first is None:
             queue.retries = None
             queue.turn.retries.pop(queue.id, None)
             if timer is not None:
@@ -130,100 +138,94 @@ class Retries(Holder):
             return
         queue.retries = self
         queue.turn.retries[queue.id] = self
-        deadline = max(self._moments[0], not_before)
+        deadline = max(self.due_at(first), not_before)
         if timer is None or timer.deadline > deadline:
             if timer is not None:
                 queue.turn.timers.cancel(timer)
             self._timer = queue.turn.timers.set(deadline, Alarm(self), 0)
 
-    def _change_full(self) -> None:
+    def check_full(self) -> None:
+        """Stop deliveries while the queue or the node has too many delayed messages."""
         queue = self._queue
-        self.is_full = not self.is_full
-        queue.holds_back = (
-            self.is_full or queue.held >= HELD_MAX or queue.held_bytes >= HELD_BYTES_MAX
-        )
+        count = self.entries.count
+        is_full = count > 0 and not queue.turn.delayed_quota.allows(queue, count)
+        if is_full == self.is_full:
+            return
+        self.is_full = is_full
+        queue.holds_back = is_full or queue.held >= HELD_MAX or queue.held_bytes >= HELD_BYTES_MAX
         queue.wake()
-        if self.is_full and not self._has_warned:
+        if is_full and not self._has_warned:
             self._has_warned = True
             queue.turn.log(
                 WARNING,
                 f"queue '{queue.name}' gives its consumers no messages until some of the "
-                f"{self.count} that failed are due for their next attempt. Find out why they fail, "
+                f"{count} that failed are due for their next attempt. Find out why they fail, "
                 "or purge the queue",
                 queue=queue.name,
             )
 
-    def come_back(self, now: float) -> None:
-        """Give the queue the messages whose time is over, or some of them."""
+    def alarm_rang(self, now: float) -> None:
+        """Act on the timer."""
         self._timer = None
-        back: list[QueueEntry] = []
-        while self._moments and self._moments[0] <= now and len(back) < BACK_AT_ONCE:
-            back.extend(_present(self._at.pop(heapq.heappop(self._moments))))
-        self._places = None
-        self.count -= len(back)
-        for entry in back:
-            entry.outstanding = False
-        self.settle_in(now + PAUSE_S)
-        self._queue.come_back(back)
+        self.come_back(now)
 
-    def pick(self, line_id: i64, index: i64) -> QueueEntry | None:
-        """Take the message with this index, if it waits: its client has it after all."""
-        if self._places is None:
-            self._places = {
-                (int(entry.line.id), int(entry.index)): (moment, place)
-                for moment, entries in self._at.items()
-                for place, entry in enumerate(entries)
-                if entry is not None
-            }
-        found = self._places.pop((int(line_id), int(index)), None)
-        if found is None:
-            return None
-        entries = self._at[found[0]]
-        picked = entries[found[1]]
-        assert picked is not None, index
-        entries[found[1]] = None
-        picked.outstanding = False
-        self.count -= 1
-        self.settle_in()
-        return picked
+    def come_back(self, now: float) -> None:
+        """Give the queue the messages whose wait is over, or some of them, and discard those that
+        have expired."""
+        queue = self._queue
+        wall_ms = queue.turn.wall_ms()
+        back: list[QueueEntry] = []
+        expired: list[QueueEntry] = []
+        for _ in range(BACK_AT_ONCE):
+            entry = self._by_time.first()
+            if entry is None or self.due_at(entry) > now + 1 / MICROSECONDS:
+                break
+            self._remove(entry)
+            (expired if 0 < entry.expires_at <= wall_ms else back).append(entry)
+        self.settle_in(now + PAUSE_S)
+        if expired:
+            queue.discard(expired, EXPIRED)
+        queue.come_back(back)
+
+    def pass_time(self, seconds: float) -> None:
+        """Shorten all waits: the time of day has jumped forward."""
+        self._ahead_s += seconds
+        self.come_back(self._queue.turn.now)
 
     def end(self) -> None:
-        """Let no message wait any longer: other rules hold for the queue."""
-        entries = self.take_all()
-        moment = self._queue.turn.now
-        place = 0
-        while place < len(entries):
-            for entry in entries[place : place + BACK_AT_ONCE]:
-                self.add(entry, moment)
-            place += BACK_AT_ONCE
-            moment += PAUSE_S
+        """End all waits. The messages return with the timer, or with `come_back`."""
+        now = self._queue.turn.now
+        for entry in self._clear():
+            self.add(entry, now)
         self.settle_in()
 
+    def pick(self, line_id: i64, index: i64) -> QueueEntry | None:
+        """Take the message with this index, if it is delayed. It keeps the slot of its group."""
+        entry = self.entries.first_from(line_id, index)
+        if entry is None or entry.queue_id != line_id or entry.index != index:
+            return None
+        self._remove(entry)
+        self.settle_in()
+        return entry
+
     def take_all(self) -> list[QueueEntry]:
-        """Take all messages, the one that would go back first at the front."""
-        entries = self.held()
-        for entry in entries:
-            entry.outstanding = False
-        self.let_go()
+        """Remove and return all messages."""
+        entries = self._clear()
         self.settle_in()
         return entries
 
-    def held(self) -> list[QueueEntry]:
-        return [entry for moment in sorted(self._at) for entry in _present(self._at[moment])]
-
-    def loaded(self) -> list[QueueEntry]:
-        return [entry for entry in self.held() if not entry.message.is_absent()]
-
     def let_go(self) -> None:
-        self._at = {}
-        self._moments = []
-        self._places = None
-        self.count = 0
+        self._clear()
 
+    def _remove(self, entry: QueueEntry) -> None:
+        self.leave(entry)
+        self._by_time.remove(entry)
+        self._queue.turn.delayed_quota.release(1)
 
-def _present(entries: list[QueueEntry | None]) -> list[QueueEntry]:
-    """Leave out the messages that were picked."""
-    return [entry for entry in entries if entry is not None]
+    def _clear(self) -> list[QueueEntry]:
+        self._by_time = SortedEntries(BY_TAG)
+        self._queue.turn.delayed_quota.release(self.entries.count)
+        return self.leave_all()
 
 
 @final
@@ -235,4 +237,4 @@ class Alarm(TimerTarget):
 
     def on_timer(self, kind: int, now: float) -> None:
         """Give the queue its messages back."""
-        self._retries.come_back(now)
+        self._retries.alarm_rang(now)

@@ -7,14 +7,27 @@ Every message that a queue has accepted and not settled is in exactly one of the
 - delayed: it was returned, and waits for its next attempt (retries.py).
 - unacknowledged: a client, a lease or a move has it.
 - dead_lettering: it stays until its dead letter is safe in the next queue.
+
+A message counts as ready until the queue looks at it for a consumer, even if its group is busy.
+Ages count from the moment when the message entered the queue. They come from samples (arrivals.py),
+so they may be a few seconds too low.
 """
 
 from __future__ import annotations
 
+import heapq
 from typing import TYPE_CHECKING, Final
 
+from mypy_extensions import i64
+
+from amqbroker.message import HELD_ELSEWHERE
+from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.sorted_entries import SortedEntries
+from amqbroker.queues.unacked import Holder
+from amqbroker.queues.waiting import Waiting
+
 if TYPE_CHECKING:
-    from amqbroker.queues.entry import QueueEntry
+    from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
 
 READY: Final = "ready"
@@ -24,45 +37,100 @@ UNACKNOWLEDGED: Final = "unacknowledged"
 DEAD_LETTERING: Final = "dead_lettering"
 STATES: Final = (READY, BLOCKED, DELAYED, UNACKNOWLEDGED, DEAD_LETTERING)
 
+# Larger than any count or index.
+ALL: Final = (1 << 62) - 1
+
 
 def count_in(queue: Queue, state: str) -> int:
     """Count the messages in this state."""
     if state == READY:
         return int(queue.ready_count()) - count_in(queue, BLOCKED)
-    if state == BLOCKED:
-        return 0 if queue.groups is None else int(queue.groups.parked_count)
-    if state == DELAYED:
-        return int(queue.retrying_count())
     if state == UNACKNOWLEDGED:
         return int(queue.unacked_count)
-    assert state == DEAD_LETTERING, state
-    return int(queue.dying + queue.held)
+    return sum([int(entries.count) for entries in _lists(queue, state)])
 
 
 def bytes_in(queue: Queue, state: str) -> int:
     """Add up the body sizes of the messages in this state."""
     if state == READY:
         return int(queue.ready_bytes()) - bytes_in(queue, BLOCKED)
-    return sum([int(entry.message.body_bytes()) for entry in entries_in(queue, state)])
+    if state == UNACKNOWLEDGED:
+        return sum([int(line.unacked_bytes) for line in queue.lines()])
+    if state == DEAD_LETTERING:
+        return sum([int(line.dead_letter_bytes) for line in queue.lines()])
+    waiting = _waiting(queue, state)
+    return 0 if waiting is None else int(waiting.body_bytes)
 
 
 def oldest_s(queue: Queue, state: str) -> float:
-    """Return the seconds since the oldest message in this state entered the queue; 0 if there is
-    none."""
+    """Return the age of the oldest message in this state in seconds; 0 if there is none."""
     now = queue.turn.now
+    return max([line.arrivals.age(now, _oldest_index(line, state)) for line in queue.lines()])
+
+
+def entries_in(queue: Queue, state: str, count_max: int = ALL) -> list[QueueEntry]:
+    """List the first messages of a state in delivery order. Their bodies may be on disk only. Of
+    the ready messages it lists those that a move has skipped; the others are in their lines."""
+    if state == UNACKNOWLEDGED:
+        holders = queue.turn.holders() if queue.unacked_count > 0 else []
+        held = [entry for holder in holders for entry in unacknowledged_of(holder)]
+        own = [entry for entry in held if entry.line.queue is queue]
+        return heapq.nsmallest(count_max, own, key=_place_of)
+    found: list[QueueEntry] = []
+    for entries in _lists(queue, state):
+        found.extend(entries.some(count_max - len(found)))
+    return found
+
+
+def unacknowledged_of(holder: Holder) -> list[QueueEntry]:
+    """List the unacknowledged messages that a holder has of this node's queues."""
+    if isinstance(holder, Waiting):
+        return []
+    return [entry for entry in holder.held() if entry.file != HELD_ELSEWHERE]
+
+
+def sample_ages(line: Line, oldest_unacked: i64) -> None:
+    """Record the arrivals of a line. `oldest_unacked` is the lowest index of its unacknowledged
+    messages, or ALL without any."""
+    # Without any, the first ready message is the next to be unacknowledged.
+    line.oldest_unacked = line.first_index() if oldest_unacked == ALL else oldest_unacked
+    oldest = line.next_index
+    for state in STATES:
+        oldest = min(oldest, _oldest_index(line, state))
+    line.look_at_arrivals(line.queue.turn.now, oldest)
+
+
+def _oldest_index(line: Line, state: str) -> i64:
+    """Return the lowest index of a line in this state, or the next index if there is none."""
+    if state == UNACKNOWLEDGED:
+        return line.oldest_unacked if line.queue.unacked_count > 0 else line.next_index
+    oldest = line.first_index() if state == READY else line.next_index
+    for entries in _lists(line.queue, state):
+        entry = entries.first_from(line.id, 0)
+        if entry is not None and entry.line is line:
+            oldest = min(oldest, entry.index)
+    return oldest
+
+
+def _waiting(queue: Queue, state: str) -> Waiting | None:
     if state == READY:
-        return max([line.arrivals.age(now, line.first_index()) for line in queue.lines()])
-    ages = [entry.line.arrivals.age(now, entry.index) for entry in entries_in(queue, state)]
-    return max(ages, default=0.0)
+        return queue.skipped
+    if state == BLOCKED:
+        return queue.groups
+    assert state == DELAYED, state
+    return queue.retries
 
 
-def entries_in(queue: Queue, state: str) -> list[QueueEntry]:
-    """List the messages in a state other than ready."""
-    if state == BLOCKED and queue.groups is not None:
-        return queue.groups.held()
-    if state == DELAYED and queue.retries is not None:
-        return queue.retries.held()
-    return []
+def _lists(queue: Queue, state: str) -> list[SortedEntries]:
+    """Return the lists that a queue keeps of a state, besides its ready lists."""
+    if state == DEAD_LETTERING:
+        return [line.dead_letters for line in queue.lines() if line.dead_letters is not None]
+    waiting = _waiting(queue, state)
+    return [] if waiting is None else [waiting.entries]
+
+
+def _place_of(entry: QueueEntry) -> tuple[int, int]:
+    return -int(entry.queue_id), int(entry.index)
 
 
 def blocked_groups(queue: Queue, count_max: int) -> list[tuple[str, int]]:
@@ -71,8 +139,11 @@ def blocked_groups(queue: Queue, count_max: int) -> list[tuple[str, int]]:
 
 
 def retry_now(queue: Queue) -> int:
-    """End the delay of all delayed messages, and return their number."""
+    """End the delay of all delayed messages, and return their number. The first ones are ready at
+    once; thousands take a few turns."""
     count = int(queue.retrying_count())
-    if queue.retries is not None:
-        queue.retries.end()
+    retries = queue.retries
+    if retries is not None:
+        retries.end()
+        retries.come_back(queue.turn.now)
     return count

@@ -15,6 +15,7 @@ from mypy_extensions import i64
 from amqbroker.log import LogLine
 from amqbroker.queues.discard import HELD_BYTES_MAX, HELD_MAX, REASONS
 from amqbroker.queues.memory import Memory
+from amqbroker.queues.waiting import Quota
 from amqbroker.store.segment_outbox import SegmentOutbox
 from amqbroker.timers import Timers
 from amqbroker.traffic import History, Waits
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.retries import Retries
     from amqbroker.queues.seen import SeenIds
+    from amqbroker.queues.skipped import Skipped
+    from amqbroker.queues.unacked import Holder
     from amqbroker.queues.watermark import Watermark
 
 # What a turn does for those who send, and for those who receive: some milliseconds of each.
@@ -51,11 +54,17 @@ class Forwarder:
         raise NotImplementedError
 
 
+def _no_holders() -> list[Holder]:
+    return []
+
+
 @final
 class Turn:
     """The work lists of the turn that is under way."""
 
-    def __init__(self, memory: Memory | None = None) -> None:
+    def __init__(
+        self, memory: Memory | None = None, holders: Callable[[], list[Holder]] | None = None
+    ) -> None:
         self.memory = memory if memory is not None else Memory(SegmentOutbox(bytes(8)))
         self.timers = Timers()
         self.forwarder: Forwarder | None = None
@@ -91,11 +100,16 @@ class Turn:
         self.uncommitted: list[Watermark] = []
         # Queues, by id, that will discard more when dead letters go on.
         self.stalled: dict[int, Queue] = {}
-        # By the queue's id: messages that wait for another attempt, and those that wait for others
-        # of their group; and how many of either kind a queue may have.
+        # By the queue's id: the delayed messages, the blocked ones, and those that a move skipped.
         self.retries: dict[int, Retries] = {}
         self.parking: dict[int, Groups] = {}
+        self.skipped: dict[int, Skipped] = {}
+        # The limits on delayed and on blocked messages: for each queue, and for the node.
         self.held_back_max: i64 = HELD_BACK_MAX
+        self.delayed_quota = Quota()
+        self.blocked_quota = Quota()
+        # Lists all objects that have messages which are not ready.
+        self.holders: Callable[[], list[Holder]] = _no_holders if holders is None else holders
         self.log_lines: list[LogLine] = []
         # The number and the time of the last moment at which figures were kept, and how long
         # messages waited (traffic.py).

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from functools import partial
 from typing import Final, final
 
@@ -53,6 +54,7 @@ FAILED: Final = "failed"
 
 COLUMNS: Final = (
     *("vhost", "name", "destination", "state", "moved", "skipped", "left", "rate", "reason"),
+    *("dropped", "warning"),
 )
 
 logger = logging.getLogger("amqbroker")
@@ -62,15 +64,14 @@ logger = logging.getLogger("amqbroker")
 class Progress:
     """A move as administrators see it."""
 
-    def __init__(self, arguments: Arguments, move: Move, left: int) -> None:
+    def __init__(self, arguments: Arguments, move: Move) -> None:
         self.vhost = arguments.text("vhost")
         self.name = arguments.text("name")
         self.destination = arguments.text("destination")
         self.rate = arguments.number("rate")
         self.move = move
-        # Messages that it is still to look at, and to move at most.
-        self.left = left
-        self.count = arguments.number("count") or left
+        # The number of messages to move at most.
+        self.count = arguments.number("count") or sys.maxsize
         self.state = RUNNING
         # Why it waits, or failed.
         self.reason = ""
@@ -85,13 +86,21 @@ class Progress:
 
     def result(self) -> Result:
         """The figures for whoever waits for the end."""
-        return {"messages": self.move.moved, "skipped": self.move.skipped}
+        move = self.move
+        return {
+            "messages": move.moved,
+            "skipped": move.skipped,
+            "dropped": move.targets.dropped(),
+            "warning": move.warning(),
+        }
 
     def row(self) -> list[object]:
         """The values of COLUMNS."""
-        left = 0 if self.has_ended.is_set() else self.left
-        figures = [self.move.moved, self.move.skipped, left, self.rate]
-        return [self.vhost, self.name, self.destination, self.state, *figures, self.reason]
+        move = self.move
+        left = 0 if self.has_ended.is_set() else max(move.left, 0)
+        figures = [move.moved, move.skipped, left, self.rate]
+        notes = [self.reason, move.targets.dropped(), move.warning()]
+        return [self.vhost, self.name, self.destination, self.state, *figures, *notes]
 
 
 @final
@@ -170,7 +179,7 @@ class Moving:
             raise ManagementError(REFUSED, _led_elsewhere(name))
         queue.catch_up()
         move = Move(broker, vhost, queue, target, selection, user)
-        progress = Progress(arguments, move, int(queue.ready_count()))
+        progress = Progress(arguments, move)
         self._moves.pop(progress.key(), None)
         self._moves[progress.key()] = progress
         return progress
@@ -210,7 +219,7 @@ class Moving:
 
     async def _go(self, progress: Progress, *, may_wait: bool) -> None:
         move, runner = progress.move, self._runner
-        while progress.left > 0 and not progress.must_end.is_set() and not runner.is_stopping:
+        while not progress.must_end.is_set() and not runner.is_stopping:
             if runner.node.broker.alarm:
                 why = f"publishers are blocked: the broker is {runner.node.broker.alarm}"
                 await self._wait(progress, why, may_wait=may_wait)
@@ -220,12 +229,9 @@ class Moving:
                 count = min(count, max(1, progress.rate // BATCHES_A_SECOND))
                 await anyio.sleep(max(0.0, progress.next_at - runner.now))
             moved = move.moved
-            looks = min(LOOKS_A_TURN, progress.left)
-            taken = runner.administer(partial(_take, move, count, looks))
-            is_empty = taken == 0 and not move.is_waiting
+            runner.administer(partial(_take, move, count))
             await self._wait_answered(move)
             refused = runner.administer(lambda _: move.settle())
-            progress.left -= taken - len(refused)
             if progress.rate:
                 begin = max(progress.next_at, runner.now - 1 / BATCHES_A_SECOND)
                 progress.next_at = begin + (move.moved - moved) / progress.rate
@@ -235,7 +241,7 @@ class Moving:
                 why = _why_refused(runner.node.broker, move, refused[0])
                 is_gone = move.target is not None and move.target.deleted
                 await self._wait(progress, why, may_wait=may_wait and not is_gone)
-            if is_empty or move.moved >= progress.count:
+            if move.is_done or move.moved >= progress.count:
                 return
 
     async def _wait_answered(self, move: Move) -> None:
@@ -257,8 +263,8 @@ class Moving:
         progress.state, progress.reason = RUNNING, ""
 
 
-def _take(move: Move, count: int, looks: int, _broker: Broker) -> int:
-    return move.take(count, looks)
+def _take(move: Move, count: int, _broker: Broker) -> int:
+    return move.take(count, LOOKS_A_TURN)
 
 
 def _selection(where: dict[str, object]) -> Selection:
@@ -282,9 +288,7 @@ def _why_over(move: Move) -> str:
         return _led_elsewhere(move.queue.name)
     if move.queue.deleted:
         return f"queue '{move.queue.name}' is deleted"
-    return (
-        f"{HELD_MAX:,} messages were held back, which are not to move: move or consume some first"
-    )
+    return f"{HELD_MAX:,} messages were skipped, which are not to move: move or consume some first"
 
 
 def _why_refused(broker: Broker, move: Move, sent: Sent) -> str:

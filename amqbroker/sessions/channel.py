@@ -236,7 +236,7 @@ class Channel(Holder):
         """Note that a message is no longer outstanding, like `settled`, but leave the channel's
         limit as it is. `release` makes room there."""
         queue = entry.line.queue
-        queue.unacked_count -= 1
+        queue.hand_in(entry)
         consumer = entry.consumer
         if consumer is None:
             return

@@ -99,7 +99,7 @@ class ChannelConsumer(Consumer):
             if channel.prefetch_global != 0:
                 entry.limited = True
                 channel.unacked_global += 1
-            self.queue.unacked_count += 1
+            self.queue.hand_out(entry)
             channel.unacked.add(entry)
         if channel.vhost.traced:
             # Last, as the copy's queue may deliver by that, on this channel too.

@@ -267,7 +267,7 @@ def _answer_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
     else:
         entry.delivery_tag = tag
         entry.consumer = None
-        queue.unacked_count += 1
+        queue.hand_out(entry)
         channel.unacked.add(entry)
         watch_get(channel, queue)
     if channel.vhost.traced:

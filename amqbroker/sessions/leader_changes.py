@@ -174,7 +174,7 @@ def settle_in(claim: Claim, places: dict[tuple[int, int], QueueEntry]) -> None:
             real[int(held.delivery_tag)] = entry
             if claim.queue.groups is not None:
                 claim.queue.groups.hold(entry, held.message.address)
-            claim.queue.unacked_count += 1
+            claim.queue.hand_out(entry)
     if consumer is not None:
         consumer.unacked += len(real)
     channel.replace(real)

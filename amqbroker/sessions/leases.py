@@ -153,7 +153,7 @@ class Lease(TimerTarget):
         lent = Lent(len(self.taken) + 1, entry)
         entry.consumer = None
         entry.outstanding = True
-        queue.unacked_count += 1
+        queue.hand_out(entry)
         self.bytes += entry.message.cost
         self.entries[lent.number] = entry
         self.taken.append(lent)
@@ -244,11 +244,11 @@ class Lease(TimerTarget):
 
     def _finish(self, entries: list[QueueEntry], outcome: int) -> None:
         queue = self.queue
-        queue.unacked_count -= len(entries)
         self._leases.lent -= len(entries)
         self._leases.broker.turn.work += len(entries)
         for entry in entries:
             entry.outstanding = False
+            queue.hand_in(entry)
         if outcome == ACK:
             for entry in entries:
                 queue.traffic.acknowledged += 1

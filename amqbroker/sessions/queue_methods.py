@@ -134,7 +134,7 @@ def _check_equivalent(
     rules = queue.rules
     if effective_definition(rules.policy, rules.operator_policy).get(RELAXED_CHECKS) is True:
         return
-    if queue.declared is None or not are_equivalent(arguments, queue.declared):
+    if not any(are_equivalent(arguments, each) for each in queue.settings().earlier()):
         known = ACCEPTED[queue_type(queue.arguments)]
         check_equivalent_arguments(resource, arguments, queue.arguments, known)
 
@@ -215,7 +215,7 @@ def _ends(channel: Channel, queue: str, exchange: str, key: str) -> tuple[str, s
 
 
 def purge(channel: Channel, frame: Frame) -> None:
-    """queue.purge: ready messages only."""
+    """queue.purge: ready, blocked and delayed messages."""
     method = cast("m.QueuePurge", frame)
     name = channel.queue_name(strip_line_ends(method.queue))
     vhost = channel.vhost
@@ -250,7 +250,7 @@ def delete(channel: Channel, frame: Frame) -> None:
         return
     resource = queue_resource(name, vhost.name)
     queue.catch_up()
-    if method.if_empty and queue.ready_count() + queue.retrying_count() > 0:
+    if method.if_empty and queue.waiting_count() > 0:
         raise precondition_failed(f"{resource} not empty")
     if method.if_unused and queue.consumers.all:
         raise precondition_failed(f"{resource} in use")

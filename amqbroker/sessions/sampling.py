@@ -14,6 +14,8 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.states import ALL, sample_ages, unacknowledged_of
+from amqbroker.queues.unacked import Holder
 from amqbroker.sessions.client import Client
 from amqbroker.traffic import SAMPLE_S, SAMPLES_MAX, SAMPLES_MIN, SAMPLES_USUAL, Traffic
 
@@ -48,6 +50,9 @@ class Sampling:
         self._moment = turn.moment
         self._queues = [queue for queue in broker.all_queues() if queue.role != ELSEWHERE]
         self._clients = list(broker.clients.values())
+        self._holders = broker.holders()
+        # The lowest index of the unacknowledged messages, by the id of their line.
+        self._oldest_unacked: dict[int, int] = {}
         self._sums: dict[str, _Sum] = {name: _Sum() for name in broker.vhosts}
         things = len(self._queues) + 2 * len(self._clients)
         self._rows_max: i64 = kept_samples(things)
@@ -55,7 +60,10 @@ class Sampling:
     def go_on(self) -> bool:
         """Take some more samples; False if all are done."""
         for _ in range(THINGS_A_STEP):
-            if self._queues:
+            if self._holders:
+                if self._look_at_holder(self._holders.pop()) > THINGS_A_STEP:
+                    break
+            elif self._queues:
                 self._look_at_queue(self._queues.pop())
             elif self._clients:
                 self._look_at_client(self._clients.pop())
@@ -63,6 +71,21 @@ class Sampling:
                 self._finish()
                 return False
         return True
+
+    def _look_at_holder(self, holder: Holder) -> int:
+        """Find the oldest messages of a holder, and return how many it has."""
+        entries = unacknowledged_of(holder)
+        oldest = self._oldest_unacked
+        line_id: i64 = -1
+        lowest: i64 = ALL
+        for entry in entries:
+            if entry.queue_id != line_id:
+                line_id = entry.queue_id
+                lowest = oldest.get(line_id, ALL)
+            if entry.index < lowest:
+                lowest = entry.index
+                oldest[line_id] = lowest
+        return len(entries)
 
     def _look_at_queue(self, queue: Queue) -> None:
         if queue.deleted or queue.vhost is None:
@@ -75,7 +98,7 @@ class Sampling:
         queue.traffic.history.add(self._moment, figures, self._rows_max)
         queue.consumers.sample(self._broker.now)
         for line in queue.lines():
-            line.look_at_arrivals(self._broker.now)
+            sample_ages(line, self._oldest_unacked.get(line.id, ALL))
         found = self._sums.get(queue.vhost.name)
         if found is not None and not queue.delays:
             found.ready += ready

@@ -9,6 +9,7 @@ from amqbroker.core.policy_changes import clear_policy, set_policy
 from amqbroker.management.session import Session
 from amqbroker.message import Message
 from amqbroker.queues.groups import NO_KEY, key_of
+from amqbroker.queues.limits import have_room
 from amqbroker.queues.policies import ALL, Policy
 from amqbroker.queues.queue import DELIVERIES_A_TURN
 from amqbroker.queues.rules import Rules
@@ -299,7 +300,7 @@ def test_keys_are_equal_by_value():
 
     assert key("ann") == key("ann") != key("bob")
     assert key(5) != key("5")
-    assert key("") != NO_KEY
+    assert key("") == key(None) == NO_KEY
     assert key_of(make_message(), "customer") == NO_KEY
 
 
@@ -490,3 +491,47 @@ def test_a_node_that_leads_a_queue_again_knows_nothing_of_the_last_time():
     worker.ack(0, multiple=True)
     cluster.advance(6.0)
     assert (q.ready_count(), q.ready_bytes(), q.unacked_count) == (0, 0, 0)
+
+
+def test_the_order_of_a_group_survives_looks_of_administrators(house, ch):
+    declare(ch, delayed_retry_type="all", delayed_retry_min=1000)
+    publish(ch, b"a0", b"a1", b"a2")
+    for count, wait_s in ((2, 1.1), (1, 0.0)):
+        session = Session(core(house.node), house.vhost())
+        for _ in range(count):
+            session.get("q")
+        session.close(ack=False)
+        house.advance(wait_s)
+    ch.consume("q")
+    ch.expect_nothing()
+    house.advance(2.1)
+    for body in (b"a0", b"a1", b"a2"):
+        ch.ack(ch.expect_delivery(body).tag)
+
+
+def test_a_blocked_message_expires_on_time_wherever_it_is(house, ch):
+    declare(ch, dead_letter_exchange="", dead_letter_routing_key="dead")
+    ch.declare_queue("dead")
+    publish(ch, b"a0", b"a1")
+    for expiration in ("2000", "1000"):
+        properties = Basic.Properties(headers={"customer": "a"}, expiration=expiration)
+        ch.publish(expiration.encode(), key="q", properties=properties)
+    ch.consume("q")
+    tag = bodies(ch)[b"a0"]
+    for body in (b"1000", b"2000"):
+        house.advance(1.01)
+        assert house.channel().get_bodies("dead") == [body]
+    ch.ack(tag)
+    assert list(bodies(ch)) == [b"a1"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "fits"), [("aa", False), ("bb", False), ("bc", True), ("b", True)]
+)
+def test_waiting_consumers_make_room_only_for_messages_with_a_free_slot(house, ch, keys, fits):
+    declare(ch, max_length=2)
+    publish(ch, b"a0", b"a1")
+    ch.consume("q")
+    headers = [encode_header(1, {"headers": {"customer": key}}) for key in f"{keys}d"]
+    messages = [Message(1, b"", 0, header, b"m", False) for header in headers]
+    assert have_room(house.queue("q"), messages) == fits

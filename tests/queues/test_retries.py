@@ -1,8 +1,12 @@
 """Messages that wait for their next attempt: what they cost, and who else knows of them. What
 clients see is in tests/semantics/test_retries.py."""
 
+import pytest
+from pamqp.commands import Basic
+
 from amqbroker.core.policy_changes import clear_policy, set_policy
 from amqbroker.management.listing import QUEUES
+from amqbroker.queues.expiry import clock_was_set
 from amqbroker.queues.policies import ALL, Policy
 from amqbroker.queues.retries import BACK_AT_ONCE
 from tests.core.house import PERSISTENT, core
@@ -11,9 +15,9 @@ from tests.queues.test_paging_model import SmallHouse
 WAITING = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 1000}
 
 
-def fail(house, ch, count):
+def fail(house, ch, count, arguments=WAITING):
     """Let so many messages of the new queue `q` wait for their second attempt."""
-    ch.declare_queue("q", durable=True, arguments=WAITING)
+    ch.declare_queue("q", durable=True, arguments=arguments)
     with ch.peer.one_write():
         for number in range(count):
             ch.publish(b"%d" % number, key="q", properties=PERSISTENT)
@@ -115,7 +119,7 @@ def test_a_purge_lets_consumers_go_on(house, ch):
 def test_shorter_waits_end_those_that_are_under_way(house, ch):
     """So whoever turns them off, or has chosen a day by mistake, need not wait for it."""
     policy(house, delayed_retry_type="all", delayed_retry_min=5000)
-    fail(house, ch, 2)
+    fail(house, ch, 2, {})
     policy(house, delayed_retry_type="all", delayed_retry_min=6000)
     house.advance(1.0)
     assert house.queue("q").retrying_count() == 2
@@ -150,3 +154,60 @@ def test_they_leave_memory_and_come_back():
         ch.ack(message.tag)
     assert found == [b"%d" % number for number in range(60)]
     assert memory.unloaded == 0
+
+
+@pytest.mark.parametrize(
+    ("change", "ends"),
+    [
+        ({"delayed_retry_min": 2000}, True),
+        ({"delayed_retry_max": 50_000}, True),
+        ({"delayed_retry_multiplier": 2}, True),
+        ({"delayed_retry_type": "failed"}, True),
+        ({"delayed_retry_min": 6000, "delayed_retry_max": 70_000}, False),
+    ],
+)
+def test_any_policy_that_shortens_some_wait_ends_the_present_ones(house, ch, change, ends):
+    settings = {
+        "delayed_retry_type": "all",
+        "delayed_retry_min": 5000,
+        "delayed_retry_max": 60_000,
+        "delayed_retry_multiplier": 3,
+    }
+    policy(house, **settings)
+    fail(house, ch, 1, {})
+    policy(house, **settings | change)
+    house.advance(0.1)
+    assert house.queue("q").ready_count() == ends
+
+
+def test_a_step_of_the_clock_shortens_waits_by_as_much(house, ch):
+    fail(house, ch, 1)
+    queue = house.queue("q")
+    clock_was_set(queue, -100.0)
+    clock_was_set(queue, 0.7)
+    house.advance(0.2)
+    assert queue.retrying_count() == 1
+    house.advance(0.2)
+    ch.nack(ch.must_get("q").tag)
+    house.run()
+    clock_was_set(queue, 3600.0)
+    assert queue.ready_count() == 1
+
+
+def test_a_delayed_message_expires_behind_one_that_does_not(house, ch):
+    ch.declare_queue("q", arguments={**WAITING, "x-delayed-retry-type": "failed"})
+    ch.publish(b"stays", key="q")
+    ch.publish(b"expires", key="q", properties=Basic.Properties(expiration="500"))
+    first, second = ch.must_get("q"), ch.must_get("q")
+    ch.nack(first.tag)
+    ch.reject(second.tag)
+    house.advance(0.6)
+    assert house.queue("q").waiting_count() == 1
+
+
+def test_ready_messages_expire_while_there_are_too_many_delayed_ones(house, ch):
+    core(house.node).turn.held_back_max = 2
+    fail(house, ch, 2)
+    ch.publish(b"3", key="q", properties=Basic.Properties(expiration="100"))
+    house.advance(0.2)
+    assert house.queue("q").ready_count() == 0

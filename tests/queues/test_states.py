@@ -1,7 +1,195 @@
-"""The states of messages, and the effect of each operation on each state."""
+"""The states of messages, and the effect of each operation on each state. `EFFECTS` is the table in
+docs/internals/ARCHITECTURE.md."""
 
+import pytest
+from pamqp.commands import Basic, Queue
+
+from amqbroker.management.peeking import Peek
+from amqbroker.management.session import Session
 from amqbroker.queues import states
+from amqbroker.queues.states import BLOCKED, DEAD_LETTERING, DELAYED, READY, STATES, UNACKNOWLEDGED
+from amqbroker.sessions.sampling import Sampling
+from tests.core.house import House, core
 from tests.queues.test_groups import declare, publish
+from tests.queues.test_paging_model import SmallHouse
+from tests.queues.test_retries import policy
+from tests.queues.test_walk import finish
+from tests.sessions.test_moves import begin
+
+BODY = b"the message"
+TTL_S, DELAY_S = 100, 1000
+# In a table of effects: the message keeps its state, or has left the queue.
+SAME, GONE = "same", "gone"
+
+
+class Scene:
+    """A queue with one message in the given state. A blocked one waits for an earlier message that
+    a client has, which `others` counts."""
+
+    def __init__(self, house, state, **arguments):
+        self.house, self.state = house, state
+        self.ch = ch = house.channel()
+        self.others = int(state == BLOCKED)
+        ch.declare_queue("full", arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
+        ch.declare_queue("other", durable=True)
+        if state == DEAD_LETTERING:
+            arguments |= {"dead_letter_exchange": "", "dead_letter_routing_key": "full"}
+        declare(ch, **arguments)
+        policy(house, delayed_retry_type="all", delayed_retry_min=DELAY_S * 1000)
+        self.queue = house.queue("q")
+        if state == BLOCKED:
+            self.publish(b"")
+            ch.must_get("q")
+        self.publish(BODY)
+        if state == BLOCKED:
+            assert ch.get("q") is None
+        elif state != READY:
+            tag = ch.must_get("q").tag
+            if state != UNACKNOWLEDGED:
+                ch.nack(tag, requeue=state == DELAYED)
+        house.advance(0.1)
+        assert self.state_now() == state
+
+    def publish(self, body):
+        properties = Basic.Properties(headers={"customer": "a"}, delivery_mode=2)
+        self.ch.publish(body, key="q", properties=properties)
+
+    def state_now(self):
+        """Return the only state that has the message, by count and by bytes."""
+        queue = self.queue
+        counts = {state: states.count_in(queue, state) for state in STATES}
+        counts[UNACKNOWLEDGED] -= self.others
+        sizes = {state: states.bytes_in(queue, state) for state in STATES}
+        assert sizes == {state: count * len(BODY) for state, count in counts.items()}
+        assert sum(counts.values()) <= 1
+        return next((state for state in STATES if counts[state]), GONE)
+
+    # The operations. Each returns the number of messages that it reports, if it does.
+
+    def purge(self):
+        return self.ch.purge("q")
+
+    def move(self):
+        move = begin(self.house, "q", "other")
+        finish(self.house, move)
+        assert self.ch.get_bodies("other") == [BODY] * move.moved
+        return move.moved
+
+    def move_others(self):
+        finish(self.house, begin(self.house, "q", "other", routing_key="none"))
+
+    def get(self):
+        session = Session(core(self.house.node), self.house.vhost())
+        session.get("q")
+        self.house.run()
+        count = len(session.taken())
+        session.close(ack=True)
+        return count
+
+    def retry_now(self):
+        return states.retry_now(self.queue)
+
+    def shorter_delay(self):
+        policy(self.house, delayed_retry_type="all", delayed_retry_min=1000)
+        self.house.advance(0.01)
+
+    def expiry(self):
+        self.house.advance(TTL_S + 1)
+
+
+# The state of the message afterwards, for each of STATES.
+EFFECTS = {
+    "purge": (GONE, GONE, GONE, SAME, SAME),
+    "move": (GONE, GONE, GONE, SAME, SAME),
+    "move_others": (SAME, SAME, SAME, SAME, SAME),
+    "get": (GONE, GONE, SAME, SAME, SAME),
+    "retry_now": (SAME, SAME, READY, SAME, SAME),
+    "shorter_delay": (SAME, SAME, READY, SAME, SAME),
+    "expiry": (GONE, GONE, GONE, SAME, SAME),
+}
+
+
+def on_disk():
+    """A node that keeps no message in memory."""
+    house = SmallHouse()
+    core(house.node).memory.back_count_min = 1
+    return house
+
+
+each_state = pytest.mark.parametrize("state", STATES)
+each_house = pytest.mark.parametrize("make_house", [House, on_disk])
+
+
+@each_house
+@each_state
+@pytest.mark.parametrize("operation", EFFECTS)
+def test_an_operation_has_its_effect_on_each_state(operation, state, make_house):
+    scene = Scene(make_house(), state, message_ttl=TTL_S * 1000)
+    effect = EFFECTS[operation][STATES.index(state)]
+    reported = getattr(scene, operation)()
+    scene.house.run()
+    assert scene.state_now() == (state if effect == SAME else effect)
+    assert reported in (None, int(effect != SAME))
+
+
+@each_state
+def test_delete_reports_the_waiting_messages_and_if_empty_refuses_them(state):
+    scene = Scene(House(), state)
+    is_waiting = state in (READY, BLOCKED, DELAYED)
+    if is_waiting:
+        other = scene.house.channel()
+        other.send(Queue.Delete(queue="q", if_empty=True))
+        other.expect_channel_close(406)
+    scene.ch.send(Queue.Delete(queue="q", if_empty=not is_waiting))
+    assert scene.ch.expect(Queue.DeleteOk).message_count == is_waiting
+
+
+@each_state
+def test_a_length_limit_counts_ready_and_blocked_messages(state):
+    scene = Scene(House(), state, max_length=1)
+    scene.ch.confirm()
+    scene.publish(b"next")
+    scene.ch.expect(Basic.Nack if state in (READY, BLOCKED) else Basic.Ack)
+
+
+@each_house
+@each_state
+def test_peek_shows_the_message_in_its_state_only(state, make_house):
+    scene = Scene(make_house(), state)
+    for asked in (*STATES, None):
+        peek = Peek(scene.queue, 10, asked)
+        while (piece := peek.next_piece()) is not None:
+            peek.piece_read(scene.house._disk.read_at(piece.name, piece.offset, piece.length))
+        is_shown = asked == state or (asked is None and state in (READY, BLOCKED))
+        assert [seen.message.body for seen in peek.messages()].count(BODY) == is_shown, asked
+    assert scene.state_now() == state
+
+
+@each_state
+def test_the_age_of_the_oldest_message_is_known_in_each_state(state):
+    scene = Scene(House(), state)
+    for _ in range(3):
+        sampling = Sampling(core(scene.house.node))
+        while sampling.go_on():
+            pass
+        scene.house.advance(20)
+    core(scene.house.node).now = scene.house.now
+    ages = {each: round(states.oldest_s(scene.queue, each)) for each in STATES}
+    old = [state, UNACKNOWLEDGED] if scene.others else [state]
+    assert ages == {each: 60 * (each in old) for each in STATES}
+
+
+@each_house
+@each_state
+def test_a_restart_makes_the_message_ready_and_keeps_its_mark(state, make_house):
+    house = make_house()
+    Scene(house, state)
+    house.restart(clean=True)
+    ch = house.channel()
+    if state == BLOCKED:
+        ch.ack(ch.must_get("q").tag)
+    message = ch.must_get("q")
+    assert (message.body, message.method.redelivered) == (BODY, state not in (READY, BLOCKED))
 
 
 def test_blocked_groups_are_listed_with_their_keys(house, ch):

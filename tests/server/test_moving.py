@@ -58,16 +58,16 @@ def states(process: BrokerProcess) -> list[object]:
 def test_dead_letters_return_also_from_disk(process: BrokerProcess) -> None:
     ch = process.channel()
     bodies = fill_with_dead(ch, 3000, 1000)
-    assert move(process, count=10) == {"messages": 10, "skipped": 0}
-    assert move(process) == {"messages": 2990, "skipped": 0}
+    assert move(process, count=10) == {"messages": 10, "skipped": 0, "dropped": 0, "warning": ""}
+    assert move(process) == {"messages": 2990, "skipped": 0, "dropped": 0, "warning": ""}
     assert take_all(ch, "work") == bodies
-    assert rows(process, "list_moves") == [["/", "dead", "", "done", 2990, 0, 0, 0, ""]]
+    assert rows(process, "list_moves") == [["/", "dead", "", "done", 2990, 0, 0, 0, "", 0, ""]]
 
 
 def test_a_move_in_the_background_keeps_its_rate_and_is_cancelled(process: BrokerProcess) -> None:
     ch = process.channel()
     fill_with_dead(ch, 100)
-    assert move(process, rate=20, wait=False) == {"messages": 0, "skipped": 0}
+    assert move(process, rate=20, wait=False)["messages"] == 0
     refusal = error_of(ask(process, "move_messages", **SOURCE, destination=""))
     assert refusal[0] == "refused"
     assert "already" in str(refusal[1])
@@ -89,7 +89,7 @@ def test_a_move_waits_for_room(process: BrokerProcess) -> None:
     assert refusal == ("refused", "a queue is full and rejects the message")
     move(process, destination="full", wait=False)
     wait_until(lambda: states(process) == [("dead", "waiting")], "the move waits")
-    assert "full" in str(rows(process, "list_moves")[0][-1])
+    assert "full" in str(rows(process, "list_moves")[0][8])
     ch.purge("full")
     wait_until(lambda: rows(process, "list_moves")[0][4] == 1, "one more is moved")
     ask(process, "cancel_move", **SOURCE)

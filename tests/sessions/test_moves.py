@@ -89,14 +89,13 @@ def test_messages_move_from_disk() -> None:
         ch.declare_queue(name, durable=True)
     ch.fill("q", b"1", b"2", b"3")
     move = begin(house, "q", "other")
-    taken = 0
-    while taken < 3:
-        taken += move.take(100, 1000)
+    for _ in range(4):
+        move.take(100, 1000)
         house.run()
         assert not move.is_waiting
         move.settle()
     move.end()
-    assert (taken, move.moved, ch.get_bodies("other")) == (3, 3, [b"1", b"2", b"3"])
+    assert (move.is_done, move.moved, ch.get_bodies("other")) == (True, 3, [b"1", b"2", b"3"])
 
 
 def test_a_message_that_died_in_its_own_queue_stays_there(ch: Channel, house: House) -> None:
@@ -159,7 +158,6 @@ def test_without_a_queue_to_return_to_a_message_stays(ch: Channel, house: House)
     move = begin(house, "dead")
     carry_out(house, move)
     assert (move.moved, move.skipped) == (0, 2)
-    assert ch.get_bodies("dead") == []
     move.end()
     assert ch.get_bodies("dead") == [b"1", b"2"]
 
@@ -302,3 +300,50 @@ def test_another_leader_gets_all_that_the_move_has(ch: Channel, house: House, ke
     move.end()
     queue.come_back([entry])
     assert ch.get_bodies("q") == [b"1", b"2"]
+
+
+def test_a_refused_message_is_not_dead_lettered_as_well(ch: Channel, house: House) -> None:
+    ch.declare_queue("dead", durable=True)
+    ch.declare_queue("q", arguments={**DEAD, "x-max-length": 1, "x-overflow": "reject-publish-dlx"})
+    for body in (b"1", b"2", b"3"):
+        ch.publish(body, key="q")
+    ch.wait_ready("dead", 2)
+    move = begin(house, "dead")
+    for _ in range(2):
+        assert carry_out(house, move) == 2
+    move.end()
+    assert (ch.get_bodies("q"), ch.get_bodies("dead")) == ([b"1"], [b"2", b"3"])
+
+
+def test_a_small_message_does_not_overtake_a_refused_one(ch: Channel, house: House) -> None:
+    ch.declare_queue("q")
+    ch.declare_queue("small", arguments={"x-max-length-bytes": 3, "x-overflow": "reject-publish"})
+    ch.fill("q", b"1", b"222", b"3")
+    move = begin(house, "q", "small")
+    assert carry_out(house, move) == 2
+    move.end()
+    assert (ch.get_bodies("small"), ch.get_bodies("q")) == ([b"1"], [b"222", b"3"])
+
+
+@pytest.mark.parametrize(
+    ("arguments", "dropped", "warning"),
+    [
+        ({"x-max-length": 4}, 0, ""),
+        ({"x-max-length": 2}, 2, "queue 'other' is full and dropped 2 of its messages"),
+        ({"x-max-length-bytes": 1, **DEAD}, 3, "queue 'other' is full and dead-lettered 3"),
+        ({"x-message-ttl": 0}, 0, "queue 'other' has a time to live of 0"),
+    ],
+)
+def test_a_move_says_when_its_target_drops_messages(
+    ch: Channel, house: House, arguments: dict[str, object], dropped: int, warning: str
+) -> None:
+    ch.declare_queue("q")
+    ch.declare_queue("other", arguments=arguments)
+    ch.publish(b"0", key="other")
+    ch.fill("q", b"1", b"2", b"3")
+    move = begin(house, "q", "other")
+    carry_out(house, move)
+    move.end()
+    assert (move.moved, move.targets.dropped()) == (3, dropped)
+    assert move.warning().startswith(warning)
+    assert bool(move.warning()) == bool(warning)

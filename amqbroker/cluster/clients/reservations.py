@@ -135,7 +135,7 @@ class Reservations:
             for line_id, index in places:
                 entry = reservation.entries.pop((client_id, number, line_id, index), None)
                 if entry is not None:
-                    entry.line.queue.unacked_count -= 1
+                    entry.line.queue.hand_in(entry)
                     found[(line_id, index)] = entry
         return found
 
@@ -170,7 +170,7 @@ class Reservations:
                 broker.consumer_left(broker.vhosts[queue.vhost.name], queue)
         by_queue: dict[int, list[QueueEntry]] = {}
         for entry in reservation.entries.values():
-            entry.line.queue.unacked_count -= 1
+            entry.line.queue.hand_in(entry)
             by_queue.setdefault(int(entry.line.queue.id), []).append(entry)
         for entries in by_queue.values():
             entries[0].line.queue.requeue(entries, True)

@@ -1,0 +1,117 @@
+"""The base of the lists of messages that wait outside a queue's ready list, and their limit.
+
+Blocked messages (groups.py), delayed ones (retries.py) and those that a move has skipped
+(skipped.py) belong to their queue, not to a client. They are kept in delivery order, so that peek,
+a move and the age of the oldest message need no scan.
+
+Their bodies leave memory when it is short (core/unloading.py), but an entry stays for each. `Quota`
+limits the number of these entries across all queues of a node.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.sorted_entries import SortedEntries
+from amqbroker.queues.unacked import Holder
+
+if TYPE_CHECKING:
+    from amqbroker.queues.entry import QueueEntry
+    from amqbroker.queues.queue import Queue
+
+# The memory that one waiting message takes when its body is on disk.
+WAITING_BYTES: Final = 200
+# Blocked messages may take this share of the memory watermark, and so may delayed ones.
+WATERMARK_DIVISOR: Final = 4
+# A fifth of a quota is reserved for queues with fewer waiting messages than this, so that one long
+# backlog does not stop all other queues.
+FEW: Final = 1024
+RESERVE_DIVISOR: Final = 5
+# Queues that the quota has stopped try again when this share of it has been freed.
+RESUME_DIVISOR: Final = 64
+UNLIMITED: Final = 1 << 60
+
+
+class Waiting(Holder):
+    """The messages of one queue that wait for the same reason, and the size of their bodies."""
+
+    __slots__ = ("body_bytes", "entries")
+
+    def __init__(self) -> None:
+        self.entries = SortedEntries()
+        self.body_bytes: i64 = 0
+
+    def enter(self, entry: QueueEntry) -> None:
+        """Add an entry to the list."""
+        entry.outstanding = True
+        self.entries.add(entry)
+        self.body_bytes += entry.message.body_bytes()
+
+    def leave(self, entry: QueueEntry) -> None:
+        """Remove an entry from the list."""
+        entry.outstanding = False
+        self.entries.remove(entry)
+        self.body_bytes -= entry.message.body_bytes()
+
+    def leave_all(self) -> list[QueueEntry]:
+        """Empty the list, and return its entries."""
+        entries = self.entries.entries()
+        for entry in entries:
+            entry.outstanding = False
+        self.entries = SortedEntries()
+        self.body_bytes = 0
+        return entries
+
+    def held(self) -> list[QueueEntry]:
+        return self.entries.entries()
+
+    def loaded(self) -> list[QueueEntry]:
+        return [entry for entry in self.held() if not entry.message.is_absent()]
+
+
+@final
+class Quota:
+    """The number of messages in one waiting state on a node, and its limit."""
+
+    def __init__(self) -> None:
+        self.count: i64 = 0
+        self.count_max: i64 = UNLIMITED
+        # The queues that were refused, by id, and the count at which they try again.
+        self._stopped: dict[int, Queue] = {}
+        self._resume_at: i64 = 0
+
+    def limit_to(self, watermark_bytes: int) -> None:
+        """Derive the limit from the node's memory watermark."""
+        self.count_max = watermark_bytes // WATERMARK_DIVISOR // WAITING_BYTES
+        self._resume()
+
+    def allows(self, queue: Queue, present: i64) -> bool:
+        """Whether a queue with so many messages in this state may have another one. If the node has
+        too many, the queue is woken when there is room again."""
+        if present >= queue.turn.held_back_max:
+            return False
+        limit = self.count_max
+        if present >= FEW:
+            limit -= limit // RESERVE_DIVISOR
+        if self.count < limit:
+            return True
+        if not self._stopped:
+            self._resume_at = 0
+        self._resume_at = max(self._resume_at, limit - 1 - limit // RESUME_DIVISOR)
+        self._stopped[queue.id] = queue
+        return False
+
+    def release(self, count: i64) -> None:
+        """Note that so many messages have left the state."""
+        self.count -= count
+        if self._stopped and self.count <= self._resume_at:
+            self._resume()
+
+    def _resume(self) -> None:
+        stopped = self._stopped
+        self._stopped = {}
+        for queue in stopped.values():
+            if not queue.deleted:
+                queue.wake()

@@ -1,0 +1,230 @@
+"""A pass over the ready, blocked and delayed messages of a queue, in delivery order.
+
+A move uses it. It looks at one message after the other, and takes each or leaves it. A message that
+is left keeps its state and its place, and consumers go on meanwhile: blocked and delayed messages
+are looked at where they are, and ready ones are set aside (skipped.py).
+
+The pass covers the messages that the queue had when it began. It does not come back for one that
+was unacknowledged when its turn came.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.absent import AbsentMessages
+from amqbroker.queues.expiry import drop_expired
+from amqbroker.queues.memory import Reader, ReadRequest
+from amqbroker.queues.retries import delay_again
+from amqbroker.queues.skipped import skip
+from amqbroker.queues.sorted_entries import precedes
+from amqbroker.queues.states import BLOCKED, DELAYED, READY
+from amqbroker.queues.waiting import Waiting
+
+if TYPE_CHECKING:
+    from amqbroker.message import Message
+    from amqbroker.queues.entry import QueueEntry
+    from amqbroker.queues.queue import Queue
+    from amqbroker.queues.turn import Turn
+
+# The outcomes of `Walk.look`. FOUND: `found` is the next message. AGAIN: some work was done, look
+# again. HEAD: wait until `is_head_known`. READING: wait while `is_reading`.
+FOUND: Final = 0
+AGAIN: Final = 1
+HEAD: Final = 2
+READING: Final = 3
+END: Final = 4
+
+
+@final
+class Found:
+    """A message that a walk has come to. `message` has its body, even if the entry has not.
+    `is_new` is False if the walk has been here before."""
+
+    __slots__ = ("due_at", "entry", "is_new", "message", "state")
+
+    def __init__(self, entry: QueueEntry, message: Message, state: str, is_new: bool) -> None:
+        self.entry = entry
+        self.message = message
+        self.state = state
+        self.is_new = is_new
+        # The end of the wait of a delayed message that was taken.
+        self.due_at = 0.0
+
+
+@final
+class Walk(Reader):
+    """One pass over a queue. `unreadable` counts the messages that it left because their bodies
+    cannot be read."""
+
+    def __init__(self, queue: Queue) -> None:
+        self._queue = queue
+        # The index behind the last message of each line.
+        self._ends: dict[int, int] = {line.id: line.next_index for line in queue.lines()}
+        # The next place to look at, and the farthest that this has been.
+        self._line_id: i64 = queue.lines()[0].id
+        self._index: i64 = 0
+        self._farthest_line_id: i64 = self._line_id
+        self._farthest_index: i64 = 0
+        self._absent = AbsentMessages()
+        # The entry whose body is being read, and the last one for which that failed.
+        self._wanted: QueueEntry | None = None
+        self._failed: QueueEntry | None = None
+        self.found: Found | None = None
+        self.unreadable = 0
+
+    def look(self) -> int:
+        """Go to the next message. After FOUND, `take` or `leave` must follow at once."""
+        queue = self._queue
+        if queue.has_rules and queue.may_expire() and drop_expired(queue, 1, False) > 0:
+            queue.wake()
+            return AGAIN
+        if self._awaits_commit():
+            return HEAD
+        blocked, delayed = self._next_of(queue.groups), self._next_of(queue.retries)
+        waiting, state = blocked, BLOCKED
+        if delayed is not None and (
+            blocked is None or precedes(delayed, blocked.queue_id, blocked.index)
+        ):
+            waiting, state = delayed, DELAYED
+        if not self._has_more_ready():
+            return END if waiting is None else self._look_at_waiting(waiting, state)
+        line = queue.first_line()
+        if waiting is not None and precedes(waiting, line.id, line.first_index()):
+            return self._look_at_waiting(waiting, state)
+        if not line.is_loaded():
+            return HEAD
+        entry = line.ready.head()
+        if self._is_too_new(entry) or precedes(entry, self._line_id, self._index):
+            skip(queue, line.ready.take())
+            return AGAIN
+        return self._arrive(entry, entry.message, READY)
+
+    def take(self, found: Found) -> None:
+        """Take the message that was found out of its state, and count it as unacknowledged."""
+        queue, entry = self._queue, found.entry
+        if found.state == DELAYED:
+            assert queue.retries is not None, queue.name
+            found.due_at = queue.retries.due_at(entry)
+            queue.retries.pick(entry.queue_id, entry.index)
+        elif found.state == BLOCKED:
+            assert queue.groups is not None, queue.name
+            queue.groups.take(entry)
+        else:
+            if queue.groups is not None:
+                queue.groups.goes_out(entry)
+            entry.line.ready.take()
+        entry.line.is_taken(entry)
+        entry.outstanding = True
+        entry.consumer = None
+        queue.hand_out(entry)
+        queue.wake()
+
+    def leave(self, found: Found) -> None:
+        """Leave the message that was found in its state."""
+        if found.state == READY:
+            skip(self._queue, found.entry.line.ready.take())
+
+    def give_back(self, taken: list[Found]) -> None:
+        """Return messages that are no longer counted as unacknowledged. The walk comes to them
+        again."""
+        ready: list[QueueEntry] = []
+        for each in taken:
+            entry = each.entry
+            if precedes(entry, self._line_id, self._index):
+                self._line_id, self._index = entry.queue_id, entry.index
+            if each.state == DELAYED:
+                delay_again(self._queue, entry, each.due_at)
+            else:
+                ready.append(entry)
+        if ready:
+            self._queue.come_back(ready)
+
+    def end(self) -> None:
+        """Return the skipped messages to the ready list."""
+        queue = self._queue
+        self._wanted = None
+        if queue.skipped is not None:
+            queue.put_back(queue.skipped.take_all())
+            queue.wake()
+
+    def is_head_known(self) -> bool:
+        """Whether the wait after HEAD is over."""
+        return not self._awaits_commit() and self._queue.first_line().is_loaded()
+
+    def is_reading(self) -> bool:
+        """Whether the body of a blocked or delayed message is on its way from disk."""
+        return self._wanted is not None
+
+    def _awaits_commit(self) -> bool:
+        watermark = self._queue.watermark
+        if watermark is None or not watermark.is_pending():
+            return False
+        lines = self._queue.lines()
+        return any(line.uncommitted_from < self._ends.get(line.id, 0) for line in lines)
+
+    def _is_too_new(self, entry: QueueEntry) -> bool:
+        return entry.index >= self._ends.get(entry.queue_id, 0)
+
+    def _has_more_ready(self) -> bool:
+        """Whether a ready list has messages that were there when the walk began."""
+        for line in self._queue.lines():
+            # That also finds out where the messages on disk begin.
+            line.is_loaded()
+            if line.first_index() < self._ends.get(line.id, 0) and not line.is_head_uncommitted():
+                return True
+        return False
+
+    def _next_of(self, waiting: Waiting | None) -> QueueEntry | None:
+        if waiting is None:
+            return None
+        entry = waiting.entries.first_from(self._line_id, self._index)
+        while entry is not None and self._is_too_new(entry):
+            entry = waiting.entries.first_from(entry.queue_id - 1, 0)
+        return entry
+
+    def _arrive(self, entry: QueueEntry, message: Message, state: str) -> int:
+        self.found = Found(entry, message, state, self._pass(entry))
+        return FOUND
+
+    def _pass(self, entry: QueueEntry) -> bool:
+        """Go on behind an entry; False if the walk has passed it before."""
+        self._line_id, self._index = entry.queue_id, entry.index + 1
+        if precedes(entry, self._farthest_line_id, self._farthest_index):
+            return False
+        self._farthest_line_id, self._farthest_index = self._line_id, self._index
+        return True
+
+    # Bodies that are only on disk.
+
+    def _look_at_waiting(self, entry: QueueEntry, state: str) -> int:
+        if not entry.message.is_absent():
+            return self._arrive(entry, entry.message, state)
+        message = self._absent.find(entry.line, entry.index)
+        if message is not None:
+            return self._arrive(entry, message, state)
+        piece = None if entry is self._failed else self._absent.next_piece(entry.line, entry.index)
+        if piece is None:
+            if self._pass(entry):
+                self.unreadable += 1
+            return AGAIN
+        request = ReadRequest(entry.line, piece)
+        request.reader = self
+        entry.line.memory.reads.append(request)
+        self._wanted = entry
+        return READING
+
+    def wants(self, request: ReadRequest) -> bool:
+        """Whether the message is still where it was."""
+        return self._wanted is not None and self._wanted.outstanding
+
+    def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
+        """End the wait after READING."""
+        if data is None:
+            self._failed = self._wanted
+        else:
+            self._absent.piece_read(data)
+        self._wanted = None
+        self._queue.wake()

@@ -1,0 +1,71 @@
+"""The limits on blocked and delayed messages across all queues of a node."""
+
+from pamqp.commands import Basic
+
+from amqbroker.queues.states import BLOCKED, DELAYED, count_in
+from amqbroker.queues.waiting import FEW, WAITING_BYTES, WATERMARK_DIVISOR
+from tests.core.house import core
+from tests.queues.test_groups import GROUPS, bodies
+from tests.queues.test_retries import WAITING
+
+
+def allow(house, count):
+    """Set the memory watermark so that so many messages may be blocked, and so many delayed."""
+    house.node.limit_memory(count * WAITING_BYTES * WATERMARK_DIVISOR, 1 << 27)
+    core(house.node).alarms.memory_watermark = 1 << 40
+
+
+def block(house, name, count):
+    """Give a consumer a queue with so many messages behind `a0`, and then `b0`."""
+    ch = house.channel()
+    ch.declare_queue(name, arguments=GROUPS)
+    with ch.peer.one_write():
+        for body in [*[b"a%d" % number for number in range(count + 1)], b"b0"]:
+            properties = Basic.Properties(headers={"customer": chr(body[0])})
+            ch.publish(body, key=name, properties=properties)
+    ch.consume(name)
+    return ch
+
+
+def test_all_queues_together_block_no_more_than_the_node_allows(house, ch):
+    allow(house, 10)
+    first, second = block(house, "first", 8), block(house, "second", 8)
+    assert [count_in(house.queue(name), BLOCKED) for name in ("first", "second")] == [8, 2]
+    assert [list(bodies(first)), list(bodies(second))] == [[b"a0", b"b0"], [b"a0"]]
+    assert sum("looks no further" in line for line in house.log_lines) == 1
+    ch.purge("first")
+    assert list(bodies(second)) == [b"b0"]
+    ch.delete_queue("second")
+    assert core(house.node).turn.blocked_quota.count == 0
+
+
+def test_a_queue_that_may_block_nothing_goes_on_in_order(house):
+    allow(house, 0)
+    ch = block(house, "q", 2)
+    for body in (b"a0", b"a1"):
+        found = bodies(ch)
+        assert list(found) == [body]
+        ch.ack(found[body])
+    assert list(bodies(ch)) == [b"a2", b"b0"]
+
+
+def test_a_long_backlog_leaves_room_for_short_ones(house):
+    allow(house, FEW * 5 // 4)
+    long, short = block(house, "long", FEW + 10), block(house, "short", 5)
+    assert count_in(house.queue("long"), BLOCKED) == FEW
+    assert [list(bodies(long)), list(bodies(short))] == [[b"a0"], [b"a0", b"b0"]]
+
+
+def test_queues_stop_delivering_while_the_node_has_too_many_delayed_messages(house, ch):
+    allow(house, 4)
+    for name, count in (("first", 3), ("second", 1)):
+        ch.declare_queue(name, arguments=WAITING)
+        ch.fill(name, *[b"m"] * 5)
+        for _ in range(count):
+            ch.nack(ch.must_get(name).tag)
+    assert ch.get("second") is None
+    ch.purge("first")
+    assert ch.must_get("second").body == b"m"
+    assert count_in(house.queue("second"), DELAYED) == 1
+    house.advance(1.1)
+    assert core(house.node).turn.delayed_quota.count == 0

@@ -1,0 +1,174 @@
+"""A move among consumers: it takes what it selects from every waiting state, and leaves the rest as
+it is."""
+
+import random
+
+import pytest
+from pamqp.commands import Basic
+
+from amqbroker.queues.states import BLOCKED, DELAYED, READY, count_in
+from tests.core.house import House, core
+from tests.queues.test_groups import bodies, declare, publish
+from tests.queues.test_paging_model import LateHouse, SmallHouse
+from tests.sessions.test_moves import begin, carry_out
+
+DELAYS = {"delayed_retry_type": "all", "delayed_retry_min": 10_000}
+
+
+def finish(house, move):
+    """Carry a move out to its end."""
+    for _ in range(1000):
+        if move.is_done:
+            break
+        carry_out(house, move)
+    assert move.is_done
+    move.end()
+    house.run()
+
+
+def counts(house):
+    return [count_in(house.queue("q"), state) for state in (READY, BLOCKED, DELAYED)]
+
+
+def fail_first_of_each_group(house, **arguments):
+    """Leave a1 and b1 delayed, a2 and b2 blocked, and c1 ready."""
+    ch = house.channel()
+    declare(ch, **DELAYS)
+    ch.declare_queue("other", durable=True, arguments=arguments)
+    publish(ch, b"a1", b"b1", b"a2", b"b2")
+    for _ in range(2):
+        ch.nack(ch.must_get("q").tag)
+    assert ch.get("q") is None
+    publish(ch, b"c1")
+    house.advance(1.0)
+    assert counts(house) == [1, 2, 2]
+    return ch
+
+
+@pytest.mark.parametrize("make_house", [House, SmallHouse])
+def test_messages_of_all_states_move_in_their_order(make_house):
+    house = make_house()
+    ch = fail_first_of_each_group(house)
+    move = begin(house, "q", "other")
+    assert move.left == 5
+    finish(house, move)
+    assert (move.moved, move.left, counts(house)) == (5, 0, [0, 0, 0])
+    assert ch.get_bodies("other") == [b"a1", b"b1", b"a2", b"b2", b"c1"]
+
+
+@pytest.mark.parametrize("make_house", [House, SmallHouse])
+def test_messages_that_are_not_selected_keep_their_state_and_their_delay(make_house):
+    house = make_house()
+    ch = fail_first_of_each_group(house)
+    finish(house, begin(house, "q", "other", headers={"customer": "b"}))
+    assert (ch.get_bodies("other"), counts(house)) == ([b"b1", b"b2"], [1, 1, 1])
+    house.advance(8.9)
+    assert counts(house) == [1, 1, 1]
+    house.advance(0.2)
+    assert ch.get_bodies("q") == [b"a1", b"a2", b"c1"]
+
+
+def test_a_refused_message_keeps_its_delay_and_is_tried_again(house):
+    ch = fail_first_of_each_group(house, **{"x-max-length": 1, "x-overflow": "reject-publish"})
+    move = begin(house, "q", "other")
+    assert carry_out(house, move) == 4
+    assert (move.left, counts(house)[2]) == (4, 1)
+    assert ch.get_bodies("other") == [b"a1"]
+    assert carry_out(house, move) == 3
+    assert ch.get_bodies("other") == [b"b1"]
+    move.end()
+
+
+def test_a_delayed_message_that_was_refused_is_due_at_its_time(house):
+    fail_first_of_each_group(house, **{"x-max-length": 0, "x-overflow": "reject-publish"})
+    move = begin(house, "q", "other")
+    carry_out(house, move)
+    move.end()
+    house.advance(8.9)
+    assert counts(house)[2] == 2
+    house.advance(0.2)
+    assert counts(house)[2] == 0
+
+
+def test_messages_that_come_later_stay(house, ch):
+    ch.declare_queue("q", arguments={"x-max-priority": 2})
+    ch.declare_queue("other")
+    for body, priority in ((b"low", 0), (b"middle", 1)):
+        ch.publish(body, key="q", properties=Basic.Properties(priority=priority))
+    move = begin(house, "q", "other")
+    for priority in range(3):
+        ch.publish(b"%d" % priority, key="q", properties=Basic.Properties(priority=priority))
+    finish(house, move)
+    assert ch.get_bodies("other") == [b"middle", b"low"]
+    assert ch.get_bodies("q") == [b"2", b"1", b"0"]
+
+
+def test_a_move_of_a_few_blocked_messages_leaves_the_others_alone(house, ch):
+    declare(ch)
+    ch.declare_queue("other")
+    publish(ch, b"a0", b"b0", *[b"a1"] * 20, b"b1", *[b"a2"] * 500)
+    ch.consume("q")
+    turn = core(house.node).turn
+    move = begin(house, "q", "other", headers={"customer": "b"})
+    before = turn.work
+    assert move.take(1, 1000) == 21
+    assert turn.work - before < 30
+    assert counts(house) == [0, 520, 0]
+    house.run()
+    move.end()
+
+
+def test_a_message_that_cannot_be_read_stays_and_is_reported():
+    house = SmallHouse()
+    fail_first_of_each_group(house)
+    for name, data in list(house._disk.segments.items()):
+        house._disk.segments[name] = type(data)(len(data))
+    move = begin(house, "q", "other", headers={"customer": "b"})
+    while move.walk.unreadable < 2:
+        move.take(1, 1)
+        house.run()
+    assert "2 messages stayed" in move.warning()
+    assert counts(house)[2] == 2
+    move.end()
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_a_slow_move_among_workers_loses_nothing_and_keeps_the_order(seed):
+    chance = random.Random(seed)
+    house = (House, SmallHouse, LateHouse)[seed % 3]()
+    ch, worker = house.channel(), house.channel()
+    has_groups = seed % 4 != 0
+    if has_groups:
+        declare(ch, delayed_retry_type="all", delayed_retry_min=30)
+    else:
+        ch.declare_queue("q", durable=True)
+    ch.declare_queue("other", durable=True)
+    sent = [b"%c%03d" % (chance.choice(b"abc"), number) for number in range(100)]
+    publish(ch, *sent)
+    worker.qos(2 if has_groups else 1)
+    worker.consume("q")
+    move = begin(house, "q", "other", headers={"customer": "b"})
+    out, done = {}, []
+    for _ in range(5000):
+        out |= bodies(worker)
+        if len(done) + move.moved == len(sent):
+            break
+        if chance.random() < 0.5:
+            move.take(chance.randint(1, 2), chance.randint(1, 20))
+            house.advance(0.001)
+            assert not move.settle()
+        elif out:
+            body = chance.choice(list(out))
+            if chance.random() < 0.3:
+                worker.nack(out.pop(body))
+            else:
+                worker.ack(out.pop(body))
+                done.append(body)
+        house.advance(0.005)
+    move.end()
+    moved = ch.get_bodies("other")
+    assert sorted(done + moved) == sorted(sent)
+    assert moved == sorted(moved)
+    for key in b"abc" if has_groups else [None]:
+        numbers = [body[1:] for body in done if key in (body[0], None)]
+        assert numbers == sorted(numbers)
