@@ -96,6 +96,11 @@ SETTINGS: Final[dict[str, tuple[Check, str, str]]] = {
     "alternate-exchange": (is_text, "is not a valid alternate exchange name", "a text"),
     "cache-size": (_within("x-cache-size"), "is not a valid cache size", VALUES["x-cache-size"]),
     "cache-ttl": (_within("x-cache-ttl"), "is not a valid cache TTL", VALUES["x-cache-ttl"]),
+    "consumer-disconnected-timeout": (
+        _count,
+        "is not a valid consumer disconnected timeout",
+        "a whole number of milliseconds from 0",
+    ),
     "consumer-timeout": (_positive, "is not a valid consumer timeout", _TIME),
     "dead-letter-exchange": (is_text, "is not a valid dead letter exchange name", "a text"),
     "dead-letter-routing-key": (is_text, "is not a valid dead letter routing key", "a text"),
@@ -195,6 +200,7 @@ ONLY_IN_CLUSTERS: Final = (
 )
 WITHOUT_EFFECT: Final = (
     *[setting for setting in MIRRORING if setting not in ONLY_IN_CLUSTERS],
+    "consumer-disconnected-timeout",
     "initial-cluster-size",
     "max-age",
     "max-in-memory-bytes",

@@ -399,6 +399,10 @@ class Client(TimerTarget):
             self._open_channel(number)
             return
         known = self.channels.get(number)
+        is_known = known is not None or number in self._closed_channels
+        if is_known and isinstance(frame, m.BasicCancelOk):
+            # It answers the broker's basic.cancel, so it may cross a commit or a close.
+            return
         if known is not None and known.closing:
             self._closing_channel_method(known, frame)
             return
@@ -412,7 +416,7 @@ class Client(TimerTarget):
         handler = HANDLERS.get(type(frame))
         if handler is not None:
             handler(channel, frame)
-        elif not isinstance(frame, (m.BasicCancelOk, m.ChannelCloseOk)):
+        elif not isinstance(frame, m.ChannelCloseOk):
             raise command_invalid("unimplemented method")
 
     def _open_channel(self, number: int) -> None:

@@ -172,3 +172,10 @@ def test_some_settings_have_an_effect_in_a_cluster_only(
 ) -> None:
     assert has_effect(setting, in_cluster=False) == alone
     assert has_effect(setting, in_cluster=True) == in_cluster
+
+
+def test_consumer_disconnected_timeout_is_accepted_without_effect() -> None:
+    setting = "consumer-disconnected-timeout"
+    assert definition_error({setting: 5000}, operator=False) is None
+    assert definition_error({setting: "soon"}, operator=False) is not None
+    assert not has_effect(setting, in_cluster=True)

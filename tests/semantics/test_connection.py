@@ -103,7 +103,10 @@ def test_fact_001_product_and_version_steer_clients(bench: Bench) -> None:
 
 @fact(18, 19)
 def test_fact_018_capabilities(bench: Bench) -> None:
-    assert _greeted(bench).server_properties["capabilities"] == {
+    capabilities = _greeted(bench).server_properties["capabilities"]
+    # RabbitMQ has this one since 4.3.7.
+    assert capabilities.pop("accept_consumer_cancel_ok", bench.broker.is_reference)
+    assert capabilities == {
         "publisher_confirms": True,
         "exchange_exchange_bindings": True,
         "basic.nack": True,

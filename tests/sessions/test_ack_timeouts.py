@@ -363,3 +363,25 @@ def test_bad_timeouts(house: House, ch: Channel, value: int | str, reason: str) 
         "PRECONDITION_FAILED - invalid arg 'x-consumer-timeout' for queue 'q' in vhost '/': "
         + reason,
     )
+
+
+def test_a_timeout_counts_as_a_failure(house: House, ch: Channel) -> None:
+    """So a message that hangs its workers ends as a dead letter."""
+    arguments: FieldTable = {
+        "x-consumer-timeout": TIMEOUT_MS,
+        "x-delayed-retry-type": "failed",
+        "x-delayed-retry-min": 60_000,
+        "x-delivery-limit": 1,
+        "x-dead-letter-exchange": "",
+        "x-dead-letter-routing-key": "dead",
+    }
+    ch.declare_queue("dead")
+    ch.declare_queue("q", arguments=arguments)
+    ch.fill("q", b"hangs")
+    ch.must_get("q")
+    house.advance(LATE_S)
+    assert ch.get("q") is None
+    house.advance(60)
+    ch.must_get("q")
+    house.advance(LATE_S)
+    assert ch.get_bodies("dead") == [b"hangs"]

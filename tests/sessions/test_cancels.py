@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from pamqp import frame
-from pamqp.commands import Basic, Queue
+from pamqp.commands import Basic, Channel, Queue, Tx
 
-from tests.core.house import House, items
+from tests.core.house import PERSISTENT, House, items
 
 
 def test_all_channels_of_who_deletes_hear_of_it_behind_the_answer(house: House) -> None:
@@ -44,3 +44,33 @@ def test_after_that_others_are_heard_of_at_once(house: House) -> None:
     ch.consume("q", "c")
     house.channel().delete_queue("q")
     ch.expect(Basic.Cancel)
+
+
+def test_the_answer_to_a_cancel_may_cross_a_commit(house: House) -> None:
+    ch = house.channel()
+    ch.declare_queue("q", durable=True)
+    ch.call(Tx.Select(), Tx.SelectOk)
+    ch.publish(key="q", properties=PERSISTENT)
+    house.disk_is_slow = True
+    ch.send(Tx.Commit())
+    ch.send(Basic.CancelOk("c"))
+    house.disk_is_slow = False
+    ch.expect(Tx.CommitOk)
+
+
+def test_the_answer_to_a_cancel_may_follow_the_end_of_its_channel(house: House) -> None:
+    ch = house.channel()
+    ch.send(Queue.Purge(queue="missing"))
+    ch.expect(Channel.Close)
+    ch.send(Channel.CloseOk())
+    ch.send(Basic.CancelOk("c"))
+    ch.peer.open_channel().declare_queue("q")
+
+
+def test_an_answer_to_no_cancel_leaves_the_consumer(house: House) -> None:
+    ch = house.channel()
+    ch.declare_queue("q")
+    ch.consume("q", "c")
+    ch.send(Basic.CancelOk("c"))
+    ch.publish(b"m", key="q")
+    ch.expect_delivery(b"m")

@@ -111,7 +111,7 @@ def test_server_properties_are_rabbitmqs_in_order() -> None:
         "version",
     ]
     assert properties["capabilities"] == dict.fromkeys(CAPABILITIES, True)
-    assert len(CAPABILITIES) == 9
+    assert len(CAPABILITIES) == 10
 
 
 def test_configured_server_properties_override_and_stay_sorted() -> None:

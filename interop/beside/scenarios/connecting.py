@@ -16,6 +16,7 @@ def start(s: Stage) -> None:
     properties = method.server_properties
     s.note(method.version_major, method.version_minor, method.locales)
     s.note(sorted(method.mechanisms.split()))  # their order differs from one RabbitMQ to another
+    properties["capabilities"].pop("accept_consumer_cancel_ok", None)  # since RabbitMQ 4.3.7
     s.note(sorted(properties["capabilities"].items()))
     s.note("product", properties["product"], type(properties["version"]).__name__)
     wanted = ("capabilities", "cluster_name", "copyright", "information", "platform", "product")
