@@ -54,8 +54,8 @@ DIGEST_AT: Final = 17
 RECORD_BYTES: Final = 32
 # Ids are in so many dictionaries: when a large one grows, the broker stands still meanwhile.
 PARTS: Final = 16
-# The objects of a digest and its deadline, on CPython 3.11.
-ID_OBJECTS_BYTES: Final = 80
+# The objects of a digest and its deadline on CPython 3.11, with the allocator's overhead.
+ID_OBJECTS_BYTES: Final = 88
 # A dictionary never shrinks by itself. One that takes more than this for each id is copied.
 SPARSE_BYTES: Final = 256
 # So many entries become one.
