@@ -18,11 +18,26 @@ MARKS_MAX: Final = 64
 class Arrivals:
     """The times at which messages came to one line or channel, from time to time."""
 
-    __slots__ = ("_indexes", "_times")
+    __slots__ = ("_indexes", "_of_all", "_times")
 
     def __init__(self) -> None:
         self._indexes: list[int] = []
         self._times: list[float] = []
+        # The marks that reach back to a message in another state than ready. They are apart, so
+        # that one old message does not make the marks of the ready ones coarse.
+        self._of_all: Arrivals | None = None
+
+    def note_all(self, now: float, oldest_index: i64, first_index: i64, next_index: i64) -> None:
+        """Like `note`, for a line whose oldest message in any state has `oldest_index`."""
+        if oldest_index >= first_index:
+            self._of_all = None
+        else:
+            if self._of_all is None:
+                self._of_all = Arrivals()
+                self._of_all._indexes = self._indexes.copy()
+                self._of_all._times = self._times.copy()
+            self._of_all.note(now, oldest_index, next_index)
+        self.note(now, first_index, next_index)
 
     def note(self, now: float, first_index: i64, next_index: i64) -> None:
         """Now the oldest message has this index, and the next one that comes gets that."""
@@ -45,7 +60,8 @@ class Arrivals:
 
     def age(self, now: float, first_index: i64) -> float:
         """The seconds that the message with this index has been there, at least."""
+        age = 0.0 if self._of_all is None else self._of_all.age(now, first_index)
         for place, index in enumerate(self._indexes):
             if index > first_index:
-                return now - self._times[place]
-        return 0.0
+                return max(age, now - self._times[place])
+        return age

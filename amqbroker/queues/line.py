@@ -182,10 +182,11 @@ class Line:
     def look_at_arrivals(self, now: float, oldest: i64) -> None:
         """Note once in a while how far the line has come. `oldest` is the lowest index in any
         state."""
-        if self.timed_index < self.first_index():
+        first = self.first_index()
+        if self.timed_index < first:
             # It went without having been delivered.
             self.timed_index = NOT_TIMED
-        self.arrivals.note(now, oldest, self.next_index)
+        self.arrivals.note_all(now, oldest, first, self.next_index)
 
     def first_index(self) -> i64:
         """The index of the oldest ready message, or that of the next one that comes."""

@@ -53,3 +53,12 @@ def test_few_moments_are_remembered_and_the_first_one_always():
     for first in range(999):
         exact = 1000.0 - (first + 1)
         assert 0.8 * exact - 16 <= arrivals.age(1000.0, first) <= exact
+
+
+def test_an_old_message_in_another_state_does_not_blur_the_age_of_ready_ones() -> None:
+    """One message comes each second and waits for 30; message 20 stays unacknowledged."""
+    arrivals = Arrivals()
+    for now in range(5000):
+        first = max(now - 30, 0)
+        arrivals.note_all(float(now), min(first, 20), first, now + 1)
+    assert (arrivals.age(4999.0, 4969), arrivals.age(4999.0, 20)) == (30, 4979)
