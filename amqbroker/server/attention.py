@@ -80,7 +80,9 @@ class Attention:
         queue = find_queue(broker, arguments.text("vhost"), arguments.text("name"))
         held: list[QueueEntry] = []
         for place, holder in enumerate(broker.holders() if queue.unacked_count else []):
-            held += [entry for entry in holder.held() if entry.line.queue is queue]
+            held += [
+                entry for entry in states.unacknowledged_of(holder) if entry.line.queue is queue
+            ]
             if place % AT_ONCE == AT_ONCE - 1:
                 await anyio.lowlevel.checkpoint()
         held.sort(key=_index_of)

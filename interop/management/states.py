@@ -93,5 +93,6 @@ def blocked_groups(page: Page, api: Api) -> None:
 
 SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
     delayed_messages,
+    true_numbers,
     blocked_groups,
 )

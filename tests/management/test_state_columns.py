@@ -10,6 +10,7 @@ from click.testing import CliRunner
 from prometheus_client.parser import text_string_to_metric_families
 
 from amqbroker import cli, testing
+from amqbroker.management.state_columns import STATE_COLUMNS
 from tests.api.client import Api
 
 MANAGEMENT = {"listeners": ["127.0.0.1:0"], "metrics_listeners": ["127.0.0.1:0"]}
@@ -79,6 +80,23 @@ def metrics(api):
     return {sample.name: sample.value for family in families for sample in family.samples}
 
 
+def test_counts_and_bytes_of_all_states(api):
+    rows = ctl(api, "list_queues", "name", "messages", "messages_ready", *STATE_COLUMNS, "--json")
+    (row,) = (each for each in rows if each["name"] == "jobs")
+    queue, totals, served = api.get(JOBS), api.get("overview")["queue_totals"], metrics(api)
+    for found in (row, queue, totals):
+        assert (found["messages"], found["messages_ready"]) == (14, 9)
+    for state, bodies in list(BODIES.items())[1:]:
+        metric = f"rabbitmq_queue_messages_{state.replace('unacknowledged', 'unacked')}"
+        counts = [each[f"messages_{state}"] for each in (row, queue, totals)]
+        assert [*counts, served[metric]] == [len(bodies)] * 4, state
+        sizes = [each[f"message_bytes_{state}"] for each in (row, queue)]
+        assert [*sizes, served[f"{metric}_bytes"]] == [len(b"".join(bodies))] * 3, state
+    assert api.get("vhosts/%2F")["messages_delayed"] == 3
+    line = "14: 9 ready (4 of them blocked), 2 unacked, 3 delayed; 1 more being dead-lettered"
+    assert line in ctl(api, "status")
+
+
 def test_a_user_without_monitoring_sees_the_totals_of_their_virtual_hosts(api):
     api.put("users/ann", {"password": "ann", "tags": "management"})
     assert api.as_user("ann").get("overview")["queue_totals"]["messages_delayed"] == 0
@@ -89,6 +107,28 @@ def test_a_user_without_monitoring_sees_the_totals_of_their_virtual_hosts(api):
     assert ann.ask("POST", f"{JOBS}/retry-now")[0] == 401
 
 
+def test_peek_shows_each_state(api):
+    for state, bodies in BODIES.items():
+        wanted = [body.decode() for body in bodies]
+        rows = ctl(api, "peek", "jobs", "--state", state, "--json")
+        assert [row["payload"] for row in rows] == wanted, state
+        _, found = api.ask("POST", f"{JOBS}/get", {**LOOK, "state": state})
+        assert [row["payload"] for row in found] == wanted, state
+        assert [row["message_count"] for row in found] == list(range(len(bodies)))[::-1], state
+    assert len(ctl(api, "peek", "jobs", "--json")) == 9
+    status, refusal = api.ask("POST", f"{JOBS}/get", {**LOOK, "state": "held"})
+    assert (status, refusal["reason"][:30]) == (400, "state is one of ready, blocked")
+    taking = {**LOOK, "ackmode": "ack_requeue_false", "state": "delayed"}
+    assert api.ask("POST", f"{JOBS}/get", taking)[0] == 400
+
+
+def test_blocked_groups_are_listed_by_key_and_not_as_unacknowledged(api):
+    wanted = [{"group": "ann", "messages_blocked": 3}, {"group": "bob", "messages_blocked": 1}]
+    assert api.get(f"{JOBS}/blocked-groups") == wanted
+    assert ctl(api, "list_blocked_groups", "jobs", "--count", "1", "--json") == wanted[:1]
+    assert [row["payload_bytes"] for row in api.get(f"{JOBS}/unacknowledged")] == [4, 4]
+
+
 def test_delayed_messages_are_retried_now(api):
     assert ctl(api, "retry_now", "jobs") == "3 messages released for a retry\n"
     queue = api.get(JOBS)
@@ -97,7 +137,7 @@ def test_delayed_messages_are_retried_now(api):
     assert api.ask("POST", "queues/%2F/missing/retry-now")[0] == 404
 
 
-@pytest.mark.parametrize("path", [f"{JOBS}/contents"])
+@pytest.mark.parametrize("path", [f"{JOBS}/contents", JOBS])
 def test_purge_and_delete_report_the_messages_that_waited(api, path):
     assert api.ask("DELETE", f"{path}?report=true") == (200, {"messages": 12})
     assert api.ask("DELETE", "queues/%2F/full/contents") == (204, None)
