@@ -24,6 +24,7 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.errors import precondition_failed
+from amqbroker.message import HELD_ELSEWHERE
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.rules import NO_LIMIT
 from amqbroker.timers import Timer, TimerTarget
@@ -160,6 +161,9 @@ class AckWatch(TimerTarget):
         for entry in self.channel.unacked.entries():
             if entry.delivery_tag >= limit:
                 break
+            if entry.file == HELD_ELSEWHERE:
+                # It stands for a message of another leader, and cannot be requeued here.
+                continue
             is_watched = entry.consumer is self.consumer and entry.line.queue is self.queue
             if is_watched and entry.delivery_tag not in self.spared:
                 old.append(entry)
