@@ -3,12 +3,14 @@
 import pytest
 from pamqp.commands import Basic
 
-from amqbroker.cluster.replication.catch_up import IdFeed
+from amqbroker.cluster.links import protocol
+from amqbroker.cluster.replication.catch_up import CatchUp, IdFeed
+from amqbroker.cluster.replication.placement import Placements
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.copies import attach
 from amqbroker.store.journal import RELIEF
 from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import channel, queue
+from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
 from tests.interpreted import needs_interpreted
 from tests.server.test_answered import Command
 
@@ -142,7 +144,7 @@ def test_moved_messages_come_in_on_another_node(cluster):
         own.publish(b"1", key=key, headers={"x-deduplication-header": 1})
     cluster.advance(1.0)
     command = Command(cluster, source, "move_messages", name="source", destination="q")
-    assert command.end() == {"messages": 1, "skipped": 0}
+    assert command.end().items() >= {"messages": 1, "skipped": 0}.items()
     assert ch.get_bodies("q") == [b"1", b"1"]
 
 
@@ -264,3 +266,40 @@ def test_two_leaders_never_give_one_index_to_the_first_messages_of_a_priority(cl
     cluster.advance(8.0)
     entries = attach(queue(cluster, "b").level(1), None).entries
     assert [entry.message.body for entry in entries.values()] == [b"confirmed"]
+
+
+@needs_interpreted
+def test_a_mirror_that_missed_a_whole_term_forgets_the_number_of_a_publish_that_it_drops(
+    monkeypatch,
+):
+    """The leaders are b, a, d and c. Node c has the publish from b, does not follow a, and drops it
+    for d, which fails before it has sent its own copy."""
+    cluster = MemoryCluster("abcd")
+    arguments = {"x-queue-type": "quorum", "x-quorum-initial-group-size": 4}
+    channel(cluster, "b").declare_queue("q", durable=True, arguments=arguments)
+    cluster.advance(1.0)
+    ch = channel(cluster, "c")
+    ch.confirm()
+    cluster.late = {("b", "a"), ("b", "d")}
+    ch.publish(b"m", key="q", properties=PERSISTENT)
+    cluster.advance(0.2)
+
+    def fail(node, successor):
+        monkeypatch.setattr(Placements, "next_leader", lambda *_: successor)
+        cluster.nodes[node].stop()
+        cluster.until(lambda: queue(cluster, "c").leader == successor)
+        cluster.advance(0.6)
+
+    with monkeypatch.context() as patch:
+        patch.setitem(broker(cluster, "c").others._handlers, protocol.FOLLOW, lambda *_: None)
+        fail("b", "a")
+    with monkeypatch.context() as patch:
+        patch.setattr(CatchUp, "step", lambda self: 0)
+        fail("a", "d")
+        assert attach(queue(cluster, "c").line, None).indexes() == []
+        fail("d", "c")
+    for node in "abd":
+        cluster.nodes[node].start()
+    cluster.advance(8.0)
+    answer = ch.peer.next_item(ch.number, 0)
+    assert (answer.name, ch.get_bodies("q")) in (("Basic.Ack", [b"m"]), ("Basic.Nack", []))

@@ -1,10 +1,13 @@
 """Queues that administrators pause and change, on a single node and in a cluster."""
 
+import json
 import re
 
 import pytest
 from pamqp import commands
 
+from amqbroker.management.definitions_file import items
+from amqbroker.management.definitions_import import DefinitionsImport
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.policies import set_policy
 from amqbroker.management.queue_settings import change_queue, pause_queue
@@ -200,8 +203,51 @@ def test_applications_declare_the_queue_as_before_or_as_it_is_now(bench):
         bench.broker.restart(clean=False)
         ch = bench.channel()
     change(bench, max_length=3, message_ttl=None)
-    assert not declares(ch, message_ttl=60000)
+    assert declares(ch, message_ttl=60000)
     assert declares(ch, max_length=3)
+
+
+def test_applications_declare_the_queue_with_any_arguments_that_it_has_had(bench):
+    """Also after a pause, a restart, and an export and import, with further changes."""
+    bench.channel().declare_queue("q", durable=True, arguments={"x-max-length": 10})
+    for length in (20, 30, 10, 20, 40):
+        change(bench, max_length=length)
+    pause(bench)
+
+    def accepted():
+        ch = bench.channel()
+        return [length for length in range(10, 70, 10) if declares(ch, max_length=length)]
+
+    assert accepted() == [10, 20, 30, 40]
+    bench.broker.restart(clean=False)
+    assert accepted() == [10, 20, 30, 40]
+    exported = [item for section, item in items(bench.administered) if section == "queues"]
+    assert len(exported[0]["amqbroker_earlier_arguments"]) == 3
+    bench.channel().delete_queue("q")
+    work = DefinitionsImport(bench.administered, json.loads(json.dumps({"queues": exported})))
+    list(work.check())
+    list(work.apply())
+    assert work.notes == work.failures == []
+    bench.broker.run()
+    assert accepted() == [10, 20, 30, 40]
+    bench.broker.restart(clean=False)
+    change(bench, max_length=50)
+    assert accepted() == [10, 20, 30, 40, 50]
+
+
+@pytest.mark.parametrize(
+    ("earlier", "problem"),
+    [
+        ({}, ": a list of objects is needed"),
+        ([{}, 5], "[1]: an object is needed"),
+        ([{"x-queue-type": "stream"}], '[0]: x-queue-type is classic or quorum, not "stream"'),
+    ],
+)
+def test_an_import_checks_the_earlier_arguments(earlier, problem):
+    queue = {"name": "q", "vhost": "/", "amqbroker_earlier_arguments": earlier}
+    work = DefinitionsImport(Bench(NodeBroker()).administered, {"queues": [queue]})
+    list(work.check())
+    assert work.problems == [f"queues[0].amqbroker_earlier_arguments{problem}"]
 
 
 def test_a_queue_becomes_a_quorum_queue_and_back(bench):

@@ -141,3 +141,13 @@ def test_a_message_that_lacks_one_of_several_headers_has_no_id(ch, headers):
 @pytest.mark.parametrize("names", [[], ["id", ""], ["id", 1], ["id"] * 17])
 def test_a_list_of_headers_has_1_to_16_names(ch, names):
     ch.fails(Queue.Declare(queue="q", arguments={HEADER: names}), 406)
+
+
+@pytest.mark.parametrize("value", [None, ""])
+def test_a_null_or_empty_header_is_no_group(ch, value):
+    ch.declare_queue("q", arguments={"x-group-header": HEADER})
+    for body in (b"1", b"2"):
+        publish(ch, value, body)
+    ch.consume("q")
+    ch.expect_delivery(b"1")
+    ch.expect_delivery(b"2")

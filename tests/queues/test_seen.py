@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import struct
 
 import pytest
 from pamqp.commands import Basic
@@ -10,6 +11,7 @@ from pamqp.common import FieldTable
 
 from amqbroker.management.policies import clear_policy, set_policy
 from amqbroker.queues import seen
+from amqbroker.queues.message_ids import digest_of
 from amqbroker.queues.rules import Rules
 from tests.core.conftest import ch, house
 from tests.core.house import House, core
@@ -488,3 +490,57 @@ def test_a_mirror_learns_the_later_deadline_of_an_id_that_came_twice(
     house.advance(5)
     publish(ch, 1, key="copy")
     assert ch.get("copy") is None
+
+
+def test_a_dead_letter_may_return_through_a_delayed_exchange(ch: Channel, house: House) -> None:
+    """A publisher's duplicate that takes the same way is dropped."""
+    ch.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
+    declare(ch, **{"x-dead-letter-exchange": "later"})
+    ch.bind("q", "later", "q")
+    headers: FieldTable = {HEADER: 1, "x-delay": 5400}
+    ch.publish(b"first", key="q", headers=headers)
+    ch.reject(ch.must_get("q").tag, requeue=False)
+    ch.publish(b"again", exchange="later", key="q", headers=headers)
+    for _ in range(6):
+        house.advance(1)
+    assert ch.get_bodies("q") == [b"first"]
+
+
+def remember(house: House, count: int) -> None:
+    """Let the queue remember so many ids for an hour, and have no messages."""
+    deadline = house.queue("q").turn.wall_ms() + 3_600_000
+    records = [struct.pack(">qqB", deadline, n, 0) + digest_of(b"%d" % n) for n in range(count)]
+    ids_of(house).learn(b"".join(records))
+    house.run()
+
+
+def test_the_account_and_the_alarm_name_the_ids(ch: Channel, house: House) -> None:
+    declare(ch)
+    declare(ch, "few")
+    remember(house, 10_000)
+    publish(ch, 1, key="few")
+    ch.purge("few")
+    parts = house.node.memory_account().parts()
+    assert parts["messages"] == 0
+    assert 140 * 10_000 < parts["deduplication_ids"] < 240 * 10_000
+    house.node.limit_memory(10**6, 10**9)
+    house.node.memory_measured(2 * 10**6, house.now)
+    house.run()
+    assert "for deduplication take 1." in house.log_lines[-1]
+    assert "most of all in queue 'q' in vhost '/'" in house.log_lines[-1]
+    assert "lower x-cache-size" in house.log_lines[-1]
+    assert known(house) == 10_000
+
+
+def test_a_smaller_cache_frees_the_memory_without_a_publish(ch: Channel, house: House) -> None:
+    """Publishers are blocked by then."""
+    declare(ch)
+    remember(house, 10_000)
+    set_policy(core(house.node), "/", "less", "q", {"cache-size": 100})
+    for _ in range(5):
+        house.advance(0.1)
+    assert known(house) == 100
+    assert ids_of(house).index_bytes() < 100 * 400
+    ch.delete_queue("q")
+    house.advance(1)
+    assert core(house.node).timers.next_deadline() is None
