@@ -141,6 +141,8 @@ def status_rows(answer: Answer) -> list[tuple[str, str]]:
         rows.append(("fault", str(answer["fault"])))
     if answer.get("alarm"):
         rows.append(("alarm", f"{answer['alarm']}: publishers are blocked"))
+    if answer.get("alarm_advice"):
+        rows.append(("advice", str(answer["alarm_advice"])))
     if answer.get("state", "ready") != "ready":
         rows.append(("state", str(answer["state"])))
     if not answer.get("coordinator_answers", True):

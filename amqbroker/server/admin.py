@@ -122,6 +122,7 @@ class Admin:
             "disk_free_bytes": alarms.disk_free_bytes,
             "disk_free_limit_bytes": alarms.disk_free_limit,
             "alarm": counts.alarm,
+            "alarm_advice": alarms.advice().removeprefix(". "),
             "fault": self.failure(),
             "under_maintenance": self.under_maintenance,
             "backup_running": self._backup is not None,

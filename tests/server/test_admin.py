@@ -100,6 +100,13 @@ def test_status_of_an_idle_node(house: House, tmp_path: Path) -> None:
     assert (answer["alarm"], answer["backup_running"]) == ("", False)
 
 
+def test_status_says_how_to_end_an_alarm(house: House) -> None:
+    assert house.ask("status")["alarm_advice"] == ""
+    house.node.limit_memory(10**6, 10**9)
+    house.node.memory_measured(10**7, house.node.broker.now)
+    assert str(house.ask("status")["alarm_advice"]).startswith("To end this, consume messages")
+
+
 def test_a_stop_is_begun(house: House) -> None:
     assert (house.ask("shutdown"), house.stopped) == ({}, [True])
 
