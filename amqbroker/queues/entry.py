@@ -17,6 +17,9 @@ if TYPE_CHECKING:
     from amqbroker.queues.line import Line
 
 DELIVERY_COUNT: Final = "x-delivery-count"
+# RabbitMQ 4.3 counts all returns here, and only failures in the other. This broker counts all
+# returns in both.
+ACQUIRED_COUNT: Final = "x-acquired-count"
 
 
 @final
@@ -70,8 +73,9 @@ class QueueEntry(Entry):
         if queue.has_bcc:
             header = shown(header)
         if self.deliveries != 0 and queue.rules.counts_deliveries:
-            count: FieldTable = {DELIVERY_COUNT: int(self.deliveries)}
-            header = with_edited_headers(header, count, [])
+            returns = int(self.deliveries)
+            counts: FieldTable = {DELIVERY_COUNT: returns, ACQUIRED_COUNT: returns}
+            header = with_edited_headers(header, counts, [])
         if header is message.header:
             return message
         return Message(

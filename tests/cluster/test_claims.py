@@ -258,7 +258,9 @@ def test_a_message_that_is_given_back_during_a_handover_comes_back_once(is_heard
     cluster.late = set()
     cluster.advance(1.0)
     assert queue(cluster, "c").leader == "a"
-    assert [ch.must_get(name).headers for name in "qr"] == [{"x-delivery-count": 1}] * 2
+    assert [ch.must_get(name).headers for name in "qr"] == [
+        {"x-delivery-count": 1, "x-acquired-count": 1}
+    ] * 2
 
 
 def test_an_ack_counts_that_a_leader_hears_before_it_knows_that_it_leads():
@@ -309,4 +311,4 @@ def test_a_leader_hears_once_what_it_did_not_answer():
     assert "x" in broker(cluster, "c").vhosts["/"].exchanges
     cluster.late = set()
     cluster.advance(0.5)
-    assert ch.must_get("q").headers == {"x-delivery-count": 1}
+    assert ch.must_get("q").headers == {"x-delivery-count": 1, "x-acquired-count": 1}

@@ -49,7 +49,7 @@ def test_a_message_of_an_earlier_leader_comes_back_once():
     cluster.nodes["b"].stop()
     cluster.advance(2.0)
     ch.nack(tag)
-    assert ch.must_get("q").headers == {"x-delivery-count": 1}
+    assert ch.must_get("q").headers == {"x-delivery-count": 1, "x-acquired-count": 1}
 
 
 def test_an_ack_counts_though_the_node_that_heard_it_never_served_the_queue():

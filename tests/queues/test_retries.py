@@ -149,7 +149,7 @@ def test_they_leave_memory_and_come_back():
     house.advance(0.6)
     found = []
     while (message := ch.get("q")) is not None:
-        assert message.headers == {"x-delivery-count": 1}
+        assert message.headers == {"x-delivery-count": 1, "x-acquired-count": 1}
         found.append(message.body)
         ch.ack(message.tag)
     assert found == [b"%d" % number for number in range(60)]

@@ -59,7 +59,7 @@ def test_fact_221_consumers_are_told_the_count(bench: Bench) -> None:
     ch.consume(queue)
     ch.nack(ch.expect_delivery(b"1").tag)
     second = ch.expect_delivery(b"1")
-    assert second.headers == {"mine": 1, "x-delivery-count": 1}
+    assert second.headers.items() >= {"mine": 1, "x-delivery-count": 1}.items()
     assert second.redelivered
 
 
@@ -72,7 +72,7 @@ def test_fact_221_every_type_of_queue_has_it(bench: Bench) -> None:
     ch.fill(queue, b"1")
     ch.nack(ch.must_get(queue).tag)
     message = ch.must_get(queue)
-    assert message.headers == {"x-delivery-count": 1}
+    assert message.headers == {"x-delivery-count": 1, "x-acquired-count": 1}
     ch.nack(message.tag)
     ch.wait_ready(queue, 0)
     other = bench.name()
@@ -100,7 +100,7 @@ def test_fact_178_every_return_counts(
     ch.fill(queue, b"1")
     give_back(ch, ch.must_get(queue).tag)
     ch.wait_ready(queue, 1)
-    assert ch.must_get(queue).headers == {"x-delivery-count": 1}
+    assert ch.must_get(queue).headers["x-delivery-count"] == 1
 
 
 @fact(178)
@@ -111,7 +111,7 @@ def test_fact_178_a_lost_channel_counts(bench: Bench) -> None:
     other.must_get(queue)
     other.close()
     ch.wait_ready(queue, 1)
-    assert ch.must_get(queue).headers == {"x-delivery-count": 1}
+    assert ch.must_get(queue).headers["x-delivery-count"] == 1
 
 
 @fact(221)
@@ -125,5 +125,5 @@ def test_fact_221_a_restart_goes_on_counting(memory_bench: Bench, clean: bool) -
     bench.advance(0.1)
     bench.broker.restart(clean=clean)
     ch = bench.channel()
-    assert ch.must_get(queue).headers == {"x-delivery-count": 2}
+    assert ch.must_get(queue).headers["x-delivery-count"] == 2
     assert ch.must_get(queue).headers == {}

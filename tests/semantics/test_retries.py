@@ -45,7 +45,7 @@ def test_each_wait_is_longer_until_the_message_is_a_dead_letter(memory_bench):
         ch.nack(message.tag)
         message = comes_after(bench, ch, queue, number)
         assert message.redelivered
-        assert message.headers == {"x-delivery-count": number}
+        assert message.headers == {"x-delivery-count": number, "x-acquired-count": number}
     ch.nack(message.tag)
     ch.wait_ready(dead, 1)
     assert ch.must_get(dead).headers["x-death"][0]["reason"] == "delivery_limit"
@@ -175,4 +175,4 @@ def test_a_restart_ends_the_waits_and_keeps_the_counts(memory_bench):
     bench.advance(0.1)
     bench.broker.restart(clean=False)
     ch = bench.channel()
-    assert ch.must_get(queue).headers == {"x-delivery-count": 1}
+    assert ch.must_get(queue).headers == {"x-delivery-count": 1, "x-acquired-count": 1}

@@ -143,3 +143,16 @@ def test_messages_without_an_id_need_room(bench):
     ch.send(Tx.Commit())
     ch.expect_channel_close(406, REFUSED)
     assert counts(bench, "out") == [0]
+
+
+@pytest.mark.parametrize(("keys", "fits"), [("aaa", False), ("abc", True), ("aba", True)])
+def test_blocked_messages_need_room_although_a_consumer_waits(bench, keys, fits):
+    ch = worker(bench, **{"x-max-length": 1, "x-group-header": "key"}, **REJECTS)
+    bench.channel().consume("out", "c")
+    publish(ch, *keys)
+    ch.send(Tx.Commit())
+    if fits:
+        ch.expect(Tx.CommitOk)
+    else:
+        ch.expect_channel_close(406, REFUSED)
+    assert counts(bench, "out") == [int(keys == "aba")]

@@ -182,7 +182,7 @@ def test_messages_that_are_not_meant_return_as_they_were(ch: Channel, house: Hou
         (b"1", False),
         (b"3", False),
     ]
-    assert found[0].properties.headers == {"x-delivery-count": 1}
+    assert found[0].properties.headers == {"x-delivery-count": 1, "x-acquired-count": 1}
     assert found[1].properties.headers is None
 
 
