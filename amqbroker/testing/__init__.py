@@ -13,7 +13,8 @@ They are what `amqbroker serve` starts, not imitations. Their data lies in tempo
 with them, unless `data_dir` is given. For pytest there is the fixture `amqp_broker`.
 """
 
-from amqbroker.testing.brokers import Broker, Message, broker
+from amqbroker.testing.brokers import Broker, broker
 from amqbroker.testing.clusters import Cluster, cluster
+from amqbroker.testing.inspection import Message, Totals
 
-__all__ = ["Broker", "Cluster", "Message", "broker", "cluster"]
+__all__ = ["Broker", "Cluster", "Message", "Totals", "broker", "cluster"]

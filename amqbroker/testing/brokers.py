@@ -4,45 +4,29 @@ from __future__ import annotations
 
 import os
 import shutil
-from base64 import b64decode
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, TypeVar, final
+from typing import Final, TypeVar, final
 from urllib.parse import quote
 
 from msgspec.structs import replace
 
 from amqbroker.config import Config, Listener, User, load
 from amqbroker.core.broker import Broker as Core
-from amqbroker.server.control import Rows
 from amqbroker.server.listeners import Address, Listeners
-from amqbroker.server.operations import MESSAGES_MAX
+from amqbroker.testing.inspection import Inspection, default_vhost
 from amqbroker.testing.life import Clocks, Life, temporary_folder
+from amqbroker.testing.quiescence import wait_for_input
 
 # Unless a test asks for the HTTP API.
 NO_MANAGEMENT: Final[dict[str, object]] = {"listeners": [], "metrics_listeners": []}
-BODY_BYTES_MAX: Final = 1 << 40
 
 AnyListener = TypeVar("AnyListener", bound=Listener)
 
 
 @final
-@dataclass(frozen=True, slots=True)
-class Message:
-    """A message that waits in a queue. `properties` has the names of the HTTP API, such as
-    `headers` and `delivery_mode`."""
-
-    body: bytes
-    exchange: str
-    routing_key: str
-    properties: dict[str, Any]
-    redelivered: bool
-
-
-@final
-class Broker:
+class Broker(Inspection):
     """A running broker: where clients find it, the configuration that it runs with, and what a test
     can do to it.
 
@@ -63,12 +47,12 @@ class Broker:
 
     @property
     def url(self) -> str:
-        """`amqp://user:password@host:port/`, with the first user and the default virtual host.
+        """`amqp://user:password@host:port/`, with the first user and the first virtual host.
 
         So Python's clients read it; to those of most other languages an empty path is an empty
         name: add `%2F`.
         """
-        return self.url_of()
+        return self.url_of(vhost=default_vhost(self.config))
 
     def url_of(self, user: str | None = None, vhost: str = "/") -> str:
         """The URL for one of the configured users (the first; that of `first_start` if there are
@@ -120,6 +104,7 @@ class Broker:
         """Set the broker's time of day forward: messages expire, and delayed ones arrive, as if so
         many seconds had passed. Connections do not notice."""
         life = self._running()
+        wait_for_input([life])
         life.outside.ahead_s += seconds
 
         async def go_on() -> None:
@@ -133,32 +118,6 @@ class Broker:
                 await runner.wait_durable(runner.node.broker.journal.position)
 
         life.run(go_on)
-
-    # What is there.
-
-    def queues(self, vhost: str = "/") -> dict[str, int]:
-        """The names of all queues, each with the number of its messages, also those that consumers
-        have not acknowledged."""
-        rows = self._ask("list_queues", columns=["name", "messages"], vhost=vhost)
-        return {row["name"]: row["messages"] for row in rows}
-
-    def messages(self, queue: str, vhost: str = "/") -> list[Message]:
-        """The first 10,000 messages that wait in a queue, the next one first. They stay there."""
-        rows = self._ask(
-            "peek", name=queue, vhost=vhost, count=MESSAGES_MAX, body_bytes_max=BODY_BYTES_MAX
-        )
-        return [_message(row) for row in rows]
-
-    def _ask(self, command: str, **arguments: object) -> list[dict[str, Any]]:
-        life = self._running()
-
-        async def ask() -> list[dict[str, Any]]:
-            assert life.outside.commands is not None
-            found = await life.outside.commands.run(command, arguments)
-            assert isinstance(found, Rows)
-            return [dict(zip(found.columns, row, strict=True)) for row in found.rows]
-
-        return life.run(ask)
 
     def _set_alarm(self, *, is_on: bool) -> None:
         life = self._running()
@@ -177,6 +136,9 @@ class Broker:
 
     # Its lives.
 
+    def _serving(self) -> list[Life]:
+        return [self._running()]
+
     def _running(self) -> Life:
         assert self._life is not None, "only a broker that `broker()` started can do this"
         return self._life
@@ -193,14 +155,6 @@ class Broker:
     def _end(self) -> None:
         self._running().begin_stop()
         self._running().end()
-
-
-def _message(row: dict[str, Any]) -> Message:
-    payload, is_text = row["payload"], row["payload_encoding"] == "string"
-    body = payload.encode() if is_text else b64decode(payload)
-    return Message(
-        body, row["exchange"], row["routing_key"], row["properties"], bool(row["redelivered"])
-    )
 
 
 def _with_addresses(config: Config, listeners: Listeners) -> Config:
@@ -242,8 +196,8 @@ def _http_addresses(listeners: Listeners, protocol: str) -> list[Address]:
 def broker(**settings: object) -> Iterator[Broker]:
     """Start a broker, and stop it when the block is left.
 
-    Settings are those of the configuration file, as plain values:
-    `broker(limits={"heartbeat_s": 1}, data_dir=str(tmp_path))`. Whoever names virtual hosts names
+    Settings are those of the configuration file, as plain values or paths:
+    `broker(limits={"heartbeat_s": 1}, data_dir=tmp_path)`. Whoever names virtual hosts names
     users with permissions there as well: the user `guest` may enter `/` only. Raises ConfigError
     for a wrong setting, StartError or DiskError if the broker cannot start.
     """
@@ -263,4 +217,13 @@ def configured(settings: Mapping[str, object]) -> Config:
     """The configuration of one more broker. Raises ConfigError."""
     environ = {"HOME": os.environ.get("HOME", "")}
     options = {"listeners": ["127.0.0.1:0"], "management": NO_MANAGEMENT, **settings}
-    return load(environ=environ, options=options)
+    return load(environ=environ, options={key: _plain(item) for key, item in options.items()})
+
+
+def _plain(value: object) -> object:
+    """Replace the paths in a setting with their text."""
+    if isinstance(value, Mapping):
+        return {key: _plain(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_plain(item) for item in value]
+    return os.fspath(value) if isinstance(value, os.PathLike) else value

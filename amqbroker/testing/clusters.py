@@ -17,6 +17,7 @@ from amqbroker.config import Config
 from amqbroker.server.peers import PeerAccess, Peers
 from amqbroker.server.runner import Runner
 from amqbroker.testing.brokers import Broker, configured
+from amqbroker.testing.inspection import Inspection
 from amqbroker.testing.life import STOP_TIMEOUT_S, Clocks, Life, temporary_folder
 
 # How long the nodes may take to become one cluster.
@@ -90,6 +91,18 @@ class _Node(Life):
         assert self._neighbours.links is not None
         return self._neighbours.links
 
+    def links_to_nodes(self) -> list[asyncio.Transport | None]:
+        """The sockets to the other nodes."""
+        return [connection.transport for connection in self.links.connections.values()]
+
+    def can_answer(self) -> bool:
+        """Whether it is neither paused nor cut off from the cluster."""
+        return self._pause is None and not self.call(self._is_cut_off)
+
+    def _is_cut_off(self) -> bool:
+        others = self.runner.node.broker.others
+        return others is None or others.is_cut_off()
+
     def reach(self, action: Callable[[], None]) -> None:
         """Do this in the node's thread, unless it stands still."""
         if self._pause is None:
@@ -136,7 +149,7 @@ async def _stand_still(until: Event) -> None:
 
 
 @final
-class Cluster:
+class Cluster(Inspection):
     """A running cluster. Nodes are numbered from 0, and keep their addresses and their data.
 
     `urls` has one for each, as `Broker.url` has it.
@@ -182,6 +195,12 @@ class Cluster:
             life.reach(life.links.heal)
         self._is_whole = True
         self._meet()
+
+    def _serving(self) -> list[Life]:
+        lives: list[Life] = [life for life in self._lives.values() if life.can_answer()]
+        if not lives:
+            raise RuntimeError("no node can answer: all are stopped, paused or cut off")
+        return lives
 
     def _begin(self, node: int, clock_ahead_s: float = 0.0) -> _Node:
         outside = _Outside(self._shelf, clock_ahead_s)
@@ -239,11 +258,15 @@ def _settings_of(
     stack: ExitStack, number: int, settings: Mapping[str, object]
 ) -> dict[str, object]:
     """The settings of one node, whose folder goes with the stack."""
+    section = settings.get("cluster", {})
+    if not isinstance(section, Mapping):
+        raise TypeError(f"the setting cluster is a mapping, not {section!r}")
     return {
         **settings,
         "data_dir": stack.enter_context(temporary_folder()),
         "cluster": {
             "name": "testing",
+            **section,
             "node": f"node-{number}",
             "bind": "127.0.0.1:0",
             "secret": SECRET,

@@ -103,6 +103,10 @@ class Life:
         assert self.outside.runner is not None
         return self.outside.runner
 
+    def links_to_nodes(self) -> list[asyncio.Transport | None]:
+        """The sockets to the other nodes of a cluster."""
+        return []
+
     def call(self, action: Callable[[], T]) -> T:
         """Do this in the broker's thread."""
         return self._portal.call(action)

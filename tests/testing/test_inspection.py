@@ -1,0 +1,58 @@
+"""A test sees the queues of a broker or a cluster, and their messages in each state."""
+
+from pathlib import Path
+
+import pika
+import pytest
+from pamqp.commands import Basic
+
+from amqbroker.testing import broker, cluster
+
+
+def test_each_state_has_its_messages_and_totals(running, ch):
+    retries = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 600_000}
+    ch.declare_queue("states", durable=True, arguments={"x-group-header": "key", **retries})
+    bodies = {"delayed": "a", "blocked": "a", "unacknowledged": "b", "ready": "c"}
+    for body, key in bodies.items():
+        ch.publish(body.encode(), key="states", properties=Basic.Properties(headers={"key": key}))
+    first = ch.must_get("states")
+    ch.must_get("states")
+    ch.nack(first.tag)
+    totals = running.states("states")
+    assert {state: (each.count, each.body_bytes) for state, each in totals.items()} == {
+        **{state: (1, len(state)) for state in bodies},
+        "dead_lettering": (0, 0),
+    }
+    for state in bodies:
+        assert [each.body for each in running.messages("states", state=state)] == [state.encode()]
+    assert [each.body for each in running.messages("states")] == [b"blocked", b"ready"]
+    assert running.blocked_groups("states") == {"a": 1}
+    with pytest.raises(ValueError, match="state is one of ready, "):
+        running.messages("states", state="waiting")
+
+
+def test_a_cluster_answers_without_its_first_node_and_takes_cluster_settings():
+    with cluster(cluster={"copies": 3}) as nodes:
+        with pika.BlockingConnection(pika.URLParameters(nodes.urls[0])) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.queue_declare("jobs", durable=True)
+            channel.basic_publish("", "jobs", b"job", pika.BasicProperties(delivery_mode=2))
+        nodes.stop(0)
+        assert [each.body for each in nodes.messages("jobs")] == [b"job"]
+        assert nodes.queues() == {"jobs": 1}
+
+
+def test_the_virtual_host_of_the_first_start_is_the_default():
+    with broker(first_start={"user": "ann", "password": "secret", "vhost": "orders"}) as amqp:
+        with pika.BlockingConnection(pika.URLParameters(amqp.url)) as connection:
+            connection.channel().queue_declare("jobs")
+        assert amqp.queues() == amqp.queues("orders") == {"jobs": 0}
+
+
+def test_paths_may_be_path_objects(tmp_path):
+    file = tmp_path / "definitions.json"
+    file.write_text('{"vhosts": [{"name": "/"}], "queues": [{"name": "q", "vhost": "/"}]}')
+    with broker(data_dir=tmp_path / "data", definitions={"file": file}) as amqp:
+        assert Path(amqp.config.data_dir) == tmp_path / "data"
+        assert amqp.queues() == {"q": 0}

@@ -1,0 +1,21 @@
+"""A test sees all that its clients have sent, without waiting for confirms."""
+
+import pytest
+from pamqp.commands import Basic
+
+QUORUM = {"x-queue-type": "quorum"}
+
+
+@pytest.mark.parametrize(
+    ("name", "arguments"),
+    [("plain", {}), ("quorum", QUORUM), ("unique", {"x-message-deduplication": True})],
+)
+def test_all_publishes_that_were_sent_are_seen(running, ch, name, arguments):
+    """They are more than the broker reads in one turn, and nobody waits for a confirm."""
+    ch.declare_queue(name, durable=True, arguments=arguments)
+    with ch.peer.one_write():
+        for _ in range(200):
+            ch.publish(bytes(5000), key=name)
+    assert running.queues()[name] == 200
+    ch.publish(b"last", key=name, properties=Basic.Properties(delivery_mode=2))
+    assert running.messages(name)[-1].body == b"last"
