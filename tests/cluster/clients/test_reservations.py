@@ -1,9 +1,10 @@
 """Clients keep their messages and their places as consumers while a link is reset."""
 
 import pytest
-from pamqp.commands import Basic
+from pamqp.commands import Basic, Channel
 
 from amqbroker.cluster.membership.election import CUT_OFF_S
+from amqbroker.management.policies import set_policy
 from tests.cluster import at_rest
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_mirrored import QUORUM
@@ -170,3 +171,51 @@ def test_a_queue_can_be_deleted_while_a_link_is_down():
     assert first.expect(Basic.Cancel)
     assert second.expect(Basic.Cancel)
     at_rest.check_nothing_is_under_way(cluster)
+
+
+def test_an_exclusive_consumer_keeps_its_auto_delete_queue():
+    cluster = MemoryCluster()
+    set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
+    leading, ch = channel(cluster, "b"), channel(cluster, "c")
+    leading.declare_queue("q", durable=True, auto_delete=True)
+    ch.call(Basic.Consume(queue="q", consumer_tag="t", exclusive=True), Basic.ConsumeOk)
+    cluster.cuts = {frozenset("bc")}
+    cluster.advance(0.5)
+    rival = channel(cluster, "b")
+    rival.send(Basic.Consume(queue="q"))
+    assert rival.expect(Channel.Close).reply_code == 403
+    reset_link(cluster)
+    leading.publish(b"m", key="q")
+    ch.expect_delivery(b"m")
+    cluster.nodes["c"].stop()
+    cluster.advance(1.0)
+    assert not leading.queue_exists("q")
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_consumers_are_not_forgotten_by_a_leader_that_never_began_to_serve(is_deleted):
+    """It still waits for the claims of `d` when it is cut off, or the queue is deleted."""
+    cluster = MemoryCluster("abcd")
+    channel(cluster, "b").declare_queue("q", durable=True, arguments=QUORUM | GROUPS)
+    cluster.advance(1.0)
+    consumers = [channel(cluster, node) for node in "bc"]
+    for ch in consumers:
+        ch.qos(1)
+        ch.consume("q")
+    cluster.late = {("d", "b")}
+    handovers = broker(cluster, "a").others.handovers
+    handovers.move(queue(cluster, "a"), "b")
+    cluster.advance(0.5)
+    assert broker(cluster, "b").others.new_leader.starting
+    if is_deleted:
+        home = broker(cluster, "a")
+        home.delete_queue(home.vhosts["/"], queue(cluster, "a"))
+    else:
+        cluster.cuts = {frozenset(("b", other)) for other in "acd"}
+    cluster.advance(0.5 if is_deleted else 6.0)
+    cluster.late, cluster.cuts = set(), set()
+    cluster.advance(2.0)
+    for _ in consumers:
+        channel(cluster, "a").publish(b"m", key="q")
+    for ch in consumers:
+        assert ch.expect(Basic.Cancel) if is_deleted else ch.expect_delivery(b"m")
