@@ -70,6 +70,13 @@ def with_alarm_limit(config: Config, section: str, key: str, limit: str) -> Conf
     return changed
 
 
+def with_channel_max(config: Config, count: int) -> Config:
+    """The same, with another `limits.channel_max`. Raises ConfigError."""
+    changed = _with(config, load(options={"limits": {"channel_max": count}}), "limits.channel_max")
+    assert isinstance(changed, Config)
+    return changed
+
+
 def with_data_dir(config: Config, data_dir: str) -> Config:
     """The same, on another data folder."""
     return msgspec.structs.replace(config, data_dir=data_dir)

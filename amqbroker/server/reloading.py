@@ -18,13 +18,14 @@ from amqbroker.config.changes import (
     NEEDS_RESTART,
     changed_settings,
     taken_over,
+    with_channel_max,
     with_log_level,
 )
 from amqbroker.core.configured import differences
 from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError
 from amqbroker.server import logs
 from amqbroker.server.alarm_limits import apply_limits
-from amqbroker.server.control import Arguments, Commands, Parameter, Result
+from amqbroker.server.control import NUMBER, Arguments, Commands, Parameter, Result
 from amqbroker.server.guest import warn_of_guest
 from amqbroker.server.listeners import Listeners
 from amqbroker.server.rule_operations import BAD_DATA
@@ -51,6 +52,7 @@ class Reloading:
         self._commands = commands
         commands.add("reload", self.reload_command)
         commands.add("set_log_level", self.set_log_level, Parameter("level"))
+        commands.add("set_channel_max", self.set_channel_max, Parameter("count", NUMBER))
 
     def hang_up(self) -> None:
         """SIGHUP: what was done is in the log."""
@@ -120,6 +122,18 @@ class Reloading:
         position = runner.node.reconfigure(config, runner.now)
         runner.end_turn()
         return position
+
+    async def set_channel_max(self, arguments: Arguments) -> Result:
+        """Offer new connections another channel limit, until the next start or reload."""
+        count, node = arguments.number("count"), self._runner.node
+        try:
+            config = with_channel_max(node.broker.config, count)
+        except ConfigError as error:
+            raise ManagementError(BAD_ARGUMENT, error.problems[0].text) from None
+        node.reconfigure(config, self._runner.now)
+        self._runner.end_turn()
+        logger.info("limits.channel_max is %d by command, until the next start or reload", count)
+        return {}
 
     async def set_log_level(self, arguments: Arguments) -> Result:
         """Log more or less, until the next start or reload."""

@@ -1,6 +1,7 @@
-"""`rabbitmqctl eval` for the expressions that Puppet's module for RabbitMQ checks passwords with.
+"""`rabbitmqctl eval` for the expressions that known tools send.
 
-There is no Erlang here to evaluate anything else.
+Puppet's module checks passwords. The tests of RabbitMQ's Java client raise and clear alarms and
+change the channel limit. There is no Erlang here to evaluate anything else.
 """
 
 from __future__ import annotations
@@ -22,12 +23,27 @@ PASSWORD_CHECKS: Final = (
         r'\s*\[\{password,\s*<<"(.*)">>\}\]\s*\)\.\s*'
     ),
 )
+# These match an expression without its white space.
+SET_ALARM: Final = re.compile(
+    r"rabbit_alarm:set_alarm\(\{\{resource_limit,(memory|disk),node\(\)\},\[\]\}\)\."
+)
+CLEAR_ALARM: Final = re.compile(
+    r"rabbit_alarm:clear_alarm\(\{resource_limit,(memory|disk),node\(\)\}\)\."
+)
+SET_CHANNEL_MAX: Final = re.compile(r"application:set_env\(rabbit,channel_max,([0-9]{1,20})\)\.")
 
 
 def _eval(_call: Call, expression: str) -> str:
     for pattern in PASSWORD_CHECKS:
         if found := pattern.fullmatch(expression):
             return _check_password(found[1], found[2])
+    compact = re.sub(r"\s*([(){}\[\],.:])\s*", r"\1", expression.strip())
+    if found := SET_ALARM.fullmatch(compact) or CLEAR_ALARM.fullmatch(compact):
+        ask("set_alarm", resource=found[1], on=found.re is SET_ALARM)
+        return "ok"
+    if found := SET_CHANNEL_MAX.fullmatch(compact):
+        ask("set_channel_max", count=int(found[1]))
+        return "ok"
     raise ToolError(EXIT_UNAVAILABLE, "there is no Erlang here to evaluate this")
 
 
@@ -43,5 +59,7 @@ def _check_password(name: str, password: str) -> str:
 
 
 EVALUATION: Final = (
-    Command("eval", "Check a password as Puppet does.", "", _eval, *arguments("expression")),
+    Command(
+        "eval", "Evaluate one of a few known expressions.", "", _eval, *arguments("expression")
+    ),
 )

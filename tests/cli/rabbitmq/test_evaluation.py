@@ -1,10 +1,14 @@
-"""The expressions that Puppet gives to `rabbitmqctl eval`."""
+"""The expressions that Puppet and the Java client's tests give to `rabbitmqctl eval`."""
 
 from __future__ import annotations
 
+from pathlib import Path
+
+import pika
 import pytest
 
-from amqbroker.testing import Broker
+from amqbroker.cli.client import ControlClient
+from amqbroker.testing import Broker, broker
 from tests.cli.rabbitmq.commands import invoke
 
 
@@ -31,3 +35,35 @@ def test_there_is_no_erlang(running: Broker) -> None:
         69,
         "Error:\nthere is no Erlang here to evaluate this\n",
     )
+
+
+def test_alarms_are_raised_and_cleared_one_by_one() -> None:
+    raising = "rabbit_alarm:set_alarm({{resource_limit, %s, node()}, []})."
+    clearing = "rabbit_alarm:clear_alarm({resource_limit, %s, node()})."
+    with broker() as own, ControlClient(Path(own.config.data_dir)) as control:
+        for expression, alarm in (
+            (raising % "memory", "low on memory"),
+            (raising % "disk", "low on memory & disk"),
+            (raising % "disk", "low on memory & disk"),
+            (clearing % "memory", "low on disk"),
+            (clearing % "disk", ""),
+        ):
+            assert invoke(own, "eval", expression).stdout == "ok\n"
+            assert (control.ask("status", {})["result"]["alarm"] or "") == alarm
+        assert invoke(own, "eval", raising % "luck").exit_code == 69
+        refusal = control.ask("set_alarm", {"resource": "luck", "on": True})["error"]
+        assert refusal["text"] == "no resource 'luck': use memory or disk"
+
+
+def test_new_connections_get_another_channel_limit() -> None:
+    expression = "application:set_env(rabbit, channel_max, %d)."
+    with broker() as own:
+        assert invoke(own, "eval", expression % 2).stdout == "ok\n"
+        refusal = invoke(own, "eval", expression % 65_536)
+        assert refusal.exit_code != 0
+        assert "channel_max" in refusal.stderr
+        with pika.BlockingConnection(pika.URLParameters(own.url)) as connection:
+            connection.channel()
+            connection.channel()
+            with pytest.raises(pika.exceptions.NoFreeChannels):
+                connection.channel()
