@@ -84,6 +84,7 @@ check: $(DEV)/.ready
 	$(DEV)/bin/ruff format --check .
 	$(DEV)/bin/ruff check --output-format=concise .
 	$(DEV)/bin/mypy
+	$(DEV)/bin/mypy --platform darwin --cache-dir .mypy_cache/darwin
 	$(DEV)/bin/python -m pytest -q tests/test_floors.py tests/test_docstrings.py tests/test_documents.py
 
 compile: $(DEV)/.ready

@@ -27,6 +27,7 @@ from amqbroker.cli.client import (
 from amqbroker.cli.common import fail, shown_count
 from amqbroker.cli.control import settings_rows, status_rows
 from amqbroker.cli.ctl_lists import LIST_COMMANDS
+from amqbroker.cli.failed_start import FailedStart
 from amqbroker.cli.health import ask_healthy, is_reachable
 from amqbroker.cli.output import Row, output_options, say, show_rows, wants_json
 from amqbroker.hidden import without_secrets
@@ -46,12 +47,16 @@ def await_startup() -> None:
 
 
 def wait_for_startup() -> None:
-    """Until the broker serves. Raises BrokerError if it does not in time, or start_app failed."""
+    """Until the broker serves. Raises BrokerError if it does not in time, or its start failed."""
     folder, wait_s = data_dir(), timeout_or(WAIT_S)
     end = time.monotonic() + wait_s
+    failed_start = FailedStart(folder, time.time())
     while not (said := greeting(folder)) or not said.get("running", True):
         if said.get("failure"):
             raise BrokerError("failed", EXIT_SOFTWARE, str(said["failure"]))
+        if not said and failed_start.is_seen(time.time()):
+            text = f"the broker on the data folder {folder} has exited: see its log"
+            raise BrokerError("failed", EXIT_SOFTWARE, text)
         if time.monotonic() >= end:
             text = f"no broker serves on the data folder {folder} after {wait_s:g} s"
             raise BrokerError("timeout", EXIT_TIMEOUT, text)

@@ -12,8 +12,11 @@ import gc
 import io
 import logging
 import os
+import signal
 import sys
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn
@@ -119,6 +122,28 @@ def _check_bind(
     return addresses
 
 
+def _exit_on_signal(number: int, _frame: object) -> NoReturn:
+    """End a broker that has served nobody yet. Recovery may be interrupted at any point."""
+    name = signal.Signals(number).name
+    logging.getLogger("amqbroker").info("the broker stops on %s during its start", name)
+    os._exit(0)
+
+
+@contextmanager
+def _signals_of_the_start() -> Iterator[None]:
+    """Handle signals until the event loop does. The first process of a container never gets a
+    signal for which it has no handler, and any other process would die of SIGHUP."""
+    before = {}
+    if threading.current_thread() is threading.main_thread():
+        before[signal.SIGTERM] = signal.signal(signal.SIGTERM, _exit_on_signal)
+        before[signal.SIGHUP] = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
+
+
 @click.group(
     cls=_MainGroup,
     context_settings={"help_option_names": ["-h", "--help"]},
@@ -168,6 +193,7 @@ def main() -> None:
     type=click.Choice(["debug", "info", "warning", "error"], case_sensitive=False),
     help="Log this and what is worse.",
 )
+@_signals_of_the_start()
 def serve(
     config_file: str | None,
     bind: tuple[str, ...],

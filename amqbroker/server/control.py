@@ -335,16 +335,14 @@ class ControlServer:
         with suppress(FileNotFoundError):
             (self._folder / SOCKET_NAME).unlink()
         listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        # From its first moment on it is for nobody else.
-        mask = os.umask(0o177)
         try:
             with socket_address(self._folder) as address:
                 listening.bind(address)
+                # Nobody can connect before listen().
+                os.chmod(address, 0o600)
         except OSError:
             listening.close()
             raise
-        finally:
-            os.umask(mask)
         return listening
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -14,8 +14,9 @@ from typing import Final
 from amqbroker.store.disk import SOCKET_NAME
 
 CONTROL_VERSION: Final = 1
-# What the address of a Unix socket holds.
-ADDRESS_BYTES_MAX: Final = 107
+# The longest address of a Unix socket on macOS; Linux allows 107 bytes.
+ADDRESS_BYTES_MAX: Final = 103
+DESCRIPTORS: Final = Path("/proc/self/fd")
 
 
 @contextmanager
@@ -25,8 +26,16 @@ def socket_address(folder: Path) -> Iterator[str]:
     if len(os.fsencode(path)) <= ADDRESS_BYTES_MAX:
         yield path
         return
+    if not DESCRIPTORS.is_dir():
+        from tempfile import TemporaryDirectory
+
+        with TemporaryDirectory() as private:
+            link = Path(private, "data")
+            link.symlink_to(folder.absolute())
+            yield str(link / SOCKET_NAME)
+        return
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        yield f"/proc/self/fd/{descriptor}/{SOCKET_NAME}"
+        yield f"{DESCRIPTORS}/{descriptor}/{SOCKET_NAME}"
     finally:
         os.close(descriptor)

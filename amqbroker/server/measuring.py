@@ -49,8 +49,20 @@ def resident_bytes() -> int | None:
     try:
         pages = int(STATM.read_text(encoding="ascii").split()[1])
     except (OSError, ValueError, IndexError):
-        return None
+        return _resident_bytes_without_proc()
     return pages * os.sysconf("SC_PAGE_SIZE")
+
+
+def _resident_bytes_without_proc() -> int | None:
+    """Ask psutil, which is a dependency only on macOS."""
+    try:
+        import psutil
+    except ImportError:
+        return None
+    try:
+        return int(psutil.Process().memory_info().rss)
+    except (OSError, psutil.Error):
+        return None
 
 
 def machine_memory_bytes(cgroup: Path = CGROUP, root: Path = CGROUP_ROOT) -> int:

@@ -12,8 +12,10 @@ import gc
 import logging
 import resource
 import signal
+import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
@@ -49,6 +51,7 @@ from amqbroker.server.operations import Operations
 from amqbroker.server.reloading import Reloading, Reread
 from amqbroker.server.rule_operations import RuleOperations
 from amqbroker.server.runner import Runner
+from amqbroker.server.service_manager import notify_ready
 from amqbroker.server.stalled import Stalled
 from amqbroker.server.statistics import Statistics
 from amqbroker.server.tasks import start
@@ -64,6 +67,8 @@ CLOSE_TIMEOUT_S: Final = 3.0
 DRAIN_TIMEOUT_S: Final = 10.0
 # What a broker has open before anybody connects, and some more.
 FILES_MIN: Final = 32
+# OPEN_MAX of macOS, which accepts this soft limit even if it refuses the hard one.
+FILES_PORTABLE: Final = 10_240
 
 OUTSIDE: Final = Outside()
 
@@ -119,6 +124,7 @@ async def _serve_until_signal(config: Config, reread: Reread | None) -> None:
 
     def ready(_listeners: Listeners) -> None:
         application.serves()
+        notify_ready()
         # Nor need any collection look through it later.
         gc.freeze()
         gc.enable()
@@ -348,5 +354,9 @@ def raise_file_limit() -> None:
             f"the broker may open {hard} files only, and needs {FILES_MIN} and one more for each "
             "connection: let it have more (ulimit -n, LimitNOFILE=)"
         )
-    if soft < hard:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    is_finite = 0 <= hard < sys.maxsize
+    for wanted in (hard, min(hard, FILES_PORTABLE)) if is_finite else (FILES_PORTABLE,):
+        with suppress(ValueError, OSError):
+            if 0 <= soft < wanted:
+                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            return

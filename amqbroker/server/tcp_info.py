@@ -55,11 +55,11 @@ def has_unsent(transport: asyncio.Transport) -> bool:
 
 
 def _info(transport: asyncio.Transport) -> bytes:
-    if sys.platform != "linux":
-        return b""
-    known: bytes = transport.get_extra_info("socket").getsockopt(
-        socket.IPPROTO_TCP, socket.TCP_INFO, INFO_SIZE
-    )
+    known = b""
+    if sys.platform == "linux":
+        known = transport.get_extra_info("socket").getsockopt(
+            socket.IPPROTO_TCP, socket.TCP_INFO, INFO_SIZE
+        )
     return known if len(known) == INFO_SIZE else b""
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import sys
 from pathlib import Path
 
 import pytest
@@ -36,6 +37,7 @@ def test_resident_memory_is_what_the_system_says(monkeypatch: pytest.MonkeyPatch
     assert resident is not None
     assert 1024 * 1024 < resident < 8 * GIB
     monkeypatch.setattr(measuring, "STATM", Path("/nowhere"))
+    monkeypatch.setitem(sys.modules, "psutil", None)
     assert resident_bytes() is None
 
 

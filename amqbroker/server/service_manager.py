@@ -1,0 +1,24 @@
+"""Tells systemd that the broker is ready, for units of `Type=notify`. Source: sd_notify(3)."""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+
+logger = logging.getLogger("amqbroker")
+
+
+def notify_ready() -> None:
+    """Send READY=1 to the socket that NOTIFY_SOCKET names, if it is set. A failure is logged."""
+    name = os.environ.get("NOTIFY_SOCKET")
+    if not name:
+        return
+    # `@` stands for the abstract namespace.
+    address = "\0" + name[1:] if name.startswith("@") else name
+    try:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+            sender.setblocking(False)
+            sender.sendto(b"READY=1", address)
+    except OSError as error:
+        logger.warning("cannot report readiness to NOTIFY_SOCKET %s: %s", name, error)

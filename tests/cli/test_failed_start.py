@@ -1,0 +1,53 @@
+"""A wait for the broker ends when the broker does."""
+
+import os
+import socket
+
+import pytest
+from click.testing import CliRunner
+
+from amqbroker import cli
+from amqbroker.cli import failed_start
+from amqbroker.cli.failed_start import LOOK_S, RECENT_S, FailedStart
+from amqbroker.server.startup import StartError
+from amqbroker.store.files import FolderLock
+from amqbroker.testing import broker
+
+BEGAN = 1000.0
+
+
+def start(folder, at):
+    lock = FolderLock(folder)
+    os.utime(folder / "lock", (at, at))
+    return lock
+
+
+def looks(watch, *numbers):
+    return [watch.is_seen(BEGAN + number * LOOK_S) for number in numbers]
+
+
+def test_a_start_that_still_runs_is_awaited(tmp_path):
+    watch = FailedStart(tmp_path, BEGAN)
+    assert looks(watch, 1, 2) == [False, False]
+    lock = start(tmp_path, BEGAN + 1)
+    assert looks(watch, 3, 4) == [False, False]
+    lock.release()
+    assert looks(watch, 5, 5.5, 6) == [False, False, True]
+
+
+def test_an_earlier_run_does_not_count(tmp_path):
+    start(tmp_path, BEGAN - RECENT_S - 1).release()
+    assert looks(FailedStart(tmp_path, BEGAN), 1, 2, 3) == [False] * 3
+
+
+def test_await_startup_fails_after_a_failed_start(tmp_path, monkeypatch):
+    monkeypatch.setattr(failed_start, "LOOK_S", 0.0)
+    monkeypatch.setattr(failed_start, "RECENT_S", 60.0)
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        address = f"127.0.0.1:{taken.getsockname()[1]}"
+        with pytest.raises(StartError), broker(data_dir=str(tmp_path), listeners=[address]):
+            pass
+    words = ["ctl", "await_startup", "--data-dir", str(tmp_path), "--timeout", "5"]
+    result = CliRunner().invoke(cli.main, words)
+    assert result.exit_code == 70
+    assert "has exited: see its log" in result.stderr
