@@ -9,7 +9,7 @@
 # AMQBROKER_LIMITS_HEARTBEAT_S=30 or AMQBROKER_DATA_DIR=/srv/amqbroker. Write lists with commas
 # (AMQBROKER_LISTENERS=0.0.0.0:5672,[::]:5672) or as YAML (AMQBROKER_LOOPBACK_USERS='[]'), and users, vhosts and extra properties
 # as YAML (AMQBROKER_VHOSTS='[{name: /}, {name: test}]'). Options of the command line override both. The log names AMQBROKER_
-# variables that are not settings.
+# variables that are not settings. AMQBROKER_DEFAULT_<SECTION>_<KEY> changes only a default, so the file overrides it.
 #
 # Sizes are in bytes, or have a unit: k, M, G, kB, MB, GB (powers of 1000), Ki, Mi, Gi, KiB, MiB, GiB (powers of 1024).
 # Paths may begin with ~, the home folder. Relative paths start at the folder in which the broker was started.

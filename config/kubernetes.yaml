@@ -44,8 +44,8 @@ spec:
     metadata:
       labels: {app: amqbroker}
     spec:
-      # Time for `drain` and for the stop.
-      terminationGracePeriodSeconds: 60
+      # Time for `drain`, which may wait for replicas to catch up, and for the stop.
+      terminationGracePeriodSeconds: 330
       securityContext: {runAsNonRoot: true, runAsUser: 5672, runAsGroup: 5672, fsGroup: 5672}
       affinity:
         podAntiAffinity:
@@ -67,8 +67,8 @@ spec:
               valueFrom: {secretKeyRef: {name: amqbroker, key: cluster}}
             - name: AMQBROKER_CLUSTER_ZOOKEEPER_HOSTS
               value: "zookeeper-0.zookeeper,zookeeper-1.zookeeper,zookeeper-2.zookeeper"
-            # Durable classic queues are on two nodes, quorum queues on three.
-            - {name: AMQBROKER_CLUSTER_COPIES, value: "2"}
+            # Durable classic queues are on all three nodes, like quorum queues. A confirm needs two disks.
+            - {name: AMQBROKER_CLUSTER_COPIES, value: "3"}
             - {name: AMQBROKER_MANAGEMENT_LISTENERS, value: "0.0.0.0:15672"}
             - {name: AMQBROKER_MANAGEMENT_METRICS_LISTENERS, value: "0.0.0.0:15692"}
             - name: AMQBROKER_FIRST_START_USER
@@ -80,14 +80,21 @@ spec:
             - {name: http, containerPort: 15672}
             - {name: metrics, containerPort: 15692}
             - {name: cluster, containerPort: 25672}
-          # A node that joins or is drained refuses connections.
+          # Nothing answers while the node reads its data directory. It has ten minutes for that.
+          startupProbe:
+            httpGet: {path: /health/live, port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 300
+          # Fails while the node joins, catches up, is drained or is cut off. A rolling update waits for it.
           readinessProbe:
-            tcpSocket: {port: amqp}
+            httpGet: {path: /health/ready, port: metrics}
             periodSeconds: 5
-          # A node that joins answers, too. It must not be killed for that.
+            timeoutSeconds: 5
+            failureThreshold: 2
+          # Fails only if the node hangs or its journal has failed.
           livenessProbe:
-            exec: {command: [amqbroker, ctl, ping]}
-            initialDelaySeconds: 30
+            httpGet: {path: /health/live, port: metrics}
             periodSeconds: 30
             timeoutSeconds: 10
           lifecycle:
@@ -161,6 +168,10 @@ spec:
                 server.1=zookeeper-0.zookeeper:2888:3888;2181
                 server.2=zookeeper-1.zookeeper:2888:3888;2181
                 server.3=zookeeper-2.zookeeper:2888:3888;2181
+            # The image's default, /datalog, is not on the volume.
+            - {name: ZOO_DATA_LOG_DIR, value: /data/datalog}
+            # Old logs and snapshots are deleted every hour, or they would fill the volume.
+            - {name: ZOO_AUTOPURGE_PURGEINTERVAL, value: "1"}
             # A new leader is chosen within seconds.
             - {name: ZOO_TICK_TIME, value: "1000"}
             - {name: ZOO_INIT_LIMIT, value: "10"}
@@ -169,8 +180,11 @@ spec:
             - {name: client, containerPort: 2181}
             - {name: follower, containerPort: 2888}
             - {name: election, containerPort: 3888}
+          # The port is open before the server has joined the quorum; only then does it report a mode.
           readinessProbe:
-            tcpSocket: {port: client}
+            exec:
+              command: [bash, -c, 'exec 3<>/dev/tcp/127.0.0.1/2181 && echo srvr >&3 && grep -q ^Mode: <&3']
+            timeoutSeconds: 5
           resources:
             requests: {cpu: 100m, memory: 512Mi}
             limits: {memory: 512Mi}

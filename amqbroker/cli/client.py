@@ -46,6 +46,8 @@ EXIT_CODES: Final[dict[str, int]] = {
 
 # How long a broker has for a look at itself; it may be in the middle of a long turn.
 ANSWER_TIMEOUT_S: Final = 30.0
+# A drain waits for replicas and for new leaders (server/maintenance.py).
+DRAIN_TIMEOUT_S: Final = 300.0
 # Suggestions of a shell are not worth waiting for.
 COMPLETION_TIMEOUT_S: Final = 1.0
 # What a socket takes is 2^31 ms; `--timeout infinity` is as good as that.
@@ -202,7 +204,7 @@ def timeout_or(default: Seconds) -> Seconds | float:
 
 def ask(command: str, **arguments: object) -> Answer:
     """The result of one command. Raises BrokerError."""
-    return _ask(command, arguments, ANSWER_TIMEOUT_S)
+    return _ask(command, arguments, DRAIN_TIMEOUT_S if command == "drain" else ANSWER_TIMEOUT_S)
 
 
 def ask_rows(command: str, **arguments: object) -> tuple[list[str], list[Row]]:

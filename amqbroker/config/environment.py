@@ -2,6 +2,8 @@
 
 `AMQBROKER_<SECTION>_<KEY>` for keys in a section, `AMQBROKER_<KEY>` for the others. The variables
 by which RabbitMQ's container image names the first user and virtual host are read, too.
+
+`AMQBROKER_DEFAULT_<SECTION>_<KEY>` changes only the default, so the file overrides it.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from amqbroker.config.model import Amount, Config, Listener, shape_of
 from amqbroker.config.tree import Leaf, Problem, Sequence, Table, Tree, merged
 
 PREFIX: Final = "AMQBROKER_"
+DEFAULT_PREFIX: Final = "AMQBROKER_DEFAULT_"
 RABBITMQ_PREFIX: Final = "RABBITMQ_DEFAULT_"
 RABBITMQ_USER: Final = "RABBITMQ_DEFAULT_USER"
 RABBITMQ_VARIABLES: Final[dict[str, tuple[str, ...]]] = {
@@ -40,13 +43,15 @@ def environment_variables() -> dict[str, tuple[str, ...]]:
     return {name: path for name, (path, _) in _known().items()}
 
 
-def from_environment(environ: Mapping[str, str], problems: list[Problem]) -> Tree:
+def from_environment(
+    environ: Mapping[str, str], problems: list[Problem], prefix: str = PREFIX, where: str = ""
+) -> Tree:
     """The tree of all variables that are settings. Empty ones count as if they were not there, and
     unknown ones may be another program's."""
-    known = _known()
-    tree: Tree = Table("")
+    known = _known(prefix)
+    tree: Tree = Table(where)
     for name, value in environ.items():
-        if not name.startswith(PREFIX) or not value:
+        if not name.startswith(prefix) or not value:
             continue
         if name not in known:
             continue
@@ -71,7 +76,7 @@ def from_rabbitmq(environ: Mapping[str, str], where: str) -> Tree:
 
 def unknown_variables(environ: Mapping[str, str]) -> list[Problem]:
     """Variables that look like settings and have no effect. They may be another program's."""
-    known = list(_known())
+    known = [*_known(), *_known(DEFAULT_PREFIX)]
     return [
         Problem(name, f"unknown variable: it has no effect{_mistake_in(name, known)}")
         for name, value in environ.items()
@@ -82,10 +87,10 @@ def unknown_variables(environ: Mapping[str, str]) -> list[Problem]:
     ]
 
 
-def _known() -> dict[str, tuple[tuple[str, ...], inspect.Type]]:
+def _known(prefix: str = PREFIX) -> dict[str, tuple[tuple[str, ...], inspect.Type]]:
     """The path and the type of each setting, by the name of its variable."""
     return {
-        PREFIX + "_".join(path).upper(): (path, kind) for path, kind in _keys(shape_of(Config), ())
+        prefix + "_".join(path).upper(): (path, kind) for path, kind in _keys(shape_of(Config), ())
     }
 
 

@@ -1,9 +1,11 @@
 """Makes a `Config` of a text, or finds all its problems at once.
 
-Later sources win: the defaults, RabbitMQ's variables, the file, the environment
-(`AMQBROKER_<SECTION>_<KEY>`), the options. The types in `model` drive everything: which keys there
-are, what a value may be, what an environment variable is called. What a type cannot say (regular
-expressions, names used twice) is checked at the end of this module.
+Later sources win: the defaults, `AMQBROKER_DEFAULT_` and RabbitMQ's variables, the file, the
+environment (`AMQBROKER_<SECTION>_<KEY>`), the options.
+
+The types in `model` drive everything: which keys there are, what a value may be, what an
+environment variable is called. What a type cannot say (regular expressions, names used twice) is
+checked at the end of this module.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from msgspec import inspect, structs
 
 from amqbroker.config.addresses import overlap, parse_listener
 from amqbroker.config.clusters import cluster_problems
-from amqbroker.config.environment import from_environment, from_rabbitmq
+from amqbroker.config.environment import DEFAULT_PREFIX, from_environment, from_rabbitmq
 from amqbroker.config.hashes import check_hash
 from amqbroker.config.model import (
     DEFAULT_VHOST,
@@ -136,6 +138,7 @@ def _tree(
 ) -> Tree:
     tree: Tree = _from_yaml(text, source, problems) or Table(source)
     tree = merged(from_rabbitmq(environ, tree.where), tree)
+    tree = merged(from_environment(environ, problems, DEFAULT_PREFIX, tree.where), tree)
     tree = merged(tree, from_environment(environ, problems))
     return merged(tree, from_options(options, "option")) if options else tree
 

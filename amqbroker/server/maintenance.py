@@ -12,6 +12,7 @@ from typing import Final, final
 import anyio
 
 from amqbroker.cluster.others import OtherNodes
+from amqbroker.cluster.replication.endangered import endangered_queues
 from amqbroker.management import actions
 from amqbroker.server.admin import Admin
 from amqbroker.server.control import FAILED, Arguments, CommandError, Result
@@ -25,6 +26,9 @@ REASON: Final = "Node was put into maintenance mode"
 # How long a drain waits for other nodes to lead the queues of this one, and how often it looks.
 HAND_OVER_S: Final = 30.0
 LOOK_S: Final = 0.1
+# How long it waits before that for replicas that are catching up.
+CATCH_UP_S: Final = 240.0
+CATCH_UP_LOOK_S: Final = 0.25
 
 logger = logging.getLogger("amqbroker")
 
@@ -68,10 +72,44 @@ class Maintenance:
         """No client can connect, and none stays connected."""
         await self.suspend_listeners(arguments)
         self._mark(is_draining=True)
+        await self._let_replicas_catch_up()
+        if not self._admin.under_maintenance:
+            raise CommandError(FAILED, "revive has ended the drain")
         await self._let_others_lead()
         self._runner.administer(flush_all)
         closed = self._runner.administer(lambda broker: actions.close_connections(broker, REASON))
         return {"connections": closed}
+
+    async def _let_replicas_catch_up(self) -> None:
+        """Wait while a queue needs this node only because another replica is still behind."""
+        if not self._count_catching_up():
+            return
+        logger.info("the drain waits for replicas on other nodes to catch up")
+        with anyio.move_on_after(CATCH_UP_S):
+            while self._admin.under_maintenance:
+                await anyio.sleep(CATCH_UP_LOOK_S)
+                if not self._count_catching_up():
+                    break
+            return
+        logger.warning(
+            "the drain goes on after %g s, although %d queues still need this node: "
+            "`amqbroker ctl check_if_node_is_quorum_critical` and "
+            "check_if_node_is_mirror_sync_critical name them",
+            CATCH_UP_S,
+            self._count_catching_up(),
+        )
+
+    def _count_catching_up(self) -> int:
+        """Count the queues that need this node and have a running replica that is not in sync."""
+        broker = self._runner.node.broker
+        if not isinstance(broker.others, OtherNodes):
+            return 0
+        nodes = broker.others.nodes
+        return sum(
+            any(nodes.is_up(node) and node not in placement.in_sync for node in placement.copies)
+            for queue in endangered_queues(broker, nodes, can_change=True)
+            if (placement := queue.placement) is not None
+        )
 
     async def _let_others_lead(self) -> None:
         """Let other nodes lead the mirrored queues of this one before its clients go."""

@@ -1,0 +1,112 @@
+"""The image and the Kubernetes manifest in config/, and the rolling update that they rely on."""
+
+import http.client
+import logging
+import os
+import re
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+import pika
+import yaml
+from click.testing import CliRunner
+
+from amqbroker import cli, testing
+from amqbroker.cli.client import ControlClient
+from amqbroker.config import load, unknown_variables
+from amqbroker.server import maintenance
+from tests.ports import free_port
+from tests.server.process import wait_until
+
+CONFIG = Path(__file__).parent.parent / "config"
+IMAGE = dict(re.findall(r"(AMQBROKER_\w+)=(\S+)", (CONFIG / "Containerfile").read_text()))
+
+
+def pod(name):
+    documents = yaml.safe_load_all((CONFIG / "kubernetes.yaml").read_text())
+    sets = {each["metadata"]["name"]: each for each in documents if each["kind"] == "StatefulSet"}
+    return sets[name]["spec"]["template"]["spec"]
+
+
+def web_ports(text="", **variables):
+    management = load(text, "file", {**IMAGE, **variables}).management
+    return [each.port for each in (*management.listeners, *management.metrics_listeners)]
+
+
+def test_a_file_overrides_the_image_and_variables_override_both():
+    assert unknown_variables(IMAGE) == []
+    assert [each.host for each in load(environ=IMAGE).management.listeners] == ["0.0.0.0"]
+    off = "management: {listeners: []}"
+    assert web_ports() == [15672, 15692]
+    assert web_ports(off) == [15692]
+    assert web_ports(off, AMQBROKER_MANAGEMENT_LISTENERS="127.0.0.1:80") == [80, 15692]
+
+
+def test_the_transaction_log_of_zookeeper_is_on_a_volume():
+    (container,) = pod("zookeeper")["containers"]
+    variables = {each["name"]: each["value"] for each in container["env"]}
+    log = Path(variables.get("ZOO_DATA_LOG_DIR", "/datalog"))
+    assert any(log.is_relative_to(each["mountPath"]) for each in container["volumeMounts"])
+
+
+def test_the_probes_tell_a_live_node_from_a_ready_one():
+    (container,) = pod("amqbroker")["containers"]
+    port = free_port()
+
+    def statuses():
+        for kind in ("startupProbe", "livenessProbe", "readinessProbe"):
+            assert container[kind]["httpGet"]["port"] == "metrics"
+            with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=10)) as connection:
+                connection.request("GET", container[kind]["httpGet"]["path"])
+                yield connection.getresponse().status
+
+    with testing.broker(management={"metrics_listeners": [f"127.0.0.1:{port}"]}) as running:
+        assert list(statuses()) == [200, 200, 200]
+        with ControlClient(Path(running.config.data_dir), 10) as control:
+            control.ask("drain", {})
+        assert list(statuses()) == [200, 200, 503]
+
+
+def test_a_pod_has_time_for_its_drain():
+    longest_s = maintenance.CATCH_UP_S + maintenance.HAND_OVER_S
+    assert pod("amqbroker")["terminationGracePeriodSeconds"] > longest_s
+
+
+def test_a_drain_waits_for_a_replica_that_is_catching_up(monkeypatch, caplog):
+    caplog.set_level(logging.INFO, "amqbroker")
+    disk_works, sync = threading.Event(), os.fdatasync
+    with testing.cluster(2, store={"small_writes": "thread"}) as nodes:
+        leader, mirror = (Path(settings["data_dir"]) for settings in nodes._settings)
+
+        def slow_sync(descriptor):
+            path = Path(f"/proc/self/fd/{descriptor}").readlink()
+            if path.is_relative_to(mirror) and os.fstat(descriptor).st_size > 2_000_000:
+                disk_works.wait(15)
+            sync(descriptor)
+
+        def ask(command):
+            with ControlClient(leader, 15) as control:
+                return control.ask(command, {})["result"]
+
+        policy = ["ctl", "--data-dir", str(leader), "set_policy", "ha", "", '{"ha-mode": "all"}']
+        assert CliRunner().invoke(cli.main, policy).exit_code == 0
+        with pika.BlockingConnection(pika.URLParameters(nodes.urls[0])) as connection:
+            channel = connection.channel()
+            channel.queue_declare("orders", durable=True)
+            channel.confirm_delivery()
+            nodes.stop(1)
+            channel.basic_publish(
+                "", "orders", bytes(3_000_000), pika.BasicProperties(delivery_mode=2)
+            )
+        monkeypatch.setattr(os, "fdatasync", slow_sync)
+        nodes.start(1)
+        with ThreadPoolExecutor(1) as pool:
+            drain = pool.submit(ask, "drain")
+            wait_until(lambda: drain.done() or "the drain waits" in caplog.text, "it has begun")
+            disk_works.set()
+            drain.result()
+        nodes.stop(0)
+        with pika.BlockingConnection(pika.URLParameters(nodes.urls[1])) as connection:
+            assert len(connection.channel().basic_get("orders")[2]) == 3_000_000
