@@ -129,10 +129,6 @@ class Rules:
         self.cache_ttl_ms: i64 = _or(_smaller(arguments, definition, "cache-ttl"), CACHE_TTL_MS)
         self.cache_size: i64 = _or(_smaller(arguments, definition, "cache-size"), CACHE_SIZE)
 
-    def longest_wait_ms(self) -> i64:
-        """How long a message may wait for its next attempt; 0 if none waits."""
-        return 0 if self.backoff is None else self.backoff.longest_ms
-
     def limit_messages(self) -> bool:
         """Whether the queue must look at each message: it may expire or be too much, it is in a
         group, or it may have come before."""

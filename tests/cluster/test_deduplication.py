@@ -5,6 +5,7 @@ from pamqp.commands import Basic
 
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.replication.catch_up import CatchUp, IdFeed
+from amqbroker.cluster.replication.mirror import _is_settling
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.copies import attach
@@ -303,3 +304,16 @@ def test_a_mirror_that_missed_a_whole_term_forgets_the_number_of_a_publish_that_
     cluster.advance(8.0)
     answer = ch.peer.next_item(ch.number, 0)
     assert (answer.name, ch.get_bodies("q")) in (("Basic.Ack", [b"m"]), ("Basic.Nack", []))
+
+
+def test_a_mirror_that_closes_a_gap_forgets_the_ids_behind_it(cluster):
+    """It gets the same indexes again only when its disk knows that they were dropped."""
+    channel(cluster, "b").declare_queue("q", durable=True, arguments=ONCE)
+    cluster.advance(1.0)
+    confirmed(cluster, "b", 0, 1, 2)
+    mirror = queue(cluster, "c")
+    attach(mirror.line, None).missing_until = 1
+    assert _is_settling(mirror)
+    assert (indexes(cluster, "c"), mirror.seen.count()) == ([(0, 0)], 1)
+    cluster.advance(1.0)
+    assert not _is_settling(mirror)
