@@ -2,8 +2,7 @@
 
 Each customer's messages are processed in order, one at a time. Nobody can take a message from a
 worker whose node is cut off, or keep that node from delivering more for a moment, and the others go
-on without it: so only those workers count whose node is a member, and had links to all others since
-it got the message.
+on without it: so only those workers count whose node has been a member since it got the message.
 """
 
 from pamqp.commands import Basic
@@ -25,12 +24,12 @@ class Worker(Caller):
 
     def connect(self):
         super().connect()
-        self.taken, self.links = {}, {}
+        self.taken, self.membership = {}, None
 
     def step(self):
         """What is read now came since the last step."""
         super().step()
-        self.links = {} if self.peer is None else self.part.links(self)
+        self.membership = None if self.peer is None else self.part.membership(self)
 
     def close(self):
         super().close()
@@ -78,39 +77,28 @@ class Groups(Part):
 
     def delivered(self, worker, message):
         customer, number = message.body[:1].decode(), int(message.body[1:])
-        for other in self.workers if self.has_kept(worker, worker.links) else ():
+        for other in self.workers if self.has_kept(worker, worker.membership) else ():
             if customer in other.taken:
-                found, links = other.taken[customer]
-                is_out = self.has_kept(other, links)
+                found, membership = other.taken[customer]
+                is_out = self.has_kept(other, membership)
                 assert not is_out, f"{message.body} is out, and so is {found.body}"
         missing = set(range(number)) - self.done[customer]
         assert not missing, f"{message.body} came before {sorted(missing)}"
-        worker.taken[customer] = message, worker.links
+        worker.taken[customer] = message, worker.membership
 
-    def links(self, worker):
-        """Both ends of each link of a worker's node, by the name and the life of the other one. A
-        node that stands still may have lost the link before, and given the message to others."""
-        node = worker.peer.transport._broker
-        return {
-            (other.name, other.life): (
-                node.node.cluster.links.get(other.name),
-                other.node.cluster.links.get(node.name),
-            )
-            for other in self.cluster.nodes.values()
-            if other.is_up and other is not node
-        }
+    def membership(self, worker):
+        """The number of a worker's node in the register. A node that was left out returns with
+        another one."""
+        register = self.cluster.register
+        name = worker.peer.transport._broker.name
+        member = None if register is None else register.members.get(name)
+        return member and member.number
 
-    def has_kept(self, worker, links):
-        """Whether a worker is connected to a member that has had these links all the time."""
+    def has_kept(self, worker, number):
+        """Whether a worker is connected to a node that has been a member all the time."""
         if worker.peer is None or worker.peer.transport.closed:
             return False
-        register = self.cluster.register
-        if register is None or worker.peer.transport._broker.name not in register.members:
-            return False
-        return bool(links) and all(
-            None not in ends and links.get(other, ends) == ends
-            for other, ends in self.links(worker).items()
-        )
+        return bool(number) and self.membership(worker) == number
 
     def check(self, channel):
         if any(part.loses for part in self.run.parts):
