@@ -10,6 +10,7 @@ from mypy_extensions import i64
 from amqbroker.cluster.clients.remote_sessions import RemoteSessions
 from amqbroker.core.broker import Broker
 from amqbroker.errors import CONTROLLER_CHANGED
+from amqbroker.sessions.client import Client
 
 
 @final
@@ -24,13 +25,13 @@ class UncommittedChanges:
 
     def give_up(self, first: i64) -> None:
         """Close the clients that wait for changes from this position on. Those of other nodes ask
-        the new controller."""
+        the new controller, unless they would lose consumers or messages with their proxies."""
         broker = self._broker
         self._first = first
         self._last = broker.journal.position
         for channel in [each for each in broker.waiting if each.waiting_position >= first]:
             client = channel.client
-            if client.proxy_for:
+            if client.proxy_for and not _is_consuming(client):
                 self._sessions.break_off(client)
             elif not client.is_closing():
                 client.force_close(CONTROLLER_CHANGED)
@@ -38,3 +39,8 @@ class UncommittedChanges:
     def has(self, position: i64) -> bool:
         """Whether what was changed at this position was given up."""
         return self._first <= position <= self._last
+
+
+def _is_consuming(client: Client) -> bool:
+    """Whether a client has consumers or unacknowledged messages on this node."""
+    return any(each.consumers or each.unacked.count > 0 for each in client.channels.values())

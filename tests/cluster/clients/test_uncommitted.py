@@ -68,3 +68,26 @@ def test_a_command_is_carried_out_though_its_node_has_ended_the_session():
     cluster.late = set()
     cluster.advance(0.5)
     assert [item.body for _, item in ch.peer.waiting()] == [b"2"]
+
+
+@pytest.mark.parametrize("consumes", [False, True])
+def test_a_client_does_not_silently_lose_its_consumer_or_message_with_its_proxy(consumes):
+    """The replaced controller still leads the queue."""
+    cluster = MemoryCluster()
+    leading, ch = channel(cluster, "a"), channel(cluster, "c")
+    leading.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
+    if consumes:
+        ch.consume("q")
+    else:
+        leading.publish(b"m", key="q")
+        ch.must_get("q")
+    cluster.late = {("b", "a")}
+    ch.send(Queue.Declare(queue="new", durable=True))
+    cluster.run()
+    replace_controller(cluster)
+    close = ch.peer.expect(Connection.Close)
+    assert close.reply_text.startswith("CONNECTION_FORCED - another node became the controller")
+    ch.peer.drop()
+    cluster.advance(0.5)
+    assert not any(client.proxy_for for client in broker(cluster, "a").clients.values())
+    at_rest.check_nothing_is_under_way(cluster)
