@@ -6,9 +6,11 @@ import random
 import pytest
 from pamqp.commands import Basic
 
-from amqbroker.queues.states import BLOCKED, DELAYED, READY, count_in
+from amqbroker.management.session import Session
+from amqbroker.queues.states import BLOCKED, DELAYED, READY, STATES, bytes_in, count_in
+from tests.core.at_end import check_accounts
 from tests.core.house import House, core
-from tests.queues.test_groups import bodies, declare, publish
+from tests.queues.test_groups import GROUPS, bodies, declare, publish
 from tests.queues.test_paging_model import LateHouse, SmallHouse
 from tests.sessions.test_moves import begin, carry_out
 
@@ -172,3 +174,87 @@ def test_a_slow_move_among_workers_loses_nothing_and_keeps_the_order(seed):
     for key in b"abc" if has_groups else [None]:
         numbers = [body[1:] for body in done if key in (body[0], None)]
         assert numbers == sorted(numbers)
+
+
+class Mix:
+    """A queue with groups, retries and expiry, used at random by a worker, moves and
+    administrators."""
+
+    def __init__(self, seed):
+        self.chance = random.Random(seed)
+        self.house = house = (House, SmallHouse, LateHouse)[seed % 3]()
+        self.ch, self.worker = house.channel(), house.channel()
+        dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+        retries = {"x-delayed-retry-type": "failed", "x-delayed-retry-min": 30}
+        self.ch.declare_queue("q", durable=True, arguments={**GROUPS, **dead, **retries})
+        self.ch.declare_queue("dead", durable=True)
+        small = {"x-max-length": 3, "x-overflow": "reject-publish"}
+        self.ch.declare_queue("other", durable=True, arguments={**small, **dead})
+        if seed % 2:
+            core(house.node).turn.blocked_quota.count_max = 4
+        self.worker.consume("q")
+        self.sent, self.done, self.moved, self.out = [], [], [], {}
+        self.move = None
+
+    def publish(self):
+        body = b"%c%03d" % (self.chance.choice(b"abc"), len(self.sent))
+        self.sent.append(body)
+        properties = Basic.Properties(
+            headers={"customer": chr(body[0])},
+            delivery_mode=self.chance.choice((1, 2)),
+            expiration=self.chance.choice((None, None, "100", "700")),
+        )
+        self.ch.publish(body, key="q", properties=properties)
+
+    def work(self):
+        self.out |= bodies(self.worker)
+        if self.out:
+            body = self.chance.choice(list(self.out))
+            answer = self.chance.choice(("ack", "ack", "nack", "reject"))
+            getattr(self.worker, answer)(self.out.pop(body))
+            self.done += [body] * (answer == "ack")
+
+    def move_some(self):
+        where = self.chance.choice(({}, {"headers": {"customer": "b"}}))
+        self.move = self.move or begin(self.house, "q", "other", **where)
+        self.move.take(self.chance.randint(1, 3), self.chance.randint(1, 9))
+        self.house.advance(0.001)
+        self.move.settle()
+        if self.move.is_done or self.chance.random() < 0.2:
+            self.end_move()
+
+    def end_move(self):
+        if self.move is not None:
+            self.move.end()
+        self.move = None
+        self.moved += self.ch.get_bodies("other")
+
+    def look(self):
+        session = Session(core(self.house.node), self.house.vhost())
+        for _ in range(self.chance.randint(1, 3)):
+            session.get("q")
+            self.house.run()
+        session.close(ack=False)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_any_mix_of_operations_keeps_every_message_once_and_each_group_in_order(seed):
+    mix = Mix(seed)
+    house, queue = mix.house, mix.house.queue("q")
+    for _ in range(200):
+        mix.chance.choices((mix.publish, mix.work, mix.move_some, mix.look), (5, 4, 3, 1))[0]()
+        house.advance(0.01)
+    mix.end_move()
+    for _ in range(2000):
+        if queue.waiting_count() + queue.unacked_count > 0:
+            mix.work()
+            house.advance(0.01)
+    house.advance(1.0)
+    assert sorted(mix.done + mix.moved + mix.ch.get_bodies("dead")) == sorted(mix.sent)
+    for key in b"abc":
+        done = [body for body in mix.done if body[0] == key]
+        assert done == sorted(done)
+    house.advance(1.0)
+    check_accounts(core(house.node))
+    assert [bytes_in(queue, state) for state in STATES] == [0] * len(STATES)
+    assert (queue.groups._by_key, queue.turn.blocked_quota.count) == ({}, 0)
