@@ -115,6 +115,10 @@ class _LinePeek:
             self._offset = self._backlog.unread_offset()
         self._length = PIECE_BYTES
         self._searching = False
+        # The queue goes on to its next segment only when it reads again.
+        while self._segments and self._segments[0].unread == 0:
+            del self._segments[0]
+            self._begin_segment()
 
     def _find_unread(self) -> None:
         """Fill in the bodies that were read, and choose the piece for the next one. A message that
@@ -165,7 +169,8 @@ class _LinePeek:
                 is_redelivered = bool(reader.flags & REDELIVERED) or redelivered.contains(
                     reader.index
                 )
-                self._disk.append(Seen(reader.index, message, is_redelivered, reader.deliveries))
+                returns = self._returns_of(reader.index, reader.deliveries)
+                self._disk.append(Seen(reader.index, message, is_redelivered, returns))
         self.problems += [f"{segment.name}, offset {at}: {what}" for at, what in reader.problems]
         stuck = reader.offset == self._offset and reader.wanted <= len(data)
         self._offset = reader.offset
@@ -174,6 +179,12 @@ class _LinePeek:
         if self._offset >= segment.size or stuck:
             del self._segments[0]
             self._begin_segment()
+
+    def _returns_of(self, index: int, written: int) -> int:
+        """How often a message on disk came back; it may have since it was written there."""
+        line = self._line
+        counted = written if line.log is None else line.log.counts.of(index, written)
+        return line.came_back.get(index, counted)
 
     def _begin_segment(self) -> None:
         self._offset = FILE_HEADER_BYTES
