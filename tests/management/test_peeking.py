@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from amqbroker.management.peeking import Peek
 from tests.core.house import PERSISTENT, House
 from tests.queues.test_paging import damage, fill, segment_of
-from tests.queues.test_paging_model import SmallHouse
+from tests.queues.test_paging_model import LateHouse, SmallHouse
 
 
 def look(house: House, count: int = 100, queue: str = "q") -> Peek:
@@ -118,3 +120,30 @@ def test_damage_is_named_and_stepped_over() -> None:
     peek = look(house)
     assert len(peek.problems()) == 1
     assert peek.problems()[0].startswith(segment_of(house))
+
+
+def test_a_segment_that_the_queue_has_read_to_its_end_is_passed_over() -> None:
+    house = LateHouse()
+    ch = house.channel()
+    ch.declare_queue("q", durable=True, arguments={"x-max-length": 5})
+    with ch.peer.one_write():
+        for body in (b"1", b"2", b"3", b"4", b"5"):
+            ch.publish(body, key="q", properties=PERSISTENT)
+    ch.must_get("q", no_ack=True)
+    ch.publish(b"6", key="q", properties=PERSISTENT)
+    house.run()
+    assert bodies(look(house)) == [b"2", b"3", b"4", b"5", b"6"]
+
+
+@pytest.mark.parametrize("durable", [True, False])
+def test_a_message_that_went_back_to_disk_is_shown_with_its_returns(durable: bool) -> None:
+    house = SmallHouse()
+    ch = house.channel()
+    ch.declare_queue("q", durable=durable, arguments={"x-delivery-limit": 9})
+    ch.fill("q", *[b"%d" % number for number in range(6)], properties=PERSISTENT)
+    for returns in (1, 2):
+        tags = [ch.must_get("q").tag for _ in range(4)]
+        ch.nack(tags[-1], multiple=True)
+        house.advance(0.1)
+        assert house.queue("q").line.ready.on_disk > 2
+        assert [each.deliveries for each in look(house).messages()] == [returns] * 4 + [0, 0]
