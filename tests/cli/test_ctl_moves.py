@@ -65,3 +65,11 @@ def test_one_target_must_be_named(running: Broker, arguments: list[str]) -> None
     refused = invoke(running, "move_messages", *arguments)
     assert refused.exit_code == 64
     assert "either a DESTINATION or --back" in refused.stderr
+
+
+def test_a_move_warns_of_the_messages_that_its_target_drops(running: Broker) -> None:
+    with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
+        connection.channel().queue_declare("short", arguments={"x-max-length": 1})
+    done = invoke(running, "move_messages", "dead", "short")
+    assert done.stdout == "4 messages moved\n", done.stderr
+    assert "queue 'short' is full and dropped 3 of its messages" in done.stderr
