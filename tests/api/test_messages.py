@@ -90,7 +90,7 @@ def test_all_messages_move_in_their_order(api, queue):
         publish(api, payload=str(number))
     assert api.ask("POST", f"{queue}/move", {"destination": "other"}) == (
         200,
-        {"messages": 250, "skipped": 0},
+        {"messages": 250, "skipped": 0, "dropped": 0, "warning": ""},
     )
     found = take(api, "queues/%2F/other", "ack_requeue_false", count=300)
     assert [int(one["payload"]) for one in found] == list(range(250))
@@ -109,7 +109,8 @@ def test_a_message_returns_only_where_the_user_may_write(api, queue):
     api.put("permissions/%2F/mover", {"configure": "", "write": "^work$", "read": "^q$"})
     mover = api.as_user("mover")
     back = {"destination": "", "where": {"reason": "rejected"}}
-    assert mover.ask("POST", f"{queue}/move", back) == (200, {"messages": 1, "skipped": 1})
+    report = {"messages": 1, "skipped": 1, "dropped": 0, "warning": ""}
+    assert mover.ask("POST", f"{queue}/move", back) == (200, report)
     assert mover.ask("POST", f"{queue}/move", {"destination": "work"})[0] == 401
     assert mover.ask("POST", "queues/%2F/work/move", back)[0] == 401
     (found,) = (each for each in mover.get("moves/%2F") if each["name"] == "q")
