@@ -170,8 +170,8 @@ def test_each_node_knows_what_operators_ask_of_the_queues_of_all(cluster):
     assert all(item["messages_ready_details"]["samples"] for item in page["items"])
     (message,) = api.get("queues/%2F/q1/unacknowledged")
     assert (message["consumer_tag"], message["routing_key"]) == ("worker", "q1")
-    (finding,) = api.get("attention")["findings"]
-    assert (finding["kind"], finding["name"]) == ("unconsumed", "q2")
+    findings = sorted((each["kind"], each["name"]) for each in api.get("attention")["findings"])
+    assert findings == [("unconsumed", "q2"), *[("unreplicated", f"q{n}") for n in range(3)]]
 
 
 def test_a_queue_whose_node_is_down_has_no_figures(cluster):
