@@ -1,5 +1,7 @@
 """A test sees the queues of a broker or a cluster, and their messages in each state."""
 
+import os
+import socket
 from pathlib import Path
 
 import pika
@@ -56,3 +58,21 @@ def test_paths_may_be_path_objects(tmp_path):
     with broker(data_dir=tmp_path / "data", definitions={"file": file}) as amqp:
         assert Path(amqp.config.data_dir) == tmp_path / "data"
         assert amqp.queues() == {"q": 0}
+
+
+def test_a_start_leaves_the_umask_of_the_process_alone(monkeypatch):
+    """Other threads create files meanwhile, and other nodes start."""
+    masks = set()
+    bind = socket.socket.bind
+
+    def bind_and_look(self, address):
+        masks.add(os.umask(0o022))
+        bind(self, address)
+
+    before = os.umask(0o022)
+    try:
+        monkeypatch.setattr(socket.socket, "bind", bind_and_look)
+        with broker():
+            assert masks == {0o022}
+    finally:
+        os.umask(before)
