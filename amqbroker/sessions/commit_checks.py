@@ -144,6 +144,9 @@ def _questions(
             queue = entry.line.queue
             consumer = entry.consumer if isinstance(entry.consumer, ChannelConsumer) else None
             may_time_out = timeout_ms(channel, queue, consumer) != NO_LIMIT
+            if may_time_out and not queue.deleted and queue.role != ELSEWHERE:
+                # This node leads the queue now, and did not find the message for this channel.
+                raise precondition_failed(TAKEN_BACK_TEXT)
             if may_time_out and not queue.deleted and others.can_be_led(queue):
                 _about(questions, queue).deliveries.append(entry)
     return list(questions.values())

@@ -125,7 +125,8 @@ class CommitChecks:
                 return UNDECIDED
             if not has_room(queue, messages):
                 return NO_ROOM
-        return ACCEPTED if channel is None or spare(channel, tags) else TAKEN_BACK
+        is_held = not tags or (channel is not None and spare(channel, tags))
+        return ACCEPTED if is_held else TAKEN_BACK
 
 
 def _term_of(queue: Queue) -> int:
@@ -149,15 +150,14 @@ def _pack(packer: Packer, question: Question) -> None:
 
 def _read_tags(unpacker: Unpacker, channel: Channel | None) -> list[int]:
     """Read deliveries, as tags of the proxy's channel. One that came from an earlier leader has the
-    tag that its claim was given; without a claim it is left out."""
+    tag that its claim was given; if this node did not find it for the channel, 0."""
     tags: list[int] = []
     for _ in range(unpacker.number()):
         tag = unpacker.number()
         place = (unpacker.number(), unpacker.number())
         if tag == 0 and channel is not None:
             tag = channel.claimed.get(place, 0)
-        if tag != 0:
-            tags.append(tag)
+        tags.append(tag)
     return tags
 
 

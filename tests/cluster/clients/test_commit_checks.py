@@ -121,11 +121,11 @@ def test_an_older_node_is_not_asked_and_its_limit_holds():
     assert (count(cluster, "debits"), count(cluster, "credits")) == (1, 1)
 
 
-def hand_over(timeout_ms):
-    """A worker on `c` has taken a debit, and is about to commit a credit for it."""
+def hand_over(timeout_ms, home="c"):
+    """A worker has taken a debit, and is about to commit a credit for it."""
     cluster = bank(QUORUM | {"x-consumer-timeout": timeout_ms})
     channel(cluster, "a").fill("debits", b"10", properties=PERSISTENT)
-    ch = channel(cluster, "c")
+    ch = channel(cluster, home)
     ch.call(Tx.Select(), Tx.SelectOk)
     ch.ack(ch.must_get("debits").tag)
     ch.publish(b"10", key="credits", properties=PERSISTENT)
@@ -155,3 +155,38 @@ def test_the_next_leader_knows_whether_the_input_has_timed_out(timeout_ms):
     else:
         ch.expect(Tx.CommitOk)
     assert (count(cluster, "debits"), count(cluster, "credits")) == (is_late, not is_late)
+
+
+@pytest.mark.parametrize("home", "bc")
+def test_a_commit_fails_if_another_worker_finished_its_input_before_a_failover(home):
+    """The next leader is the client's node in one case, and another node in the other."""
+    cluster, ch = hand_over(1000, home)
+    cluster.advance(2)
+    assert channel(cluster, "a").get_bodies("debits") == [b"10"]
+    cluster.advance(1)
+    cluster.nodes["a"].stop()
+    cluster.advance(10)
+    ch.send(Tx.Commit())
+    ch.expect_channel_close(406, TIMED_OUT)
+    assert count(cluster, "credits") == 0
+
+
+@pytest.mark.parametrize("home", "bc")
+def test_a_commit_in_time_succeeds_right_after_a_failover(home):
+    cluster, ch = hand_over(60_000, home)
+    cluster.nodes["a"].stop()
+    ch.send(Tx.Commit())
+    cluster.advance(10)
+    ch.expect(Tx.CommitOk)
+    assert (count(cluster, "debits"), count(cluster, "credits")) == (0, 1)
+
+
+def test_a_commit_in_time_succeeds_after_a_broken_link():
+    cluster, ch = hand_over(60_000)
+    cluster.cuts.add(frozenset("ac"))
+    cluster.advance(0.1)
+    cluster.cuts.clear()
+    ch.send(Tx.Commit())
+    cluster.advance(2)
+    ch.expect(Tx.CommitOk)
+    assert (count(cluster, "debits"), count(cluster, "credits")) == (0, 1)
