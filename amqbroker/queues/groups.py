@@ -109,6 +109,7 @@ class Groups(Waiting):
         "_queue",
         "_released",
         "_released_indexes",
+        "_since",
         "can_go",
         "expiring",
         "header",
@@ -119,6 +120,8 @@ class Groups(Waiting):
         self.header = header
         self._queue = queue
         self._line: Line = queue.line
+        # Messages before this index may have been delivered before the queue had these groups.
+        self._since: i64 = queue.line.next_index
         self._by_key: dict[bytes, Group] = {}
         # The groups with blocked messages.
         self._by_number: dict[int, Group] = {}
@@ -218,7 +221,8 @@ class Groups(Waiting):
         if entry.index in self._out:
             return True
         if entry.message.is_absent():
-            return False
+            # If it was delivered under these groups and got no slot, it has no key.
+            return entry.index >= self._since and not entry.is_of_earlier_term()
         self.hold(entry, key_of(entry.message, self.header))
         return True
 

@@ -54,7 +54,6 @@ FAILED: Final = "failed"
 
 COLUMNS: Final = (
     *("vhost", "name", "destination", "state", "moved", "skipped", "left", "rate", "reason"),
-    *("dropped", "warning"),
 )
 
 logger = logging.getLogger("amqbroker")
@@ -99,8 +98,8 @@ class Progress:
         move = self.move
         left = 0 if self.has_ended.is_set() else max(move.left, 0)
         figures = [move.moved, move.skipped, left, self.rate]
-        notes = [self.reason, move.targets.dropped(), move.warning()]
-        return [self.vhost, self.name, self.destination, self.state, *figures, *notes]
+        reason = "; ".join([text for text in (self.reason, move.warning()) if text])
+        return [self.vhost, self.name, self.destination, self.state, *figures, reason]
 
 
 @final

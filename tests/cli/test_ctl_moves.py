@@ -73,3 +73,5 @@ def test_a_move_warns_of_the_messages_that_its_target_drops(running: Broker) -> 
     done = invoke(running, "move_messages", "dead", "short")
     assert done.stdout == "4 messages moved\n", done.stderr
     assert "queue 'short' is full and dropped 3 of its messages" in done.stderr
+    (found,) = json.loads(invoke(running, "list_moves", "--json").stdout)
+    assert "dropped 3" in found["reason"]

@@ -61,7 +61,7 @@ def test_dead_letters_return_also_from_disk(process: BrokerProcess) -> None:
     assert move(process, count=10) == {"messages": 10, "skipped": 0, "dropped": 0, "warning": ""}
     assert move(process) == {"messages": 2990, "skipped": 0, "dropped": 0, "warning": ""}
     assert take_all(ch, "work") == bodies
-    assert rows(process, "list_moves") == [["/", "dead", "", "done", 2990, 0, 0, 0, "", 0, ""]]
+    assert rows(process, "list_moves") == [["/", "dead", "", "done", 2990, 0, 0, 0, ""]]
 
 
 def test_a_move_in_the_background_keeps_its_rate_and_is_cancelled(process: BrokerProcess) -> None:

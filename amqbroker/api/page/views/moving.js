@@ -10,10 +10,9 @@ import { table } from "../parts/table.js";
 
 const COLUMNS = [
   { title: "To", show: (one) => one.destination || "where each message died" },
-  { title: "State", show: (one) => [one.state, one.reason, one.warning].filter(Boolean).join(": ") },
+  { title: "State", show: (one) => [one.state, one.reason].filter(Boolean).join(": ") },
   { title: "Moved", n: true, show: (one) => number(one.moved) },
   { title: "Skipped", n: true, show: (one) => number(one.skipped) },
-  { title: "Dropped by the target", n: true, show: (one) => number(one.dropped) },
   { title: "Left", n: true, show: (one) => number(one.left) },
 ];
 
