@@ -187,3 +187,19 @@ def test_claims_for_one_queue_outlive_the_next_term_of_another():
     assert ch.peer.waiting() == []
     ch.ack(tag)
     ch.expect_delivery(b"2")
+
+
+def test_a_consumer_timeout_requeues_no_message_that_the_new_leader_does_not_have():
+    """The first leader took the message back, and another client processed it."""
+    cluster = MemoryCluster()
+    set_policy(cluster.administered, "/", "slow", "^q$", {"consumer-timeout": 1000})
+    other = declared(cluster, "b")
+    other.publish(b"m", key="q")
+    channel(cluster, "a").must_get("q")
+    cluster.advance(2.0)
+    assert other.get_bodies("q") == [b"m"]
+    cluster.administered.others.handovers.move(queue(cluster, "a"), "a")
+    cluster.advance(3.0)
+    assert queue(cluster, "a").role == LEADER
+    assert other.get_bodies("q") == []
+    at_rest.check_accounts(cluster)
