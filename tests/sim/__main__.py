@@ -6,6 +6,8 @@
     broken-links  the same, while only links between nodes break (broken_links.py)
     mixed         the same, with several of the parts in mixed.py; each of these is also a kind of
                   its own
+    features      queues with random options, under overlapping failures (features/). The kinds
+                  second-failures, stalls, isolations and absences have one type of failure each
 
 Each seed is a run that is always the same. A broken promise is printed with its seed, and the exit
 code is 1. With --minutes both go on for so long. With --break a rule is broken on purpose, and must
@@ -21,6 +23,7 @@ from functools import partial
 from itertools import count
 
 from tests.sim import breaks, broken_links, hashes, members, messages, mixed, returning_clients
+from tests.sim.features import runs
 
 RUNS = {
     "members": members.play,
@@ -30,6 +33,7 @@ RUNS = {
     "one-by-one": returning_clients.one_by_one,
 }
 RUNS |= {name: partial(mixed.play, name) for name in (*mixed.PARTS, "mixed")}
+RUNS |= {name: partial(runs.play, name) for name in runs.KINDS}
 
 
 def attempt(task):

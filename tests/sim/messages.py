@@ -25,6 +25,9 @@ STEPS = 1500
 class SlowCluster(MemoryCluster):
     """Nodes take their turns in any order, and what they say to each other takes its time."""
 
+    # The seconds that a step may take.
+    ticks = (0.0, 0.001, 0.01, 0.05)
+
     def __init__(self, seed, names):
         self.random = random.Random(seed)
         self.wires = defaultdict(deque)
@@ -147,7 +150,7 @@ class SlowCluster(MemoryCluster):
         """Something happens somewhere."""
         self.steps += 1
         self._connect()
-        self.now += self.random.choice((0.0, 0.001, 0.01, 0.05))
+        self.now += self.random.choice(self.ticks)
         for node in self.up():
             node.now = self.now
             if self.random.random() < 0.7:

@@ -1,0 +1,168 @@
+"""Failures of nodes and links. Each is a generator that yields while the cluster takes a step."""
+
+from amqbroker.cluster.membership.election import SILENT_S
+from amqbroker.cluster.replication.placement import REPLACE_S
+
+# The seconds that a step may take: usually, while a failure lasts, and just after a failover.
+TICKS, LONG_TICKS, SHORT_TICKS = (0.0, 0.001, 0.01, 0.05), (0.01, 0.05, 0.1), (0.0, 0.001)
+RECOVERY_S = 30.0
+
+
+class Faults:
+    """The failures of one run, and the state of the cluster that follows from them."""
+
+    def __init__(self, run):
+        self.run, self.cluster, self.random = run, run.cluster, run.random
+        # The number of failures that have begun, and of those from which the cluster has recovered.
+        self.count = self.over = 0
+        self.calm_since = self.cluster.now
+        self.member_since = dict.fromkeys(self.cluster.nodes, 0.0)
+
+    def is_calm_since(self, time):
+        """Whether no failure has had an effect since this time."""
+        return self.count == self.over and self.calm_since <= time
+
+    def is_member_since(self, node, time):
+        """Whether a node has been a member since before a packet of this time was sent."""
+        return self.member_since[node.name] < time - SILENT_S
+
+    def watch_members(self):
+        for name in self.cluster.nodes.keys() - self.cluster.register.members.keys():
+            self.member_since[name] = self.cluster.now
+
+    # Building blocks.
+
+    def wait(self, seconds, ticks=LONG_TICKS):
+        end = self.cluster.now + seconds
+        while self.cluster.now < end:
+            self.cluster.ticks = ticks
+            yield
+
+    def wait_for(self, condition, seconds, ticks=TICKS):
+        end = self.cluster.now + seconds
+        while not condition() and self.cluster.now < end:
+            self.cluster.ticks = ticks
+            yield
+
+    def recovery(self):
+        """Wait until all nodes are members again and all replicas are in sync."""
+        yield from self.wait_for(self.is_whole, RECOVERY_S, LONG_TICKS)
+        assert self.is_whole(), f"the cluster has not recovered after {RECOVERY_S} s"
+        yield from self.wait(0.5)
+        self.over, self.calm_since = self.count, self.cluster.now
+
+    def is_whole(self):
+        nodes = self.cluster.nodes.values()
+        return len(self.cluster.register.members) == len(nodes) and all(
+            len(node.node.cluster.links) == len(nodes) - 1
+            and not node.node.broker.others.is_cut_off()
+            and not node.node.broker.others.led.lacking
+            for node in nodes
+        )
+
+    def victim(self):
+        """Choose a node, most often the leader of the first queue."""
+        if self.random.random() < 0.6:
+            return self.run.leader_of(self.run.work_queues[0])
+        return self.random.choice(list(self.cluster.nodes.values()))
+
+    def other_than(self, *nodes):
+        return self.random.choice([n for n in self.cluster.nodes.values() if n not in nodes])
+
+    def kill(self, node):
+        self.count += 1
+        if node.is_up:
+            self.cluster.hung.discard(node.name)
+            node.stop()
+
+    def cut(self, node, others, seconds):
+        self.count += 1
+        cuts = {frozenset((node.name, other.name)) for other in others if other is not node}
+        self.cluster.cuts |= cuts
+        yield
+        yield from self.wait(seconds)
+        self.cluster.cuts -= cuts
+
+    def hang(self, node, seconds):
+        self.count += 1
+        self.cluster.hung.add(node.name)
+        yield from self.wait(seconds)
+        self.cluster.wake()
+
+    # The failures.
+
+    def crash(self):
+        """A process is killed and restarts."""
+        node = self.victim()
+        self.kill(node)
+        yield from self.wait(self.random.choice((0.0, 0.5, 2.0)))
+        self.cluster.begin(node)
+
+    def second_failure(self):
+        """A leader dies while one mirror lags. Milliseconds after the failover, the new leader or
+        another node dies too."""
+        queue = self.random.choice([self.run.work_queues[0]] * 8 + [*self.run.queues.values()])
+        first = self.run.leader_of(queue)
+        lagging = self.other_than(first)
+        lag_s = self.random.choice((0.05, 0.3, 0.6))
+        self.cluster.stalls[first.name, lagging.name] = self.cluster.now + lag_s + 0.2
+        yield from self.wait(lag_s, TICKS)
+        self.kill(first)
+        self.cluster.wires.pop((first.name, lagging.name), None)
+        yield from self.wait_for(lambda: self.run.leader_of(queue) is not first, 4.0)
+        yield from self.wait(self.random.uniform(0.0, 0.008), SHORT_TICKS)
+        second = self.run.leader_of(queue)
+        if second is first or self.random.random() < 0.2:
+            second = self.other_than(first)
+        self.kill(second)
+        for node in self.random.sample([first, second], 2):
+            yield from self.wait(self.random.choice((0.0, 0.5, 1.5)))
+            self.cluster.begin(node)
+
+    def stall(self):
+        """A process stops for long enough to lose its links, but hardly for a failover."""
+        yield from self.hang(self.victim(), self.random.uniform(SILENT_S - 0.8, SILENT_S))
+
+    def long_stall(self):
+        """A process stops until the others have gone on without it."""
+        yield from self.hang(self.victim(), SILENT_S + self.random.uniform(0.0, 2.0))
+
+    def reset_link(self):
+        """The connection between two nodes is reset, and they connect again."""
+        node = self.victim()
+        yield from self.cut(node, [self.other_than(node)], self.random.choice((0.0, 0.25, 0.5)))
+
+    def isolation(self):
+        """A node reaches no other node for some seconds, and its clients go on."""
+        nodes = self.cluster.nodes.values()
+        yield from self.cut(self.victim(), nodes, SILENT_S + self.random.uniform(0.5, 4.0))
+
+    def handover(self):
+        """A queue gets another leader while nothing fails."""
+        controller = self.run.operator.controller()
+        if controller is not None:
+            self.count += 1
+            broker = controller.node.broker
+            queue = broker.vhosts["/"].queues[self.random.choice(list(self.run.queues))]
+            if queue.placement is not None:
+                leader = self.random.choice(sorted(queue.placement.in_sync))
+                broker.others.handovers.move(queue, leader)
+        yield from self.wait(0.3, TICKS)
+
+    def absence(self):
+        """A node stays away until its replicas are replaced. Then a second node dies."""
+        first = self.victim()
+        self.kill(first)
+        yield from self.wait(1.0)
+        self.run.rest(REPLACE_S + self.random.choice((-2.0, 3.0, 10.0)))
+        self.run.repeat_confirmed()
+        yield from self.wait(self.random.choice((0.0, 1.0)))
+        second = self.other_than(first)
+        self.kill(second)
+        yield from self.wait(3.0)
+        if self.random.random() < 0.3:
+            self.run.rest(REPLACE_S + 3.0)
+            yield from self.wait(1.0)
+        for node in self.random.sample([first, second], 2):
+            self.cluster.begin(node)
+            yield from self.wait(self.random.choice((0.0, 1.0)))

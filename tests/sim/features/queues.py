@@ -1,0 +1,157 @@
+"""Queues with randomly drawn options, and the guarantees that follow from these options."""
+
+from amqbroker.management.policies import set_policy
+from tests.semantics.peer import Peer
+
+ID, GROUP = "x-deduplication-header", "customer"
+DELAYED_EXCHANGE = "later"
+# The queues for dead letters, for the output of transactions, and for moved messages.
+DEAD, OUTPUT, MOVED = "dead", "output", "moved"
+
+# Arguments and policy of each type of replication.
+REPLICATIONS = {
+    "quorum": ({"x-queue-type": "quorum"}, {}),
+    "quorum of two": ({"x-queue-type": "quorum", "x-quorum-initial-group-size": 2}, {}),
+    "all mirrors": ({}, {"ha-mode": "all"}),
+    "one mirror": ({}, {"ha-mode": "exactly", "ha-params": 2}),
+    "no mirror": ({}, {}),
+    "async": ({"x-queue-type": "quorum"}, {"replication": "async"}),
+}
+# The probability of each option of a work queue.
+CHANCES = {
+    "deduplication": 0.4,
+    "groups": 0.4,
+    "retries": 0.4,
+    "dead letters": 0.6,
+    "delivery limit": 0.25,
+    "ttl": 0.25,
+    "length limit": 0.25,
+    "timeout": 0.25,
+    "priorities": 0.15,
+    "single consumer": 0.1,
+    "delays": 0.35,
+    "purges": 0.15,
+    "moves": 0.25,
+    "workers": 0.8,
+}
+
+
+class DrawnQueue:
+    """A queue of a run. `options` are keys of CHANCES."""
+
+    def __init__(self, random, name, replication, options):
+        self.name, self.replication, self.options = name, replication, options
+        arguments, policy = REPLICATIONS[replication]
+        self.arguments, self.policy = dict(arguments), dict(policy)
+        self.is_quorum = "x-queue-type" in arguments
+        self.deduplicates = "deduplication" in options
+        self.group_limit = random.choice((1, 1, 1, 2)) if "groups" in options else 0
+        self.overflow = ""
+        self._draw_delivery(random)
+        self._draw_removal(random)
+
+    def __repr__(self):
+        return f"{self.name} ({self.replication}, {', '.join(self.options)})"
+
+    def _set(self, random, settings):
+        """Use either arguments or the policy for these settings."""
+        if random.random() < 0.3:
+            self.policy |= settings
+        else:
+            self.arguments |= {f"x-{key}": value for key, value in settings.items()}
+
+    def _draw_delivery(self, random):
+        if self.deduplicates:
+            self._set(random, {"message-deduplication": True, "cache-ttl": 3_600_000})
+        if self.group_limit:
+            self.arguments["x-group-header"] = GROUP
+        elif "priorities" in self.options and not self.is_quorum:
+            self.arguments["x-max-priority"] = 2
+        if self.group_limit > 1:
+            self.arguments["x-group-limit"] = self.group_limit
+        if "retries" in self.options:
+            retries = {
+                "delayed-retry-type": random.choice(("all", "failed", "returned")),
+                "delayed-retry-min": random.choice((20, 300)),
+                "delayed-retry-max": 1500,
+            }
+            self._set(random, retries)
+        if "timeout" in self.options:
+            self._set(random, {"consumer-timeout": random.choice((400, 1000))})
+        if "single consumer" in self.options:
+            self.arguments["x-single-active-consumer"] = True
+
+    def _draw_removal(self, random):
+        if "dead letters" in self.options:
+            self._set(random, {"dead-letter-exchange": "", "dead-letter-routing-key": DEAD})
+        if "delivery limit" in self.options:
+            self._set(random, {"delivery-limit": random.choice((1, 3))})
+        if "ttl" in self.options:
+            self._set(random, {"message-ttl": random.choice((50, 700, 2500))})
+        if "length limit" in self.options:
+            overflows = ["reject-publish"] * 2
+            overflows += [] if self.group_limit else ["drop-head"]
+            overflows += [] if self.is_quorum else ["reject-publish-dlx"]
+            self.overflow = random.choice(overflows)
+            self._set(random, {"max-length": random.choice((3, 15)), "overflow": self.overflow})
+
+    def declare(self, cluster, node):
+        """Declare it through this node, which becomes its leader."""
+        if self.policy:
+            set_policy(cluster.administered, "/", self.name, f"^{self.name}$", self.policy)
+            cluster.run()
+        peer = Peer(node.transport())
+        peer.handshake()
+        channel = peer.open_channel()
+        channel.declare_queue(self.name, durable=True, arguments=self.arguments)
+        if "delays" in self.options:
+            arguments = {"x-delayed-type": "direct"}
+            channel.declare_exchange(
+                DELAYED_EXCHANGE, "x-delayed-message", durable=True, arguments=arguments
+            )
+            channel.bind(self.name, DELAYED_EXCHANGE, self.name)
+        peer.close()
+
+    @property
+    def may_lose(self):
+        """Whether its options allow a confirmed message to disappear."""
+        if self.replication == "async" or self.overflow == "drop-head":
+            return True
+        discards = "ttl" in self.options or "delivery limit" in self.options
+        return discards and "dead letters" not in self.options
+
+    @property
+    def may_skip_disk(self):
+        """Whether a message can leave it without a consumer before the journal has written it."""
+        removes = any(each in self.options for each in ("ttl", "purges", "moves"))
+        return removes or self.overflow == "drop-head"
+
+    @property
+    def delivers_committed(self):
+        """Whether consumers get a message only when it could be confirmed."""
+        return (self.is_quorum or self.deduplicates) and self.replication != "async"
+
+    @property
+    def keeps_groups(self):
+        """Whether a worker keeps its group until it answers. A consumer timeout takes the group
+        away, and so does the restart of a queue's only node."""
+        is_replicated = self.replication not in ("no mirror", "async")
+        return self.group_limit > 0 and is_replicated and "timeout" not in self.options
+
+
+def draw_queues(random, wanted, count=4):
+    """Draw work queues, and the queues that their messages can go to. The first one is a quorum
+    queue, with the options that are true in `wanted` and without those that are false."""
+    queues = []
+    for number in range(count):
+        replication = random.choices(list(REPLICATIONS), (6, 1, 2, 2, 1, 1))[0]
+        has = {option: random.random() < chance for option, chance in CHANCES.items()}
+        if number == 0:
+            replication, has = "quorum", has | wanted
+        options = [option for option in has if has[option]]
+        queues.append(DrawnQueue(random, f"work-{number}", replication, options))
+    for name in (DEAD, OUTPUT, MOVED):
+        replication = random.choice(("quorum", "quorum", "all mirrors", "no mirror"))
+        options = ["deduplication"] if random.random() < 0.5 else []
+        queues.append(DrawnQueue(random, name, replication, options))
+    return {queue.name: queue for queue in queues}
