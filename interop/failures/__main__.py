@@ -74,6 +74,7 @@ class Run:
         known = len(self.load.record.problems)
         refused, again = self.load.record.refused, self.load.record.came_back
         self.load.record.fault = fault.kind
+        self.load.record.disturbed.append(fault.disturbed)
         try:
             fault.carry_out()
             mended_at = time.monotonic()

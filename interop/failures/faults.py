@@ -13,6 +13,9 @@ from interop.failures.network import BROKERS, KEEPERS
 
 # What may happen to the controller, the first one most often.
 OF_CONTROLLER: Final = (*["kill the controller"] * 4, "hang", "cut from all", "full disk")
+RESTART: Final = "restart all in turns"
+# Long enough for a node to lose its links, and mostly too short for a failover.
+STALLED_S: Final = (2.6, 2.7, 2.8)
 # Longer than all time limits of the brokers.
 HUNG_S: Final = 11.0
 # Longer than a silent node counts.
@@ -30,6 +33,7 @@ class Fault:
         self.kind = kind
         self.what = what
         self.hit = hit
+        self.disturbed = set(BROKERS) if kind == RESTART else hit
         self.hits_one = len(hit) > 1
         # Clients lose their connections at once, and may go elsewhere.
         self.kills = kind.startswith("kill")
@@ -49,8 +53,9 @@ class Faults:
             "kill the controller": self._kill_controller,
             "kill ZooKeeper's leader": self._kill_keeper,
             "hang": self._hang,
+            "stall": lambda: self._hang(self.random.choice(STALLED_S)),
             "hang ZooKeeper's leader": self._hang_keeper,
-            "restart all in turns": self._restart,
+            RESTART: self._restart,
         }
         if machines.network.can_cut:
             kinds |= {
@@ -140,12 +145,12 @@ class Faults:
 
         return keeper, set(), carry_out
 
-    def _hang(self) -> tuple[str, set[str], Callable[[], None]]:
+    def _hang(self, seconds: float = HUNG_S) -> tuple[str, set[str], Callable[[], None]]:
         node = self._node
 
         def carry_out() -> None:
             self.machines.brokers[node].signal(signal.SIGSTOP)
-            time.sleep(HUNG_S)
+            time.sleep(seconds)
             self.machines.brokers[node].signal(signal.SIGCONT)
 
         return node, {node}, carry_out

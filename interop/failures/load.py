@@ -19,6 +19,7 @@ from interop.failures.clients import (
     Publisher,
 )
 from interop.failures.faults import Fault
+from interop.failures.features import FEATURES
 from interop.failures.machines import CLIENT_PORT, START_S, FailedError, Machines, wait_for
 from interop.failures.movers import MOVERS, Mover
 from interop.failures.network import BROKERS
@@ -93,6 +94,8 @@ class Load:
             # Each kind has one that begins with the first controller, and one that does not.
             for node in (BROKERS[0], BROKERS[1 + number % 2]):
                 self.movers.append(kind(self.record, self.machines, node))
+        for number, kind in enumerate(FEATURES):
+            self.movers.append(kind(self.record, self.machines, BROKERS[number % 3]))
         self._tasks = [self._loop.create_task(client.run()) for client in self.everybody()]
         self._sender = Sender([self._url(node) for node in BROKERS])
 

@@ -61,7 +61,7 @@ class Mover:
         try:
             await self.use(connection)
         finally:
-            await asyncio.wait([self.loop.create_task(_close(connection))], timeout=1)
+            await asyncio.wait([self.loop.create_task(close(connection))], timeout=1)
 
     async def use(self, connection: Any) -> None:
         """Do the same again and again. Raises one of ERRORS when the connection is lost."""
@@ -248,8 +248,8 @@ def _lasting(number: int) -> aio_pika.Message:
     return aio_pika.Message(b"%d" % number, delivery_mode=aio_pika.DeliveryMode.PERSISTENT)
 
 
-async def _close(connection: Any) -> None:
-    """Whatever its broker does."""
+async def close(connection: Any) -> None:
+    """Close a connection, whatever its broker does."""
     try:
         await connection.close()
     except (*ERRORS, pika.exceptions.AMQPError):

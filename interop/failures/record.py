@@ -44,6 +44,8 @@ class Record:
         self.refusals: list[str] = []
         # The fault of this moment.
         self.fault = ""
+        # For each fault so far, the nodes that it may have taken out of the cluster.
+        self.disturbed: list[set[str]] = [set()]
         self.came_back = 0
         self._connections = 0
 

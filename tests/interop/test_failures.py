@@ -2,6 +2,7 @@
 
 import pytest
 
+from interop.failures.promises import Deliveries, Groups, Retries, check_exactly_once
 from interop.failures.record import Pulse, Record, make_body
 
 
@@ -76,3 +77,52 @@ def test_a_client_that_has_nothing_to_do_does_not_wait():
     pulse.rest(5.0)
     pulse.beat(6.0)
     assert pulse.take(6.5) == 1.0
+
+
+def test_a_deduplicating_queue_has_each_confirmed_id_once():
+    record = Record()
+    check_exactly_once(record, "q", {1, 2}, [1, 2, 3])
+    assert record.problems == []
+    check_exactly_once(record, "q", {1, 2}, [2, 2])
+    assert record.problems == ["q: confirmed and lost: [1] of 1", "q: there twice: [2] of 1"]
+
+
+def test_an_id_comes_once_without_a_mark():
+    deliveries = Deliveries(Record(), "q")
+    for redelivered in (True, False, True):
+        deliveries.deliver(1, redelivered)
+    assert deliveries.record.problems == []
+    deliveries.deliver(1, False)
+    assert deliveries.record.problems == ["q: 1 came twice without redelivered"]
+
+
+def test_a_group_is_processed_in_order():
+    groups = Groups(Record(), "q", 2)
+    groups.done.add(1)
+    groups.begin(3, "a")
+    groups.begin(4, "a")
+    assert groups.record.problems == ["q: 4 came before 2 was acknowledged"]
+
+
+def test_a_group_is_with_one_worker_unless_a_node_of_theirs_fails():
+    groups = Groups(Record(), "q", 2)
+    groups.record.disturbed.append({"a"})
+    groups.begin(1, "a")
+    groups.begin(1, "b")
+    groups.end(1, "a")
+    assert groups.record.problems == []
+    groups.begin(1, "c")
+    assert groups.record.problems == ["q: one group is out twice: 1 on b, 1 on c"]
+
+
+def test_a_retry_waits_unless_a_node_fails_and_ends_at_its_limit():
+    retries = Retries(Record(), "q", 1.0, 2)
+    retries.attempt(1, 0, 10.0)
+    retries.reject(1, 10.0)
+    retries.attempt(1, 1, 11.0)
+    retries.reject(1, 11.0)
+    retries.attempt(1, 2, 11.5)
+    retries.record.disturbed.append({"a"})
+    retries.reject(1, 12.0)
+    retries.attempt(1, 3, 12.1)
+    assert retries.record.problems == ["q: 1 came again after 0.500 s", "q: 1 returned 3 times"]
