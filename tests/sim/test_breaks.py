@@ -36,7 +36,7 @@ SEEDS = {
     "forget-settings": 318,
     "expire-anywhere": 306,
     "hand-over-early": 56,
-    "keep-ids": 32,
+    "keep-ids": 5,
     "lead-without-ids": 300,
     "two-of-a-key": 330,
 }
