@@ -311,7 +311,7 @@ class Forwarding(Publishers):
             begun.pop(arrived.queue_id, None)
         if begun.get(arrived.queue_id, False):
             self._take_theirs(node, incoming, queue, arrived)
-        elif arrived.queue_id in begun and arrived.flags & MUST_COME_IN == 0:
+        elif arrived.queue_id in begun and arrived.flags & (MUST_COME_IN | HAS_ROOM) == 0:
             self._tell(node, protocol.TURNED_AWAY, arrived.number, queue.id)
         else:
             self._tell(node, protocol.NOT_TAKEN, queue.id)

@@ -59,6 +59,20 @@ def test_a_leader_that_has_agreed_takes_the_message_although_it_is_full_by_then(
     assert (count(cluster, "debits"), count(cluster, "credits")) == (1, 2)
 
 
+def test_a_leader_keeps_its_word_although_it_has_refused_another_publish_of_that_node():
+    cluster = bank(credits=ONE_PLACE)
+    ch, other = transfer(cluster, "c"), channel(cluster, "c")
+    cluster.late.add(("b", "c"))
+    ch.send(Tx.Commit())
+    fill(cluster)
+    other.publish(b"refused", key="credits", properties=PERSISTENT)
+    cluster.late.clear()
+    cluster.advance(1)
+    ch.expect(Tx.CommitOk)
+    assert ch.get_bodies("credits") == [b"full", b"10"]
+    assert count(cluster, "debits") == 1
+
+
 @pytest.mark.parametrize("is_full", [False, True])
 def test_the_next_leader_is_asked_if_the_first_one_dies(is_full):
     cluster = bank()
