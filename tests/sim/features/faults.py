@@ -137,6 +137,21 @@ class Faults:
         nodes = self.cluster.nodes.values()
         yield from self.cut(self.victim(), nodes, SILENT_S + self.random.uniform(0.5, 4.0))
 
+    def disk_stall(self):
+        """A disk completes no write for a while."""
+        self.count += 1
+        name = self.victim().name
+        self.cluster.slow_disks.add(name)
+        yield from self.wait(self.random.choice((0.5, 2.0, SILENT_S + 1.0)))
+        self.cluster.slow_disks.discard(name)
+
+    def zookeeper_outage(self):
+        """ZooKeeper does not answer, so no node can be removed or added."""
+        self.count += 1
+        self.cluster.register_is_away = True
+        yield from self.wait(self.random.uniform(1.0, 5.0))
+        self.cluster.register_is_away = False
+
     def handover(self):
         """A queue gets another leader while nothing fails."""
         controller = self.run.operator.controller()

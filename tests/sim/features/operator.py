@@ -14,7 +14,8 @@ class Operator:
         self.run, self.cluster, self.random = run, run.cluster, run.random
         self.hand = self.running = None
         self.paused = []
-        self.actions = [self.pause, self.resume, self.resume, self.change, self.purge, self.move]
+        self.actions = [self.pause, self.resume, self.resume, self.change]
+        self.actions += [self.purge, self.move, self.retry_now]
         if self.random.random() < 0.25:
             self.actions.append(self.move_back)
 
@@ -81,6 +82,9 @@ class Operator:
         if queue.policy.keys() <= {"ha-mode", "ha-params"} and not queue.overflow:
             changes.append({"x-queue-type": "quorum"})
         self.begin(self.controller(), "change_queue", queue, arguments=choice(changes))
+
+    def retry_now(self, queue):
+        self.begin(self.leader(queue), "retry_now", queue)
 
     def purge(self, queue):
         if "purges" in queue.options:

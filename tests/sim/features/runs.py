@@ -37,6 +37,7 @@ KINDS = {
         (
             *(Faults.crash, Faults.second_failure, Faults.stall, Faults.long_stall),
             *(Faults.reset_link, Faults.isolation, Faults.handover),
+            *(Faults.disk_stall, Faults.zookeeper_outage),
         ),
         rounds=2,
         wanted={},
