@@ -535,3 +535,17 @@ def test_waiting_consumers_make_room_only_for_messages_with_a_free_slot(house, c
     headers = [encode_header(1, {"headers": {"customer": key}}) for key in f"{keys}d"]
     messages = [Message(1, b"", 0, header, b"m", False) for header in headers]
     assert have_room(house.queue("q"), messages) == fits
+
+
+def test_a_message_without_a_group_waits_for_its_retry_also_when_it_is_only_on_disk():
+    house = LateHouse()
+    ch = house.channel()
+    declare(ch, delayed_retry_type="all", delayed_retry_min=500)
+    ch.publish(b"1", key="q", properties=Basic.Properties(delivery_mode=2))
+    tag = ch.must_get("q").tag
+    house.advance(0.1)
+    assert core(house.node).memory.unloaded == 1
+    ch.reject(tag)
+    assert ch.get("q") is None
+    house.advance(0.6)
+    assert ch.must_get("q").body == b"1"
