@@ -1,0 +1,51 @@
+"""Random runs of a node against its model: python -m tests.model --minutes 30 --first 1000
+
+Each finding is printed with its seed, and the exit code is 1. `--replay SEED` plays that run again,
+leaves out the steps that do not matter, and prints the others.
+"""
+
+import argparse
+import sys
+import time
+from itertools import count
+
+from tests.model.machine import play, shorten
+
+
+def explore(first, runs, minutes):
+    """Play so many runs, or for so many minutes; the number of findings."""
+    started, played, steps, findings = time.monotonic(), 0, 0, 0
+    for seed in count(first) if minutes else range(first, first + runs):
+        if minutes and time.monotonic() - started > minutes * 60:
+            break
+        outcome = play(seed)
+        played, steps = played + 1, steps + len(outcome.steps)
+        if outcome.finding:
+            findings += 1
+            print(f"seed {seed}: {outcome.finding}", flush=True)
+    seeds, seconds = f"seeds {first} to {first + played - 1}", time.monotonic() - started
+    print(f"{played} runs ({seeds}), {steps} steps, {seconds:.0f} s, {findings} findings")
+    return findings
+
+
+def replay(seed):
+    """Print the story of one run, shortened if it fails; whether it does."""
+    outcome = play(seed)
+    print(shorten(seed, outcome) if outcome.finding else outcome)
+    return bool(outcome.finding)
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="python -m tests.model", description=__doc__)
+    parser.add_argument("--runs", type=int, default=100, help="how many runs (100)")
+    parser.add_argument("--minutes", type=float, default=0, help="go on for so long instead")
+    parser.add_argument("--first", type=int, default=0, help="the first seed (0)")
+    parser.add_argument("--replay", type=int, metavar="SEED", help="print the story of one run")
+    options = parser.parse_args()
+    if options.replay is not None:
+        return replay(options.replay)
+    return explore(options.first, options.runs, options.minutes) > 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

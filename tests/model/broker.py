@@ -1,0 +1,237 @@
+"""The model of the broker: its queues and channels, and all that follows from a step.
+
+`settle` gets a `View` of the real node, and follows the node where the manual leaves a choice:
+
+- which consumer gets a message, of those that may have it
+- the order of the messages that die in one step, except in a plain queue
+- the moment of a consumer timeout, within two ticks
+- the moment when a refused dead letter is tried again, within a second
+- whether a dead letter gets the room that a full queue makes in the same step
+- whether an expired message that is not the first one of a queue with groups goes at once
+"""
+
+from tests.model.channel import FAILED
+from tests.model.queue import DEAD_LETTERING, WAITING, Queue
+from tests.model.rules import TICK_MS, UNLIMITED, Rules, definition_for
+
+TIMEOUT_LATE_MS = 2 * TICK_MS
+LETTER_LATE_MS = 1000 + TICK_MS
+
+
+class Broker:
+    """One virtual host."""
+
+    def __init__(self):
+        self.now = 0
+        self.queues = {}
+        self.channels = []
+        self.policies = {}
+        self.operator_policies = {}
+        self.letters = []  # dead letters that have not arrived, the oldest first
+        self.cancels = []  # the tags of the consumers that the broker ended in this step
+        # In this step one consumer after the other got room, so priorities may not have counted.
+        self.room_comes_in_turns = False
+
+    # Queues.
+
+    def declare(self, queue):
+        """A queue comes."""
+        self.queues[queue.name] = queue
+        self.update_rules()
+
+    def update_rules(self):
+        """Arguments or policies have changed."""
+        for name, queue in self.queues.items():
+            policies = (definition_for(name, p) for p in (self.policies, self.operator_policies))
+            queue.set_rules(Rules(queue.history[-1], *policies))
+        for channel in self.channels:
+            for delivery in channel.held():
+                if delivery.timeout != delivery.queue.rules.consumer_timeout:
+                    delivery.timeout = UNLIMITED
+
+    def delete(self, queue):
+        """A queue goes, with its messages and consumers."""
+        del self.queues[queue.name]
+        queue.deleted = True
+        for consumer in list(queue.consumers):
+            queue.dismiss(consumer)
+            self.cancels.append(consumer.tag)
+
+    def arrivals_of(self, transaction):
+        """The messages that a commit brings to each queue, without the duplicates."""
+        arrivals = {}
+        for content, names in transaction.publishes:
+            for queue in (self.queues[name] for name in names if name in self.queues):
+                earlier = arrivals.setdefault(queue, [])
+                ids = [each.id for each in earlier if each.id not in (None, "")]
+                is_repeated = queue.rules.deduplicates and content.id in ids
+                if not is_repeated and not queue.is_duplicate(content):
+                    earlier.append(content)
+        return arrivals
+
+    # Clients go.
+
+    def cancel(self, *consumers):
+        """Consumers go, and an auto-delete queue with its last one."""
+        for consumer in consumers:
+            queue = consumer.queue
+            queue.dismiss(consumer)
+            if queue.auto_delete and not queue.consumers:
+                self.delete(queue)
+
+    def close_channel(self, channel):
+        """A channel goes, and everything that it holds comes back."""
+        self.channels.remove(channel)
+        self.cancel(*channel.consumers.values())
+        channel.roll_back()
+        channel.give_back(channel.held(), FAILED)
+
+    def close_connection(self, connection):
+        """A connection goes, with its channels and its exclusive queues."""
+        for channel in [each for each in self.channels if each.connection == connection]:
+            self.close_channel(channel)
+        for queue in [each for each in self.queues.values() if each.owner == connection]:
+            self.delete(queue)
+
+    def restart(self, view, *, clean):
+        """Durable queues are left, and their durable messages wait. A crash marks them all."""
+        self.channels, self.letters = [], []
+        self.queues = {name: queue for name, queue in self.queues.items() if queue.durable}
+        for queue in self.queues.values():
+            queue.consumers, queue.active = [], None
+            queue.ids = {id: known for id, known in queue.ids.items() if known[1]}
+            queue.messages = [message for message in queue.messages if message.durable]
+            for message in queue.messages:
+                message.redelivered |= not clean or message.state == DEAD_LETTERING
+                message.state, message.has_slot, message.offered = WAITING, False, True
+        self.forget_returns(view)
+
+    def forget_returns(self, view):
+        """Returns that no rule counted may be forgotten when their message is read from disk."""
+        for queue in self.queues.values():
+            for message in queue.messages:
+                shown = view.find(queue, message.state, message)
+                if shown and message.saved_returns <= shown.returns < message.returns:
+                    message.returns = shown.returns
+
+    def keep_only_definitions(self):
+        """A new node has imported the definitions: all queues that are not exclusive, empty."""
+        self.channels, self.letters = [], []
+        old, self.queues = self.queues.values(), {}
+        for queue in old:
+            if queue.owner is None:
+                self.declare(
+                    Queue(self, queue.name, queue.history, queue.durable, queue.auto_delete)
+                )
+
+    # Time.
+
+    def tick(self, view):
+        """Time passes: delays end, and slow consumers lose their messages."""
+        self.now += TICK_MS
+        for queue in self.queues.values():
+            queue.end_delays(self.now)
+        for channel in self.channels:
+            still_open = view.open_tags[channel]
+            late = [d for d in channel.unacked.values() if self._times_out(d, d.tag in still_open)]
+            slow = [each for each in channel.consumers.values() if each.tag in view.cancels]
+            self.cancels += [c.tag for c in slow if any(each.consumer is c for each in late)]
+            self.cancel(*slow)
+            channel.timed_out += [delivery.tag for delivery in late]
+            channel.give_back(late, FAILED)
+
+    def _times_out(self, delivery, is_open):
+        age, content = self.now - delivery.at, delivery.message.content
+        if is_open:
+            assert age <= delivery.timeout + TIMEOUT_LATE_MS, f"no timeout for {content}"
+        else:
+            assert age >= delivery.queue.rules.consumer_timeout, f"{content} timed out too early"
+        return not is_open
+
+    # After each step.
+
+    def settle(self, view):
+        """Deliver, drop and pass on messages, until nothing is left to do."""
+        served = []
+        while self._deliver(view, served) or self._try_again(view) or self._pass_on(view):
+            pass
+        assert not view.deliveries, f"not the next of their queues: {view.deliveries}"
+        assert not view.deaths, f"unexpected dead letters: {view.deaths}"
+        missing = [letter.content for letter in self.letters if not letter.target]
+        assert not missing, f"missing dead letters: {missing}"
+        for queue in self.queues.values():
+            assert not (queue.next() and queue.takers()), f"{queue.name} keeps {queue.next()}"
+            queue.departed = []
+        for consumer in [] if self.room_comes_in_turns else served:
+            above = [each for each in consumer.queue.takers() if each.priority > consumer.priority]
+            assert not above, f"{consumer.tag} was served, though {above} had room"
+        assert sorted(view.cancels) == sorted(self.cancels), f"cancelled: {view.cancels}"
+        self.cancels, self.room_comes_in_turns = [], False
+
+    def _deliver(self, view, served):
+        """Follow one of the node's deliveries. If none is due, let the rules of queues act."""
+        for queue in self.queues.values():
+            self._expire(queue, view)
+        for channel, shown in view.next_deliveries():
+            consumer = channel.consumers.get(shown.consumer)
+            assert consumer, f"{shown} is for a consumer that is gone"
+            queue = consumer.queue
+            if consumer in queue.takers() and shown.is_of(queue.next()):
+                shown.check(queue.next(), queue.rules)
+                assert shown.tag == channel.deliver(queue, consumer, consumer.no_ack), shown
+                view.deliveries.remove((channel, shown))
+                served.append(consumer)
+                return True
+        idle = [queue for queue in self.queues.values() if not (queue.next() and queue.takers())]
+        before = [(m, m.state, m.offered) for queue in idle for m in queue.messages]
+        for queue in idle:
+            queue.apply_rules()
+        return before != [(m, m.state, m.offered) for queue in idle for m in queue.messages]
+
+    def _expire(self, queue, view):
+        queue.expire()
+        for message in queue.having(WAITING) if queue.rules.has_groups else []:
+            if queue.is_overdue(message) and not view.find(queue, WAITING, message):
+                queue.die(message, "expired")
+
+    def _try_again(self, view):
+        """Let one refused dead letter go on; False if none can."""
+        firsts = {letter.target: letter for letter in reversed(self.letters) if letter.target}
+        for target, letter in firsts.items():
+            if not target.deleted and target.refuses(letter.content):
+                letter.refused_at = self.now
+            elif self.now > letter.refused_at + LETTER_LATE_MS or not view.holds_back(letter):
+                return self._arrive(letter, target)
+        return False
+
+    def _pass_on(self, view):
+        """Follow the node's next dead letter; False if the model has none like it."""
+        new = [letter for letter in self.letters if not letter.target]
+        letter = next((each for each in new if view.deaths and view.deaths[0].is_of(each)), None)
+        if letter is None:
+            return False
+        view.deaths.pop(0)
+        source, target = letter.source, self.queues.get(letter.key)
+        if not (source.rules.has_groups or source.rules.counts_returns):
+            first = next(each for each in new if each.source is source)
+            assert letter is first, f"{letter.content} died before {first.content}"
+        if not target or not self._is_refused(letter, target, view):
+            return self._arrive(letter, target)
+        if not letter.may_wait():
+            return self._arrive(letter, None)
+        letter.target, letter.refused_at = target, self.now
+        return True
+
+    def _is_refused(self, letter, target, view):
+        if target.refuses(letter.content) or any(each.target is target for each in self.letters):
+            return True
+        # It may have come before the queue could make room.
+        is_absent = view.holds_back(letter) if letter.may_wait() else not view.has(target, letter)
+        return is_absent and target.refuses(*target.departed, letter.content)
+
+    def _arrive(self, letter, target):
+        self.letters.remove(letter)
+        letter.source.remove(letter.message)
+        if target:
+            target.append(letter.content)
+        return True

@@ -1,0 +1,333 @@
+"""The steps of clients. Each draws its details, and does nothing if it has nothing to act on."""
+
+from pamqp import frame
+from pamqp.body import ContentBody
+from pamqp.commands import Basic, Channel, Confirm, Connection, Tx
+from pamqp.commands import Queue as QueueMethod
+from pamqp.header import ContentHeader
+
+from tests.model import rules
+from tests.model.channel import ACK, FAILED, REJECT, RETURNED, Consumer, Transaction
+from tests.model.queue import DELAYED, WAITING, Content, Queue
+from tests.model.rules import UNLIMITED
+from tests.model.view import Shown
+from tests.semantics.messages import Message, show
+
+CONNECTIONS_MAX = CHANNELS_MAX = 3
+GROUPS = ["ann", "ann", "ann", "bob", "bob", 7, None, ""]
+IDS = ["a", "b", "c", 7, "7", None, None, ""]
+# pamqp writes 7 in one byte. This number is written in eight, and then replaced by 7.
+WIDE_SEVEN = 0x0102030405060708
+
+
+def _channel_and_queue(run):
+    """A channel, and a queue that it may use; perhaps None."""
+    channel = run.pick(run.model.channels) or run.open_channel()
+    queues = [q for q in run.model.queues.values() if q.owner in (None, channel.connection)]
+    return channel, run.pick(sorted(queues, key=lambda each: rules.QUEUES.index(each.name)))
+
+
+# Connections and channels.
+
+
+def open_channel(run):
+    """One more channel, perhaps on a new connection."""
+    connection = run.pick(run.peers)
+    if connection is None or (run.chance(0.5) and len(run.peers) < CONNECTIONS_MAX):
+        run.open_channel()
+    elif sum(each.connection == connection for each in run.model.channels) < CHANNELS_MAX:
+        run.open_channel(connection)
+
+
+def close_channel(run):
+    """A channel closes, or is closed because it acknowledges an unknown tag."""
+    if channel := run.pick(run.model.channels):
+        if run.chance(0.5):
+            run.call(channel, Channel.Close(200, "", 0, 0), Channel.CloseOk)
+        else:
+            # A late ack after a timeout is no mistake.
+            first = channel.last_tag + 1 if "timeouts" in run.features else 1
+            tag = run.pick(
+                t for t in range(first, channel.last_tag + 2) if t not in channel.unacked
+            )
+            run.call(channel, Basic.Ack(tag, run.chance(0.5)), Channel.Close)
+            run.wires[channel].send(Channel.CloseOk())
+        _closed(run, channel)
+
+
+def _closed(run, channel):
+    del run.wires[channel]
+    run.model.close_channel(channel)
+    run.follow()
+
+
+def close_connection(run):
+    """A connection closes, or is lost."""
+    if connection := run.pick(run.peers):
+        peer, is_orderly = run.peers.pop(connection), run.chance(0.5)
+        run.tell(f"connection {connection} {'closes' if is_orderly else 'is lost'}")
+        if is_orderly:
+            peer.send(0, Connection.Close(200, "", 0, 0))
+            peer.expect(Connection.CloseOk)
+        else:
+            peer.drop()
+        run.wires = {channel: wire for channel, wire in run.wires.items() if wire.peer is not peer}
+        run.model.close_connection(connection)
+        run.follow()
+
+
+# Queues.
+
+
+def declare(run, name=None):
+    """Declare a new queue with random options, or an old one with any arguments that it had."""
+    channel, _ = _channel_and_queue(run)
+    name = name or run.random.choice(rules.QUEUES)
+    queue = known = run.model.queues.get(name)
+    if not known:
+        options = rules.make_valid(name, rules.draw_options(run.random, run.features, 0.7))
+        kind = "queue-type" in options or run.random.choice([*"dddddd", "transient", "auto", "own"])
+        owner = channel.connection if kind == "own" else None
+        queue = Queue(run.model, name, [options], kind in (True, "d"), kind == "auto", owner)
+    elif queue.owner not in (None, channel.connection):
+        return
+    method = QueueMethod.Declare(
+        queue=name,
+        durable=queue.durable,
+        auto_delete=queue.auto_delete,
+        exclusive=queue.owner is not None,
+        arguments=rules.as_arguments(run.random.choice(queue.history)),
+    )
+    ok = run.call(channel, method, QueueMethod.DeclareOk)
+    assert (ok.message_count, ok.consumer_count) == (
+        len(queue.having(WAITING)),
+        len(queue.consumers),
+    )
+    if not known:
+        run.model.declare(queue)
+        exchange = rules.DEAD_LETTER_EXCHANGE if name in rules.DEAD_QUEUES else "amq.fanout"
+        run.wires[channel].bind(name, exchange, name)
+    run.follow()
+
+
+def purge(run):
+    """Purge a queue, as a client or as an operator."""
+    channel, queue = _channel_and_queue(run)
+    if queue:
+        if run.chance(0.5):
+            method = QueueMethod.Purge(queue=queue.name)
+            count = run.call(channel, method, QueueMethod.PurgeOk).message_count
+        else:
+            count = run.ctl("purge_queue", name=queue.name)["messages"]
+        assert count == (expected := queue.purge()), f"purged {count}, not {expected}"
+        run.follow()
+
+
+def delete(run):
+    """Delete a queue, perhaps only if it is empty."""
+    channel, queue = _channel_and_queue(run)
+    if not queue:
+        return
+    expected = len(queue.having(WAITING, DELAYED))
+    method = QueueMethod.Delete(queue=queue.name, if_empty=run.chance(0.3))
+    if method.if_empty and expected:
+        run.call(channel, method, Channel.Close)
+        run.wires[channel].send(Channel.CloseOk())
+        return _closed(run, channel)
+    if run.chance(0.5):
+        count = run.call(channel, method, QueueMethod.DeleteOk).message_count
+    else:
+        count = run.ctl("delete_queue", name=queue.name, if_empty=method.if_empty)["messages"]
+    assert count == expected, f"deleted {count}, not {expected}"
+    run.model.delete(queue)
+    run.follow()
+
+
+# Publishing.
+
+
+def publish(run):
+    """Publish some messages to one queue, or to all work queues."""
+    channel, queue = _channel_and_queue(run)
+    exchange, key, queues = "", queue.name if queue else "nowhere", [queue] if queue else []
+    if run.chance(0.15):
+        exchange = "amq.fanout"
+        queues = [each for each in run.model.queues.values() if each.name in rules.WORK_QUEUES]
+    contents = [_draw_content(run) for _ in range(run.random.randint(1, 6))]
+    # Between two messages of one turn a consumer or the disk may make room, or not.
+    one_by_one = any(q.rules.refuses and (q.takers() or q.rules.deduplicates) for q in queues)
+    for some in [[content] for content in contents] if one_by_one else [contents]:
+        with run.one_turn():
+            for content in some:
+                _send(run, channel, Basic.Publish(exchange=exchange, routing_key=key), content)
+                if channel.transaction:
+                    channel.transaction.publishes.append((content, [q.name for q in queues]))
+                    continue
+                is_taken = all([each.publish(content) for each in queues])  # noqa: C419
+                if channel.confirms is not None:
+                    channel.confirms.append(is_taken)
+        run.follow()
+
+
+def _draw_content(run):
+    choice = run.random.choice
+    # With several sizes, a limit on bytes would depend on the order of the returns of one turn, and
+    # the bytes on disk are only estimated after a restart.
+    padding = "" if "bytes" in run.features or run.pages else choice(["", ".", "..."])
+    return Content(
+        body=f"{run.number():04}{padding}",
+        persistent=run.chance(0.8),
+        priority=choice(range(5)),
+        ttl=choice([0, 150, 450]) if "ttl" in run.features and run.chance(0.3) else UNLIMITED,
+        group=choice(GROUPS) if "groups" in run.features else None,
+        id=choice(IDS) if "deduplication" in run.features and run.chance(0.7) else None,
+    )
+
+
+def _send(run, channel, method, content):
+    run.tell(f"{channel}: publish to {method.exchange or method.routing_key} {content}")
+    headers = {rules.GROUP_HEADER: content.group, rules.ID_HEADER: content.id}
+    # No value is a missing header or a null one, and a number has one of two widths.
+    headers = {key: value for key, value in headers.items() if value is not None or run.chance(0.3)}
+    headers |= {key: WIDE_SEVEN for key, value in headers.items() if value == 7 and run.chance(0.5)}
+    properties = Basic.Properties(
+        delivery_mode=2 if content.persistent else 1,
+        priority=content.priority,
+        expiration=None if content.ttl == UNLIMITED else str(content.ttl),
+        headers=headers,
+    )
+    body = content.body.encode()
+    frames = (method, ContentHeader(0, len(body), properties), ContentBody(body))
+    data = b"".join(frame.marshal(each, channel.number) for each in frames)
+    run.peers[channel.connection].send_raw(data.replace(WIDE_SEVEN.to_bytes(8), (7).to_bytes(8)))
+
+
+def select(run):
+    """Turn on publisher confirms, or transactions."""
+    channel, _ = _channel_and_queue(run)
+    if channel.transaction or (channel.confirms is None and run.chance(0.5)):
+        run.call(channel, Tx.Select(), Tx.SelectOk)
+        channel.transaction = channel.transaction or Transaction()
+    else:
+        run.call(channel, Confirm.Select(), Confirm.SelectOk)
+        channel.confirms = channel.confirms or []
+
+
+def commit(run):
+    """End a transaction. A commit fails if it has lost an input, or a queue has no room."""
+    channel = run.pick(each for each in run.model.channels if each.transaction)
+    if not channel:
+        return
+    if run.chance(0.2):
+        run.call(channel, Tx.Rollback(), Tx.RollbackOk)
+        channel.roll_back()
+        return run.follow()
+    arrivals = run.model.arrivals_of(channel.transaction).items()
+    full = [
+        (queue, contents) for queue, contents in arrivals if contents and queue.refuses(*contents)
+    ]
+    allowed = [Channel.Close] if full or channel.transaction.has_lost_input else [Tx.CommitOk]
+    if full and not channel.transaction.has_lost_input and all(_may_fit(*each) for each in full):
+        allowed.append(Tx.CommitOk)
+    answer = run.call(channel, Tx.Commit(), *allowed)
+    if isinstance(answer, Channel.Close):
+        assert answer.reply_code == 406, show(answer)
+        run.wires[channel].send(Channel.CloseOk())
+        return _closed(run, channel)
+    channel.commit()
+    run.follow()
+
+
+def _may_fit(queue, contents):
+    """Whether a commit fits into a queue if consumers take at once all that they may."""
+    room = sum(consumer.room() for consumer in queue.takers())
+    free = sum(queue.unblocked([*(each.content for each in queue.having(WAITING)), *contents]))
+    return not queue.refuses(*contents[min(room, free) :])
+
+
+# Consuming.
+
+
+def qos(run, channel=None):
+    """Limit future consumers, or the whole channel."""
+    channel = channel or _channel_and_queue(run)[0]
+    count, is_global = run.random.choice([0, 1, 1, 2, 3, 4]), run.chance(0.25)
+    run.call(channel, Basic.Qos(prefetch_count=count, global_=is_global), Basic.QosOk)
+    channel.set_limit(count if is_global else 0)
+    channel.prefetch = channel.prefetch if is_global else count
+    run.follow()
+
+
+def consume(run):
+    """Start a consumer, mostly with a prefetch limit."""
+    channel, queue = _channel_and_queue(run)
+    if not queue:
+        return
+    if run.chance(0.6):
+        qos(run, channel)
+    tag, no_ack, priority = f"c{run.number()}", run.chance(0.1), int(run.chance(0.3))
+    arguments = {"x-priority": priority} if priority else {}
+    method = Basic.Consume(queue=queue.name, consumer_tag=tag, no_ack=no_ack, arguments=arguments)
+    run.call(channel, method, Basic.ConsumeOk)
+    channel.consumers[tag] = Consumer(channel, queue, tag, no_ack, priority, channel.prefetch)
+    queue.add(channel.consumers[tag])
+    run.follow()
+
+
+def cancel(run):
+    """End a consumer. Its messages stay with the channel."""
+    if consumer := run.pick(c for each in run.model.channels for c in each.consumers.values()):
+        run.call(consumer.channel, Basic.Cancel(consumer_tag=consumer.tag), Basic.CancelOk)
+        run.model.cancel(consumer)
+        run.follow()
+
+
+def get(run):
+    """Get some messages, one by one."""
+    channel, queue = _channel_and_queue(run)
+    for _ in range(run.random.randint(1, 3) if queue else 0):
+        method, expected = Basic.Get(queue=queue.name, no_ack=run.chance(0.2)), queue.next()
+        answer = run.call(channel, method, Basic.GetOk if expected else Basic.GetEmpty)
+        if not isinstance(answer, Message):
+            return run.follow()
+        Shown.of_delivery(answer).check(expected, queue.rules)
+        assert answer.tag == channel.deliver(queue, None, method.no_ack)
+        at_most = len(queue.having(WAITING))
+        queue.apply_rules()
+        left, at_least = answer.method.message_count, len(queue.having(WAITING))
+        # An expired message counts until the queue finds it, on disk or behind a blocked one.
+        is_exact = not run.pages and not queue.rules.has_groups
+        assert left == at_least if is_exact else left <= at_most, show(answer.method)
+        run.follow()
+
+
+def settle(run):
+    """Acknowledge, reject or return one delivery, all up to one, or all."""
+    channel = run.pick(each for each in run.model.channels if each.unacked or each.timed_out)
+    if not channel:
+        return
+    tag = run.random.choice([*channel.unacked, *channel.timed_out])
+    multiple, requeue = run.chance(0.3), run.chance(0.65)
+    tag_or_all = 0 if multiple and run.chance(0.3) else tag
+    method, outcome = run.random.choice(
+        [
+            (Basic.Ack(tag_or_all, multiple), ACK),
+            (Basic.Nack(tag_or_all, multiple, requeue), RETURNED if requeue else REJECT),
+            (Basic.Reject(tag, requeue), FAILED if requeue else REJECT),
+        ]
+    )
+    tag, multiple = method.delivery_tag, getattr(method, "multiple", False)
+    deliveries, transaction = channel.named(tag, multiple), channel.transaction
+    if transaction and not transaction.stays_predictable(deliveries, outcome):
+        return
+    run.call(channel, method)
+    channel.settle(tag, multiple, outcome)
+    run.follow()
+
+
+def recover(run):
+    """Return all unacknowledged messages of a channel."""
+    if channel := run.pick(each for each in run.model.channels if each.unacked):
+        run.call(channel, Basic.Recover(requeue=True), Basic.RecoverOk)
+        channel.give_back(list(channel.unacked.values()), RETURNED)
+        run.follow()

@@ -1,0 +1,86 @@
+"""Plays a run: a start with all queues, then random steps. Each step has a seed of its own, so a
+failed run can be played again without some of them."""
+
+import traceback
+from dataclasses import dataclass
+from random import Random
+
+from tests.model import clients, operators
+from tests.model.rules import QUEUES
+from tests.model.run import Run
+
+STEPS_A_RUN = 100
+OPENING = [clients.select, clients.publish, clients.consume, clients.publish, clients.open_channel]
+# The other steps, and how often each is drawn.
+WEIGHTS = {
+    clients.open_channel: 2,
+    clients.close_channel: 2,
+    clients.close_connection: 1,
+    clients.declare: 4,
+    clients.purge: 1,
+    clients.delete: 1,
+    clients.publish: 16,
+    clients.select: 2,
+    clients.commit: 6,
+    clients.qos: 1,
+    clients.consume: 6,
+    clients.cancel: 2,
+    clients.get: 6,
+    clients.settle: 24,
+    clients.recover: 1,
+    operators.wait: 6,
+    operators.restart: 1,
+    operators.pause: 2,
+    operators.change_queue: 3,
+    operators.change_policy: 3,
+    operators.export_and_import: 0.5,
+    operators.retry_now: 1,
+    operators.get: 2,
+    operators.move: 5,
+}
+
+
+@dataclass
+class Outcome:
+    """The steps that were played, their story, and the finding that ended them, if any."""
+
+    steps: list[int]
+    story: list[str]
+    finding: str = ""
+
+    def __str__(self):
+        return "\n".join([*self.story, self.finding])
+
+
+def play(seed, steps=range(STEPS_A_RUN)):
+    """Play these steps of the run with this seed."""
+    run = Run(Random(seed))
+    outcome = Outcome([], run.story)
+    try:
+        for name in QUEUES:
+            clients.declare(run, name)
+        for number in steps:
+            outcome.steps.append(number)
+            run.random.seed(f"{seed} {number}")
+            (drawn,) = run.random.choices(list(WEIGHTS), list(WEIGHTS.values()))
+            (OPENING[number] if number < len(OPENING) else drawn)(run)
+    except Exception as error:
+        is_ours = isinstance(error, AssertionError) and "tests/model" in _origin(error)
+        outcome.finding = str(error).split("\n")[0] if is_ours else ""
+        outcome.finding = outcome.finding or traceback.format_exc()
+    finally:
+        run.node.close()
+    return outcome
+
+
+def _origin(error):
+    return traceback.extract_tb(error.__traceback__)[-1].filename
+
+
+def shorten(seed, outcome):
+    """Leave out steps of a failed run for as long as it still fails."""
+    for size in (8, 4, 2, 1):
+        for end in range(len(outcome.steps) - 1, 0, -size):
+            shorter = play(seed, outcome.steps[: max(0, end - size)] + outcome.steps[end:])
+            outcome = shorter if shorter.finding else outcome
+    return outcome

@@ -1,0 +1,144 @@
+"""The real node in memory, with its commands, its HTTP API and its metrics, but no sockets."""
+
+import asyncio
+import json
+import re
+
+from amqbroker.api import queues as api_queues
+from amqbroker.api.api import Api
+from amqbroker.api.metrics import Metrics
+from amqbroker.api.words import Request, encoded
+from amqbroker.server.attention import Attention
+from amqbroker.server.control import Commands, Rows
+from amqbroker.server.definitions import Definitions
+from amqbroker.server.moving import Moving
+from amqbroker.server.operations import Operations
+from amqbroker.server.rule_operations import RuleOperations
+from amqbroker.server.runner import until_durable
+from tests.core.house import House
+from tests.model.rules import TICK_MS
+from tests.queues.test_paging_model import LateHouse
+
+TURNS_MAX = 10_000
+# Timers that are due so soon belong to the step that set them. All steps of a tick together may
+# take DRIFT_S.
+SOON_S = 0.003
+DRIFT_S = 0.015
+SAMPLE = re.compile(r'^rabbitmq_detailed_queue_(\w+)\{queue="(\w+)",vhost="/"\} (\S+)$', re.M)
+
+
+class Node:
+    """One node. It also stands in for the server's runner, which the commands need."""
+
+    is_stopping = False
+
+    def __init__(self, *, pages):
+        """A node that `pages` has no memory for messages."""
+        self.house = LateHouse() if pages else House()
+        self._loop = asyncio.new_event_loop()
+        self._tick_at = self.house.now
+        self._turns = 0
+        self.between_turns = lambda: None  # a check while a command is under way
+        self._commands = Commands()
+        for part in (Operations, RuleOperations, Definitions, Moving, Attention):
+            part(self, self._commands)
+        self._api = Api(self, self._commands)
+
+    def close(self):
+        """Free the event loop."""
+        self._loop.close()
+
+    # Time.
+
+    def run(self):
+        """Let the node work until it is quiet."""
+        house = self.house
+        house.run()
+        while (due := house.node.next_deadline()) is not None:
+            if due > house.now and due > min(house.now + SOON_S, self._tick_at + DRIFT_S):
+                break
+            house.now = max(house.now, due)
+            house.pass_deadline()
+            house.run()
+
+    def tick(self):
+        """Let one tick pass in a leap, so that all its timers end in the same turn."""
+        self.house.now = self._tick_at = self._tick_at + TICK_MS / 1000
+        self.house.pass_deadline()
+
+    def restart(self, *, clean):
+        """Start again, a second later. Before a clean stop all connections must be gone."""
+        if clean:
+            self.node.stop(self.now)
+            self.house.run()
+        self.house.restart(clean=False)
+        self._tick_at += 1.0
+
+    # The ways to ask it.
+
+    def ctl(self, command, **arguments):
+        """Run a command of the control socket; a list has a dictionary for each row."""
+        if not command.endswith("_definitions"):
+            arguments["vhost"] = "/"
+        self._turns = 0
+        answer = self._loop.run_until_complete(self._commands.run(command, arguments))
+        if isinstance(answer, Rows):
+            return [dict(zip(answer.columns, row, strict=True)) for row in answer.rows]
+        return answer
+
+    def api_queues(self):
+        """The answer to GET /api/queues, by name."""
+        request = Request("GET", self.node.broker.users.get("guest"), {"vhost": "/"}, {})
+        answer = self._loop.run_until_complete(api_queues.queues(self._api, request))
+        return {item["name"]: item for item in json.loads(encoded(answer.document))}
+
+    def metrics(self):
+        """The samples of GET /metrics/detailed, by the names of the queue and of the metric."""
+        families = [("family", f"queue_{each}") for each in ("coarse_metrics", "metrics")]
+        page = self._loop.run_until_complete(Metrics(self._api).text("/metrics/detailed", families))
+        found = {}
+        for metric, queue, value in SAMPLE.findall(b"".join(page).decode()):
+            found.setdefault(queue, {})[metric] = float(value)
+        return found
+
+    def export(self):
+        """The definitions, as `ctl export_definitions` writes them."""
+        head, *rows = self.ctl("export_definitions")
+        document = head["item"]
+        for row in rows:
+            document.setdefault(row["section"], []).append(row["item"])
+        return json.loads(json.dumps(document))
+
+    def segments_of(self, name):
+        """The files in which a queue has messages."""
+        backlogs = [line.backlog for line in self.house.queue(name).lines() if line.backlog]
+        return [segment for backlog in backlogs for segment in backlog.segments]
+
+    # As a runner.
+
+    @property
+    def node(self):
+        return self.house.node
+
+    @property
+    def now(self):
+        return self.house.now
+
+    def administer(self, action):
+        self.node.broker.now = self.now
+        return action(self.node.broker)
+
+    async def carry_out(self, action):
+        return self.administer(action)
+
+    async def wait_turn(self):
+        self._turns += 1
+        assert self._turns < TURNS_MAX, "a command does not end"
+        self.house._turn()
+        self.between_turns()
+
+    async def wait_durable(self, position):
+        await until_durable(self.node, self.wait_turn, position)
+
+    async def read_at(self, name, offset, length):
+        return self.house._disk.read_at(name, offset, length)

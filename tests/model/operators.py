@@ -1,0 +1,236 @@
+"""The steps of operators, and of time."""
+
+from amqbroker.server.control import CommandError
+from tests.model import rules
+from tests.model.node import Node
+from tests.model.queue import DELAYED, UNACKNOWLEDGED, WAITING
+from tests.model.view import Shown
+
+REASONS = ["rejected", "expired", "maxlen", "delivery_limit"]
+
+
+def _queue(run, having=()):
+    """A queue that is not exclusive, if possible with messages in these states; or None."""
+    queues = [each for each in run.model.queues.values() if each.owner is None]
+    return run.pick([each for each in queues if each.having(*having)] or queues)
+
+
+# Time.
+
+
+def wait(run):
+    """Let some ticks pass."""
+    for _ in range(run.random.choice([1, 1, 2, 3, 4])):
+        _tick(run)
+
+
+def _tick(run):
+    run.tell(f"{run.model.now + rules.TICK_MS} ms")
+    empty = {queue: queue.arrivals for queue in run.model.queues.values() if not queue.messages}
+    run.node.tick()
+    run.follow(run.model.tick)
+    for queue, arrivals in empty.items():
+        if queue.arrivals == arrivals and not queue.deleted:
+            assert not run.node.segments_of(queue.name), f"{queue.name} is empty, and keeps files"
+
+
+def restart(run):
+    """Stop the node or let it crash, and start it again."""
+    clean = run.chance(0.5)
+    if clean:
+        run.tell("the node closes all connections")
+        with run.one_turn():
+            run.node.node.shut_down("shutdown", run.node.now)
+            for peer in run.peers.values():
+                peer.drop()
+        for connection in run.peers:
+            run.model.close_connection(connection)
+        run.watch()
+        run.follow()
+    # A crash before acks are on disk brings their messages back: tests/durability is about that.
+    _tick(run)
+    while run.node.node.broker.journal.ranges:
+        _tick(run)
+    run.tell("the node stops" if clean else "the node crashes")
+    run.node.restart(clean=clean)
+    run.watch()
+    run.model.now += 1000
+    run.follow(lambda view: run.model.restart(view, clean=clean))
+
+
+# Settings.
+
+
+def pause(run):
+    """Pause a queue, or resume one."""
+    paused = [each for each in run.model.queues.values() if each.paused]
+    if queue := run.pick(paused) or _queue(run):
+        run.ctl("resume_queue" if queue.paused else "pause_queue", name=queue.name)
+        queue.paused = not queue.paused
+        run.follow()
+
+
+def change_queue(run):
+    """Give a queue other options of one feature, or remove them."""
+    queue, feature = _queue(run), run.pick(run.random.sample(run.features, len(run.features)))
+    if not queue or feature in (None, "priorities", "quorum"):
+        return
+    before = queue.history[-1]
+    after = {key: value for key, value in before.items() if key not in rules.FEATURES[feature]}
+    after |= rules.draw_options(run.random, [feature], 0.75)
+    regroups = before.get("group-header") != after.get("group-header")
+    if after != rules.make_valid(queue.name, after):
+        return
+    if regroups and len(queue.having(WAITING)) < len(queue.messages):
+        return  # the manual says to wait until no message is out
+    changes = dict.fromkeys(before.keys() - after.keys()) | after
+    run.ctl(
+        "change_queue", name=queue.name, arguments=rules.as_arguments(dict(sorted(changes.items())))
+    )
+    queue.history.append(after)
+    run.model.update_rules()
+    run.follow()
+
+
+def change_policy(run):
+    """Set or clear a policy of users or of operators, for one queue or for several."""
+    kind, policies = "policy", run.model.policies
+    if run.chance(0.2):
+        kind, policies = "operator_policy", run.model.operator_policies
+    name = run.random.choice(["first", "second"])
+    names = run.random.sample(rules.QUEUES, run.random.choice([1, 2, 5]))
+    options = rules.draw_options(run.random, run.features, 0.4)
+    options = rules.make_valid(min(names, key=rules.WORK_QUEUES.count), options)
+    allowed = options.keys() - rules.ONLY_ARGUMENTS if kind == "policy" else rules.OF_OPERATORS
+    definition = {key: value for key, value in options.items() if key in allowed}
+    if name in policies and run.chance(0.4):
+        run.ctl(f"clear_{kind}", name=name)
+        del policies[name]
+    elif definition:
+        policy = rules.Policy(name, f"^({'|'.join(names)})$", int(run.chance(0.3)), definition)
+        run.ctl(f"set_{kind}", **vars(policy), apply_to="queues")
+        policies[name] = policy
+    run.model.update_rules()
+    run.follow()
+
+
+def export_and_import(run):
+    """Import the node's definitions: into itself, which changes nothing, or into a new node."""
+    document = run.node.export()
+    if run.chance(0.3):
+        run.tell("a new node takes the place of the old one")
+        run.node.close()
+        run.node = Node(pages=run.pages)
+        run.watch()
+        run.model.keep_only_definitions()
+    run.tell("ctl import_definitions")
+    run.node.ctl("import_definitions", definitions=document)
+    run.follow()
+
+
+# Messages.
+
+
+def retry_now(run):
+    """End the delays of a queue."""
+    if queue := _queue(run, [DELAYED]):
+        count = run.ctl("retry_now", name=queue.name)["messages"]
+        assert count == (expected := queue.end_delays()), f"retried {count}, not {expected}"
+        run.follow()
+
+
+def _is_calm(queue):
+    """Whether nothing else happens to a queue while an operator takes its messages one by one."""
+    has_expired = any(map(queue.has_expired, queue.having(WAITING)))
+    return not has_expired and not (queue.takers() and queue.having(WAITING))
+
+
+def get(run):
+    """Take the first messages, also blocked ones, and acknowledge, reject or return them."""
+    queue = _queue(run, [WAITING])
+    if not queue or not _is_calm(queue):
+        return
+    count, how = run.random.randint(1, 3), run.random.choice(["return", "return", "ack", "reject"])
+    flags = {"ack": how != "return", "reject": how == "reject"}
+    rows = run.ctl("get", name=queue.name, count=count, **flags)
+    taken = queue.having(WAITING)[:count]
+    assert len(rows) == len(taken), f"got {len(rows)} messages, not {len(taken)}"
+    for row, message in zip(rows, taken, strict=True):
+        Shown.of_row(row).check(message, queue.rules)
+        queue.hand_out(message)
+        if how == "ack":
+            queue.remove(message)
+        elif how == "reject":
+            queue.die(message, "rejected")
+    queue.take_back(
+        [each for each in taken if each.state == UNACKNOWLEDGED and how == "return"], "returned"
+    )
+    run.follow()
+
+
+def move(run):
+    """Move waiting and delayed messages to another queue, or back to where they died."""
+    queue, target = _queue(run, [WAITING, DELAYED]), _queue(run)
+    if not queue or not _is_calm(queue):
+        return
+    if target is queue or (queue.name in rules.DEAD_QUEUES and run.chance(0.7)):
+        target = None
+    (where, is_meant), count = run.random.choice(_selections(run)), run.random.choice([0, 0, 1, 2])
+    meant = [message for message in queue.having(WAITING, DELAYED) if is_meant(message.content)]
+    bodies = [m.content.body for each in run.model.queues.values() for m in each.messages]
+    if target and any(bodies.count(message.content.body) > 1 for message in meant):
+        return  # two copies of a message in one queue could not be told apart
+    homes = {message: target or _home(run, queue, message) for message in meant}
+    if any(home and home.takers() and home.depends_on_turns() for home in homes.values()):
+        count = 1
+    plan = [(message, home) for message, home in homes.items() if home][: count or None]
+    if count and len(plan) == count:
+        meant = meant[: meant.index(plan[-1][0]) + 1]
+    destination = target.name if target else ""
+    answer = _run_move(run, queue, len(plan), destination=destination, where=where, count=count)
+    expected = {"messages": len(plan), "skipped": len(meant) - len(plan)}
+    for message, home in plan:
+        if home.has_room_for(message.content):
+            home.append(message.content)
+            queue.remove(message)
+        else:
+            expected = {"refused": True}
+    assert expected.items() <= answer.items(), f"the move says {answer}, not {expected}"
+    run.follow()
+
+
+def _home(run, queue, message):
+    """The other queue where a message died last, or None."""
+    home = message.content.death and run.model.queues.get(message.content.death[0])
+    return None if home is queue else home
+
+
+def _run_move(run, queue, moving, **arguments):
+    """The answer of a move. Meanwhile it holds no messages except those that are to move."""
+
+    def check():
+        if not queue.takers():
+            held = run.node.house.queue(queue.name).unacked_count - len(
+                queue.having(UNACKNOWLEDGED)
+            )
+            assert held <= moving, f"the move holds {held} messages to move {moving}"
+
+    run.node.between_turns = check
+    try:
+        return run.ctl("move_messages", name=queue.name, **arguments)
+    except CommandError as error:
+        return {"refused": "full" in error.text, "text": error.text}
+    finally:
+        run.node.between_turns = lambda: None
+
+
+def _selections(run):
+    """Filters of a move, each with the same as a function."""
+    name, reason = run.random.choice(rules.WORK_QUEUES), run.random.choice(REASONS)
+    everything = ({}, lambda content: True)
+    return [
+        *[everything] * 3,
+        *[({"headers": {rules.GROUP_HEADER: "bob"}}, lambda content: content.group == "bob")] * 2,
+        ({"died_in": name}, lambda content: content.death and content.death[0] == name),
+        ({"reason": reason}, lambda content: content.death and content.death[1] == reason),
+    ]

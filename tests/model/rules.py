@@ -1,0 +1,135 @@
+"""The options of queues: random arguments and policies, and the rules that follow from them.
+
+Time passes in ticks of 100 ms. No duration here is a multiple of that, so no rounding can decide
+whether something is due.
+"""
+
+import re
+from dataclasses import dataclass
+
+TICK_MS = 100
+WORK_QUEUES = ("orders", "mails", "jobs")
+DEAD_QUEUES = ("dead", "failed")
+QUEUES = WORK_QUEUES + DEAD_QUEUES
+DEAD_LETTER_EXCHANGE = "amq.direct"
+GROUP_HEADER = "customer"
+ID_HEADER = "x-deduplication-header"
+UNLIMITED = float("inf")
+
+# The options of each feature, and their values. None leaves an option out.
+FEATURES = {
+    "ttl": {"message-ttl": [0, 150, 250, 650, 650]},
+    "length": {"max-length": [0, 1, 2, 3, 5, 5, 8]},
+    "bytes": {"max-length-bytes": [3, 9, 19, 19, 31]},
+    "overflow": {"overflow": ["drop-head", "reject-publish", "reject-publish-dlx"]},
+    "dead letters": {
+        "dead-letter-exchange": [DEAD_LETTER_EXCHANGE],
+        "dead-letter-routing-key": DEAD_QUEUES,
+    },
+    "delivery limit": {"delivery-limit": [0, 1, 2, 3]},
+    "retries": {
+        "delayed-retry-type": ["all", "all", "all", "failed", "returned", "disabled"],
+        "delayed-retry-min": [60, 160, 260],
+        "delayed-retry-max": [None, 360, 760],
+        "delayed-retry-multiplier": [None, None, 1, 2],
+    },
+    "groups": {"group-header": [GROUP_HEADER], "group-limit": [None, None, 1, 2, 3]},
+    "deduplication": {"message-deduplication": [True], "cache-ttl": [None, 1050]},
+    "timeouts": {"consumer-timeout": [150, 350]},
+    "priorities": {"max-priority": [1, 3]},
+    "single consumer": {"single-active-consumer": [True]},
+    "quorum": {"queue-type": ["quorum"]},
+}
+ONLY_ARGUMENTS = {"group-header", "max-priority", "single-active-consumer", "queue-type"}
+OF_OPERATORS = {"message-ttl", "max-length", "max-length-bytes", "delivery-limit"}
+
+
+def draw_options(random, features, chance):
+    """Options of some of these features, each with this chance."""
+    chosen = [FEATURES[name] for name in features if random.random() < chance]
+    drawn = {key: random.choice(values) for each in chosen for key, values in each.items()}
+    return {key: value for key, value in drawn.items() if value is not None}
+
+
+def make_valid(name, options):
+    """Leave out the options that do not go together, and those that let dead letters travel on."""
+    unwanted = set()
+    if name in DEAD_QUEUES:
+        unwanted |= set(FEATURES["dead letters"])
+    if "group-header" in options or "queue-type" in options:
+        unwanted.add("max-priority")
+    if "group-header" in options and options.get("overflow") == "drop-head":
+        unwanted.add("overflow")
+    return {key: value for key, value in options.items() if key not in unwanted}
+
+
+def as_arguments(options):
+    """Options as the arguments of a queue."""
+    return {f"x-{key}": value for key, value in options.items()}
+
+
+@dataclass(frozen=True)
+class Policy:
+    """A policy of users or of operators."""
+
+    name: str
+    pattern: str
+    priority: int
+    definition: dict
+
+
+def definition_for(queue_name, policies):
+    """The options of the one policy that applies: the highest priority, then the first name."""
+    matching = [each for each in policies.values() if re.search(each.pattern, queue_name)]
+    best = min(matching, key=lambda each: (-each.priority, each.name), default=None)
+    return best.definition if best else {}
+
+
+class Rules:
+    """The rules of a queue. Of several numbers the smallest applies, of other values the
+    argument."""
+
+    def __init__(self, arguments, policy, operator_policy):
+        def smallest(key, default=UNLIMITED):
+            sources = (arguments, policy, operator_policy)
+            return min((each[key] for each in sources if key in each), default=default)
+
+        argument_first, policy_first = policy | arguments, arguments | policy
+        self.is_quorum = "queue-type" in arguments
+        self.max_priority = arguments.get("max-priority", 0)
+        self.single_consumer = "single-active-consumer" in arguments
+        self.ttl = smallest("message-ttl")
+        self.max_length = smallest("max-length")
+        self.max_bytes = smallest("max-length-bytes")
+        self.consumer_timeout = smallest("consumer-timeout")
+        self.dead_letters_to = argument_first.get("dead-letter-routing-key")
+        self.deduplicates = "message-deduplication" in argument_first
+        self.id_ttl = smallest("cache-ttl", 300_000)
+        self.has_groups = "group-header" in arguments
+        self.group_limit = min(arguments.get("group-limit", 1), smallest("group-limit"))
+
+        overflow = (policy_first if self.is_quorum else argument_first).get("overflow")
+        self.buries_refused = overflow == "reject-publish-dlx" and not self.is_quorum
+        self.refuses = overflow == "reject-publish" or self.buries_refused or self.has_groups
+
+        self.retry_type = policy_first.get("delayed-retry-type", "disabled")
+        self.retry_min = smallest("delayed-retry-min")
+        self.retry_multiplier = argument_first.get("delayed-retry-multiplier")
+        longest = UNLIMITED if self.retry_multiplier else self.retry_min
+        self.retry_max = smallest("delayed-retry-max", longest)
+        self.retries = self.retry_type != "disabled"
+        ends_attempts = self.retries and self.dead_letters_to
+        self.delivery_limit = smallest("delivery-limit", 20 if ends_attempts else UNLIMITED)
+        self.counts_returns = self.is_quorum or self.retries or self.delivery_limit < UNLIMITED
+
+    def delay(self, returns, how):
+        """How long a message waits that came back so often, last as "failed" or "returned"."""
+        if self.retry_type not in ("all", how):
+            return 0
+        factor = self.retry_multiplier ** (returns - 1) if self.retry_multiplier else returns
+        return min(self.retry_min * factor, self.retry_max)
+
+    def shortens_delays_of(self, before):
+        """Whether any message would wait less than under the rules before."""
+        cases = [(returns, how) for returns in range(1, 30) for how in ("failed", "returned")]
+        return any(self.delay(*case) < before.delay(*case) for case in cases)

@@ -1,0 +1,20 @@
+"""The node does what its model does, in the same runs each time.
+
+`python -m tests.model` plays others, and `--replay SEED` shortens one that fails here.
+"""
+
+import pytest
+
+from tests.model.machine import play
+
+RUNS = 36
+
+
+@pytest.mark.parametrize("seed", range(RUNS))
+def test_the_node_does_what_its_model_does(seed):
+    outcome = play(seed)
+    assert not outcome.finding, str(outcome)
+
+
+def test_a_seed_replays_its_run():
+    assert play(RUNS).story == play(RUNS).story

@@ -1,0 +1,174 @@
+"""All that the real node shows after a step, and its comparison with the model."""
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+from tests.model.queue import DEAD_LETTERING, DELAYED, STATES, UNACKNOWLEDGED, WAITING
+
+BLOCKED = "blocked"
+# The figures of a queue by their columns in ctl and the API, and the names of their metrics.
+METRICS = {
+    "messages": "messages",
+    "messages_ready": "messages_ready",
+    "messages_unacknowledged": "messages_unacked",
+    "messages_blocked": "messages_blocked",
+    "messages_delayed": "messages_delayed",
+    "messages_dead_lettering": "messages_dead_lettering",
+    "message_bytes": "messages_ready_bytes",
+    "message_bytes_unacknowledged": "messages_unacked_bytes",
+    "message_bytes_blocked": "messages_blocked_bytes",
+    "message_bytes_delayed": "messages_delayed_bytes",
+    "message_bytes_dead_lettering": "messages_dead_lettering_bytes",
+}
+COLUMNS = [*METRICS, "consumers"]
+
+
+@dataclass
+class Shown:
+    """A message as a delivery or a command shows it. `returns` is None if it does not say."""
+
+    body: str
+    death: tuple[str, str] | None
+    redelivered: bool
+    returns: int | None
+    tag: int = 0
+    consumer: str = ""
+
+    @classmethod
+    def of_row(cls, row):
+        """A row of `ctl peek` or `ctl get`."""
+        death = _last_death(row["properties"].get("headers") or {})
+        return cls(row["payload"], death, row["redelivered"], row["delivery_count"])
+
+    @classmethod
+    def of_delivery(cls, message):
+        """A message of basic.deliver or basic.get-ok."""
+        headers, consumer = message.headers, getattr(message.method, "consumer_tag", "")
+        marks = message.redelivered, headers.get("x-delivery-count")
+        return cls(message.body.decode(), _last_death(headers), *marks, message.tag, consumer)
+
+    def identity(self):
+        """The same as `Content.identity`."""
+        return self.body, self.death
+
+    def is_of(self, message):
+        """Whether this is that message or dead letter of the model."""
+        return message is not None and self.identity() == message.content.identity()
+
+    def check(self, message, rules):
+        """Assert that this is that message of the model, with its marks."""
+        assert self.is_of(message), f"got {self}, not {message}"
+        assert self.redelivered == message.redelivered, f"{self} has the wrong mark"
+        if rules.counts_returns or self.returns is not None:
+            assert (self.returns or 0) == message.returns, f"{self} came back {message.returns}x"
+
+
+def _last_death(headers):
+    deaths = headers.get("x-death")
+    return (deaths[0]["queue"], deaths[0]["reason"]) if deaths else None
+
+
+@dataclass
+class View:
+    """The events of one step, which the model takes out one by one, and the state after it."""
+
+    deliveries: list = field(default_factory=list)  # pairs of a channel and a message
+    cancels: list[str] = field(default_factory=list)
+    deaths: list[Shown] = field(default_factory=list)
+    open_tags: dict = field(default_factory=dict)  # of unacknowledged messages, by channel
+    rows: dict = field(default_factory=dict)  # of `ctl list_queues`, by name
+    messages: dict = field(default_factory=dict)  # of `ctl peek`, by queue and state
+    groups: dict = field(default_factory=dict)  # of `ctl list_blocked_groups`, by queue
+
+    def look(self, node):
+        """List the queues, and the messages in each state."""
+        listed = node.ctl("list_queues", columns=["name", "messages_paged_out", *COLUMNS])
+        self.rows = {row.pop("name"): row for row in listed}
+        for name, row in self.rows.items():
+            for state in (*STATES, BLOCKED):
+                count = row["messages_ready" if state == WAITING else f"messages_{state}"]
+                which = {} if state == WAITING else {"state": state}
+                rows = node.ctl("peek", name=name, count=1000, **which) if count else []
+                self.messages[name, state] = [Shown.of_row(each) for each in rows]
+            groups = node.ctl("list_blocked_groups", name=name) if row["messages_blocked"] else []
+            self.groups[name] = {each["group"]: each["messages_blocked"] for each in groups}
+
+    # For the model.
+
+    def next_deliveries(self):
+        """The first delivery that is left of each channel."""
+        firsts = {}
+        for channel, shown in self.deliveries:
+            firsts.setdefault(channel, shown)
+        return firsts.items()
+
+    def holds_back(self, letter):
+        """Whether the message of a dead letter is still in its old queue."""
+        return self.find(letter.source, DEAD_LETTERING, letter.message) is not None
+
+    def has(self, queue, letter):
+        """Whether a dead letter is in a queue, or is among the deliveries that are left."""
+        shown = [each for state in STATES for each in self.messages[queue.name, state]]
+        shown += [each for _, each in self.deliveries]
+        return any(each.is_of(letter) for each in shown)
+
+    def find(self, queue, state, message):
+        """A message of the model as the node shows it in this state, or None."""
+        shown = self.messages.get((queue.name, state), [])
+        return next((each for each in shown if each.is_of(message)), None)
+
+    # The comparison.
+
+    def check_messages(self, queue):
+        """Each message is in the state that the model says, and in no other."""
+        for state in STATES:
+            wanted = [message.content.identity() for message in queue.having(state)]
+            found = [shown.identity() for shown in self.messages[queue.name, state]]
+            is_same = found == wanted if state == WAITING else Counter(found) == Counter(wanted)
+            assert is_same, f"{queue.name} has {found} {state}, not {wanted}"
+        for state in (WAITING, DELAYED):
+            for message in queue.having(state):
+                self.find(queue, state, message).check(message, queue.rules)
+
+    def check_blocked(self, queue):
+        """Blocked messages wait for their groups, and are listed by them. A queue finds out which
+        ones are blocked when it looks for one to deliver."""
+        blocked, waiting = self._blocked(queue), queue.having(WAITING)
+        assert len(blocked) == len(self.messages[queue.name, BLOCKED]), "a blocked one is not ready"
+        unblocked = queue.unblocked(message.content for message in waiting)
+        stuck = [message for message, may_go in zip(waiting, unblocked, strict=True) if not may_go]
+        if queue.takers():
+            assert blocked == stuck, f"{queue.name} shows {blocked} as blocked, not {stuck}"
+        elif not self.rows[queue.name]["messages_paged_out"]:
+            assert set(blocked) <= set(stuck), f"{queue.name} blocks {blocked}, not {stuck}"
+        assert not any(map(queue.has_expired, blocked)), f"{queue.name} keeps an expired message"
+        groups = Counter(str(message.content.group) for message in blocked)
+        assert self.groups[queue.name] == groups, f"the groups are {self.groups[queue.name]}"
+
+    def _blocked(self, queue):
+        return [message for message in queue.having(WAITING) if self.find(queue, BLOCKED, message)]
+
+    def check_figures(self, queue, api, metrics):
+        """The model, ctl, the HTTP API and the metrics have the same figures."""
+        by_state = {state: queue.having(state) for state in STATES}
+        by_state[BLOCKED] = self._blocked(queue)
+        expected = {"consumers": len(queue.consumers)}
+        expected["messages"] = len(queue.having(WAITING, DELAYED, UNACKNOWLEDGED))
+        for state, messages in by_state.items():
+            count, size = f"messages_{state}", f"message_bytes_{state}"
+            if state == WAITING:
+                count, size = "messages_ready", "message_bytes"
+            expected[count] = len(messages)
+            expected[size] = sum(len(message.content.body) for message in messages)
+        metrics = {column: metrics.get(name) for column, name in METRICS.items()}
+        api, ctl = (
+            {key: each.get(key) for key in COLUMNS} for each in (api, self.rows[queue.name])
+        )
+        for source, figures in {
+            "ctl": ctl,
+            "API": api,
+            "metrics": metrics,
+        }.items():
+            for column, figure in figures.items():
+                wrong = f"{source}: {column} of {queue.name} is {figure}, not {expected[column]}"
+                assert figure == expected[column], wrong
