@@ -14,6 +14,8 @@ from tests.sim.parts import log_in
 GROUPS = ("ann", "bob", "eve")
 DELAYS_MS = (1, 40, 555, 999, 2345)
 PRECONDITION_FAILED = 406
+# The longest consumer timeout of a run is 1 s. It may be an eighth late, and steps take time.
+TIMED_OUT_S = 1.4
 
 
 class Client:
@@ -283,10 +285,10 @@ class TransactionalWorker(Worker):
         self.send(Basic.Ack(tag))
 
     def has_timed_out(self, held):
-        """Whether a consumer timeout has certainly taken this delivery back. The timeout that
-        cancels a consumer takes at least its oldest delivery."""
+        """Whether a consumer timeout has certainly taken this delivery back. A new leader starts
+        the timeout again."""
         is_cancelled = held.consumer_tag in self.cancelled and "timeout" in held.queue.options
-        is_old = self.cluster.now - held.since > 3.0
+        is_old = self.cluster.now - held.since > TIMED_OUT_S
         return is_cancelled and is_old and self.run.faults.is_calm_since(held.since)
 
     def hear(self, item):
