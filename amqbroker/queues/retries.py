@@ -67,7 +67,8 @@ def _hold_back(
     for entry in entries:
         wait_ms = backoff.wait_ms(entry.deliveries, failed)
         if entry.expires_at != 0:
-            wait_ms = min(wait_ms, entry.expires_at + 1 - queue.turn.wall_ms())
+            # One that has expired already waits a moment, and is discarded as a delayed message.
+            wait_ms = min(wait_ms, max(entry.expires_at + 1 - queue.turn.wall_ms(), 1))
         if wait_ms > 0 and (groups is None or groups.keeps(entry)):
             retries.add(entry, queue.turn.now + wait_ms / 1000)
         else:

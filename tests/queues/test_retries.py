@@ -205,6 +205,19 @@ def test_a_delayed_message_expires_behind_one_that_does_not(house, ch):
     assert house.queue("q").waiting_count() == 1
 
 
+def test_a_message_that_expired_at_its_consumer_neither_stays_nor_pushes_out_another(house, ch):
+    ch.declare_queue("q", arguments={**WAITING, "x-max-length": 1})
+    ch.publish(b"stays", key="q")
+    stays = ch.must_get("q")
+    ch.publish(b"expires", key="q", properties=Basic.Properties(expiration="100"))
+    expires = ch.must_get("q")
+    ch.reject(stays.tag)
+    house.advance(1.1)
+    ch.reject(expires.tag)
+    house.advance(0.01)
+    assert ch.get_bodies("q") == [b"stays"]
+
+
 def test_ready_messages_expire_while_there_are_too_many_delayed_ones(house, ch):
     core(house.node).turn.held_back_max = 2
     fail(house, ch, 2)
