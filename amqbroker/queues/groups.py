@@ -121,7 +121,7 @@ class Groups(Waiting):
         self._queue = queue
         self._line: Line = queue.line
         # Messages before this index may have been delivered before the queue had these groups.
-        self._since: i64 = queue.line.next_index
+        self._since: i64 = queue.line.next_index if queue.unacked_count > 0 else 0
         self._by_key: dict[bytes, Group] = {}
         # The groups with blocked messages.
         self._by_number: dict[int, Group] = {}

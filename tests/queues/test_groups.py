@@ -6,6 +6,7 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.core.policy_changes import clear_policy, set_policy
+from amqbroker.management.queue_settings import change_queue
 from amqbroker.management.session import Session
 from amqbroker.message import Message
 from amqbroker.queues.groups import NO_KEY, key_of
@@ -549,3 +550,16 @@ def test_a_message_without_a_group_waits_for_its_retry_also_when_it_is_only_on_d
     assert ch.get("q") is None
     house.advance(0.6)
     assert ch.must_get("q").body == b"1"
+
+
+def test_it_also_waits_if_it_came_before_the_queue_had_groups():
+    house = LateHouse()
+    ch = house.channel()
+    retries = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 500}
+    ch.declare_queue("q", durable=True, arguments=retries)
+    ch.fill("q", b"1", properties=Basic.Properties(delivery_mode=2))
+    change_queue(core(house.node), "/", "q", GROUPS)
+    tag = ch.must_get("q").tag
+    house.advance(0.1)
+    ch.reject(tag)
+    assert ch.get("q") is None
