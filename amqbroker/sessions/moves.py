@@ -119,11 +119,7 @@ class Targets:
     def look(self) -> None:
         """Count again. A head that is on disk is dropped only after it was read."""
         for target, before in self._known.values():
-            rules = target.rules
-            count = _pushed_out(target) - before
-            if rules.overflow == DROP_HEAD and rules.max_length != NO_LIMIT:
-                count += max(int(target.ready_count() - rules.max_length), 0)
-            self._dropped[target.id] = count
+            self._dropped[target.id] = _pushed_out(target) - before + _excess(target)
 
     def dropped(self) -> int:
         """The number of messages that length limits have dropped in the queues of this node."""
@@ -154,6 +150,18 @@ class Targets:
 
 def _pushed_out(queue: Queue) -> int:
     return sum([int(line.pushed_out) for line in queue.lines()])
+
+
+def _excess(queue: Queue) -> int:
+    """The number of messages that a queue has yet to drop. For a limit on bytes it is an estimate
+    from their average size."""
+    rules, count, size = queue.rules, int(queue.ready_count()), int(queue.ready_bytes())
+    if rules.overflow != DROP_HEAD:
+        return 0
+    kept = count if rules.max_length == NO_LIMIT else min(count, int(rules.max_length))
+    if rules.max_length_bytes != NO_LIMIT and size > rules.max_length_bytes:
+        kept = min(kept, count * int(rules.max_length_bytes) // size)
+    return count - kept
 
 
 @final

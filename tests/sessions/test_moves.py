@@ -347,3 +347,18 @@ def test_a_move_says_when_its_target_drops_messages(
     assert (move.moved, move.targets.dropped()) == (3, dropped)
     assert move.warning().startswith(warning)
     assert bool(move.warning()) == bool(warning)
+
+
+def test_a_move_also_counts_the_drops_that_its_target_has_yet_to_make(
+    ch: Channel, house: House
+) -> None:
+    arguments = {"x-max-length-bytes": 1, "x-message-deduplication": True}
+    ch.declare_queue("q")
+    ch.declare_queue("other", durable=True, arguments=arguments)
+    ch.fill("q", b"1", b"2", b"3", properties=PERSISTENT)
+    move = begin(house, "q", "other")
+    move.take(3, 3)
+    # Until the messages are on disk, they push out no others.
+    move.targets.look()
+    assert move.targets.dropped() == 2
+    move.end()
