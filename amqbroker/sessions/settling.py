@@ -33,6 +33,7 @@ def ack(channel: Channel, command: Ack) -> None:
     if channel.transaction is not None:
         settle(channel, int(command.delivery_tag), command.multiple, ACK)
     elif command.multiple:
+        _forget_late_below(channel, command.delivery_tag)
         command.delivery_tag = command.delivery_tag or channel.unacked.last_tag()
         _finish_part(channel, command.delivery_tag, ACK)
         finish(channel, take(channel, command.delivery_tag, True), ACK)
@@ -54,10 +55,10 @@ def nack(channel: Channel, frame: Frame) -> None:
     """basic.nack: requeue, or drop."""
     method = cast("m.BasicNack", frame)
     outcome = REQUEUE if method.requeue else REJECT
-    if method.multiple:
+    if method.multiple and channel.transaction is None:
+        _forget_late_below(channel, method.delivery_tag)
         method.delivery_tag = method.delivery_tag or int(channel.unacked.last_tag())
-        if channel.transaction is None:
-            _finish_part(channel, method.delivery_tag, outcome)
+        _finish_part(channel, method.delivery_tag, outcome)
     settle(channel, method.delivery_tag, bool(method.multiple), outcome)
 
 
@@ -84,6 +85,13 @@ def _is_late(channel: Channel, delivery_tag: int, multiple: bool) -> bool:
     if not multiple:
         return delivery_tag in channel.forgiven
     return delivery_tag == 0 or min(channel.forgiven) <= delivery_tag
+
+
+def _forget_late_below(channel: Channel, delivery_tag: i64) -> None:
+    """Forget the timed-out deliveries below the tag of a multiple ack or nack; all, for the tag 0.
+    They are answered now, and must not fail a later commit."""
+    if channel.forgiven:
+        channel.forgiven = {tag: None for tag in channel.forgiven if 0 < delivery_tag <= tag}
 
 
 def _finish_part(channel: Channel, delivery_tag: i64, outcome: int) -> None:

@@ -70,6 +70,21 @@ def test_a_commit_fails_after_its_input_timed_out(bench, answer, gets):
     assert counts(bench, "in", "out") == [1, 0]
 
 
+@pytest.mark.parametrize("answer", [Basic.Ack(2, True), Basic.Nack(0, True, False)])
+def test_a_late_delivery_that_was_answered_before_does_not_fail_a_commit(bench, answer):
+    ch = bench.channel()
+    ch.declare_queue("in", durable=True, arguments={"x-consumer-timeout": 1000})
+    ch.fill("in", b"1", b"2")
+    ch.must_get("in")
+    bench.advance(2)
+    ch.must_get("in")
+    ch.send(answer)
+    ch.call(Tx.Select(), Tx.SelectOk)
+    ch.ack(ch.must_get("in").tag, multiple=True)
+    ch.call(Tx.Commit(), Tx.CommitOk)
+    assert counts(bench, "in") == [0]
+
+
 def test_a_commit_in_time_succeeds(bench):
     ch = with_input(bench)
     publish(ch, "a")
