@@ -130,6 +130,7 @@ class Broker:
         """Time passes: delays end, and slow consumers lose their messages."""
         self.now += TICK_MS
         for queue in self.queues.values():
+            queue.expire_delayed()
             queue.end_delays(self.now)
         for channel in self.channels:
             still_open = view.open_tags[channel]
@@ -189,6 +190,7 @@ class Broker:
         return before != [(m, m.state, m.offered) for queue in idle for m in queue.messages]
 
     def _expire(self, queue, view):
+        queue.expire_delayed()
         queue.expire()
         for message in queue.having(WAITING) if queue.rules.has_groups else []:
             if queue.is_overdue(message) and not view.find(queue, WAITING, message):
@@ -220,6 +222,7 @@ class Broker:
         if not letter.may_wait():
             return self._arrive(letter, None)
         letter.target, letter.refused_at = target, self.now
+        self.letters.sort(key=lambda each: each is letter)  # behind those that were refused before
         return True
 
     def _is_refused(self, letter, target, view):

@@ -154,8 +154,7 @@ def publish(run):
         exchange = "amq.fanout"
         queues = [each for each in run.model.queues.values() if each.name in rules.WORK_QUEUES]
     contents = [_draw_content(run) for _ in range(run.random.randint(1, 6))]
-    # Between two messages of one turn a consumer or the disk may make room, or not.
-    one_by_one = any(q.rules.refuses and (q.takers() or q.rules.deduplicates) for q in queues)
+    one_by_one = any(each.depends_on_turns() for each in queues)
     for some in [[content] for content in contents] if one_by_one else [contents]:
         with run.one_turn():
             for content in some:

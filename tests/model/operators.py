@@ -1,5 +1,7 @@
 """The steps of operators, and of time."""
 
+from functools import partial
+
 from amqbroker.server.control import CommandError
 from tests.model import rules
 from tests.model.node import Node
@@ -181,22 +183,32 @@ def move(run):
     if target and any(bodies.count(message.content.body) > 1 for message in meant):
         return  # two copies of a message in one queue could not be told apart
     homes = {message: target or _home(run, queue, message) for message in meant}
-    if any(home and home.takers() and home.depends_on_turns() for home in homes.values()):
-        count = 1
+    for home in filter(None, homes.values()):
+        if home.depends_on_turns() or (home.takers() and home.rules.max_priority):
+            count = 1
     plan = [(message, home) for message, home in homes.items() if home][: count or None]
-    if count and len(plan) == count:
-        meant = meant[: meant.index(plan[-1][0]) + 1]
+    looked_at = meant.index(plan[-1][0]) + 1 if count and len(plan) == count else len(meant)
     destination = target.name if target else ""
     answer = _run_move(run, queue, len(plan), destination=destination, where=where, count=count)
-    expected = {"messages": len(plan), "skipped": len(meant) - len(plan)}
+    expected = {"messages": len(plan), "skipped": looked_at - len(plan)}
+    run.follow(partial(_follow_move, queue, plan, answer, expected))
+
+
+def _follow_move(queue, plan, answer, expected, view):
+    """A refused message stays as it was, and ends the move soon."""
     for message, home in plan:
-        if home.has_room_for(message.content):
-            home.append(message.content)
-            queue.remove(message)
-        else:
+        if "refused" in expected and view.find(queue, message.state, message):
+            continue
+        if not home.has_room_for(message.content):
             expected = {"refused": True}
+            continue
+        home.append(message.content)
+        queue.remove(message)
     assert expected.items() <= answer.items(), f"the move says {answer}, not {expected}"
-    run.follow()
+    for _, home in [] if "refused" in expected else plan:
+        lasting = [each.content for each in home.having(WAITING) if not home.has_expired(each)]
+        if not home.rules.refuses and not home.takers() and home.exceeds_limits(lasting):
+            assert answer.get("warning"), f"the move does not say that {home.name} drops messages"
 
 
 def _home(run, queue, message):

@@ -115,8 +115,11 @@ class Queue:
         return None if self.paused else next(unblocked, None)
 
     def depends_on_turns(self):
-        """Whether it matters if consumers are served between two messages that come."""
-        return self.rules.refuses or self.rules.max_priority > 0
+        """Whether it matters if new messages come in one turn: between two turns consumers make
+        room, and a deduplicating queue has its messages on disk, so that its rules apply."""
+        if self.rules.deduplicates:
+            return self.rules.refuses or self.rules.max_priority
+        return self.rules.refuses and self.takers()
 
     # In.
 
@@ -246,11 +249,13 @@ class Queue:
         """Whether a message has expired after consumers had their chance."""
         return message.offered and self.has_expired(message)
 
-    def expire(self, *, also_new=False):
-        """Expired messages go: delayed ones at once, others from the head. New ones are offered to
-        consumers first."""
+    def expire_delayed(self):
+        """Delayed messages go as soon as they have expired."""
         for message in filter(self.has_expired, self.having(DELAYED)):
             self.die(message, "expired")
+
+    def expire(self, *, also_new=False):
+        """Expired messages go from the head. New ones are offered to consumers first."""
         for message in self.having(WAITING):
             if not self.has_expired(message) or not (message.offered or also_new):
                 break

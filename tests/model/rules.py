@@ -1,7 +1,7 @@
 """The options of queues: random arguments and policies, and the rules that follow from them.
 
-Time passes in ticks of 100 ms. No duration here is a multiple of that, so no rounding can decide
-whether something is due.
+Time passes in ticks of 100 ms. No duration or delay here ends at a tick or just before one, so
+neither rounding nor the node's own short timers can decide whether something is due.
 """
 
 import re
@@ -29,8 +29,8 @@ FEATURES = {
     "delivery limit": {"delivery-limit": [0, 1, 2, 3]},
     "retries": {
         "delayed-retry-type": ["all", "all", "all", "failed", "returned", "disabled"],
-        "delayed-retry-min": [60, 160, 260],
-        "delayed-retry-max": [None, 360, 760],
+        "delayed-retry-min": [110, 210, 310],
+        "delayed-retry-max": [None, 350, 750],
         "delayed-retry-multiplier": [None, None, 1, 2],
     },
     "groups": {"group-header": [GROUP_HEADER], "group-limit": [None, None, 1, 2, 3]},
