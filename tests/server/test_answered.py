@@ -96,7 +96,7 @@ def test_messages_are_moved_to_a_node_that_stands_still_for_a_while(cluster):
     command = Command(cluster, "a", "move_messages", name="in", destination="out")
     assert command.end(1.5) is None
     cluster.wake()
-    assert command.end() == {"messages": 1, "skipped": 0}
+    assert command.end() == {"messages": 1, "skipped": 0, "dropped": 0, "warning": ""}
     assert (ch.get_bodies("in"), ch.get_bodies("out")) == ([], [b"1"])
 
 
@@ -123,7 +123,7 @@ def test_dead_letters_return_to_queues_of_other_nodes(cluster):
             own.reject(own.must_get(kind).tag, requeue=False)
     cluster.advance(1.0)
     command = Command(cluster, "a", "move_messages", name="in", destination="")
-    assert command.end() == {"messages": 6, "skipped": 0}
+    assert command.end() == {"messages": 6, "skipped": 0, "dropped": 0, "warning": ""}
     assert ch.get_bodies("classic") == [b"classic 0", b"classic 1", b"classic 2"]
     assert ch.get_bodies("quorum") == [b"quorum 0", b"quorum 1", b"quorum 2"]
 
