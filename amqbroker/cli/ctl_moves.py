@@ -18,8 +18,8 @@ from amqbroker.cli.output import output_options, say, show_rows
 @output_options
 @vhost_option
 @click.option("--back", is_flag=True, help="Dead letters go back to the queues where they died.")
-@click.option("--count", default=0, help="At most so many messages.")
-@click.option("--rate", default=0, help="At most so many messages a second.")
+@click.option("--count", default=0, help="At most so many messages; 0 means all.")
+@click.option("--rate", default=0, help="At most so many messages a second; 0 means no limit.")
 @click.option("--routing-key", help="Only messages with this routing key; * and # as in bindings.")
 @pairs_option(
     "--header",

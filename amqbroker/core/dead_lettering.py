@@ -448,6 +448,9 @@ class DeadLettering(TimerTarget):
     def _hold(self, held: Sending) -> None:
         queue = held.dying.queue
         target = held.target
+        if queue.groups is not None:
+            # The room that it waits for may be taken by the blocked messages of its own group.
+            queue.groups.free_slot(held.dying.entry)
         queue.held += 1
         queue.held_bytes += held.message.cost
         if self._has_too_many(queue):

@@ -3,7 +3,7 @@ other keys at the same time.
 
 `x-group-header` names the header with the key. Each key has `x-group-limit` slots. A message takes
 a slot when it leaves the ready list, and keeps it until it is settled or ready again, so also while
-it is delayed or being dead-lettered. Ready messages have no slots.
+it is delayed, or being dead-lettered unless its target refuses it. Ready messages have no slots.
 
 The queue looks at its messages in order. The first ready message is delivered if its key has a free
 slot and no earlier blocked message. Without a free slot it becomes blocked, and the queue looks at
@@ -69,6 +69,9 @@ def groups_for(queue: Queue, groups: Groups | None) -> Groups | None:
         return groups
     if groups is not None:
         queue.line.put_back(groups.take_all())
+    if header and queue.retries is not None:
+        # Delayed messages have no slots for the new keys, and may be only on disk.
+        queue.come_back(queue.retries.take_all())
     return Groups(queue, header) if header else None
 
 
@@ -234,8 +237,8 @@ class Groups(Waiting):
                 group.out -= 1
                 self._note_released(group, entry.index)
 
-    def settled(self, entry: QueueEntry) -> None:
-        """Free the slot of a settled message for the next one of its key."""
+    def free_slot(self, entry: QueueEntry) -> None:
+        """Give the slot of a message that will not return to the next one of its key."""
         group = self._out.pop(entry.index, None)
         if group is not None:
             group.out -= 1

@@ -210,7 +210,7 @@ class Line:
             if log is not None:
                 log.settle(entry)
         if self.queue.groups is not None:
-            self.queue.groups.settled(entry)
+            self.queue.groups.free_slot(entry)
 
     def add_dead_letter(self, entry: QueueEntry) -> None:
         """Count an entry as being dead-lettered until it is settled."""

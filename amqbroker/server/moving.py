@@ -255,7 +255,8 @@ class Moving:
     async def _wait(self, progress: Progress, why: str, *, may_wait: bool) -> None:
         """Wait a while before the next attempt. Raises ManagementError for who must not."""
         if not may_wait:
-            raise ManagementError(REFUSED, why)
+            moved = progress.move.moved
+            raise ManagementError(REFUSED, f"{why} (moved until then: {moved})" if moved else why)
         progress.state, progress.reason = WAITING, why
         with anyio.move_on_after(RETRY_S):
             await progress.must_end.wait()

@@ -125,7 +125,10 @@ def test_a_full_queue_takes_what_it_can(api, queue):
     for _ in range(5):
         publish(api)
     status, refusal = api.ask("POST", f"{queue}/move", {"destination": "full"})
-    assert (status, refusal["reason"]) == (400, "a queue is full and rejects the message")
+    assert (status, refusal["reason"]) == (
+        400,
+        "a queue is full and rejects the message (moved until then: 2)",
+    )
     assert len(take(api, "queues/%2F/full", "ack_requeue_false")) == 2
     assert len(take(api, queue, "ack_requeue_false")) == 3
 

@@ -222,6 +222,7 @@ class Broker:
         if not letter.may_wait():
             return self._arrive(letter, None)
         letter.target, letter.refused_at = target, self.now
+        letter.message.has_slot = False
         self.letters.sort(key=lambda each: each is letter)  # behind those that were refused before
         return True
 

@@ -238,7 +238,7 @@ class Queue:
         for message in self.messages:
             message.has_slot &= rules.has_groups == before.has_groups
             message.saved_returns *= rules.counts_returns
-        if rules.shortens_delays_of(before):
+        if rules.shortens_delays_of(before) or (rules.has_groups and not before.has_groups):
             self.end_delays()
 
     def has_expired(self, message):

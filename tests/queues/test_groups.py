@@ -563,3 +563,26 @@ def test_it_also_waits_if_it_came_before_the_queue_had_groups():
     house.advance(0.1)
     ch.reject(tag)
     assert ch.get("q") is None
+
+
+def test_a_refused_dead_letter_does_not_block_its_group(house, ch):
+    """Otherwise the blocked messages would take the room that it waits for."""
+    declare(ch, max_length=2, dead_letter_exchange="", dead_letter_routing_key="q")
+    publish(ch, b"a0")
+    tag = ch.must_get("q").tag
+    publish(ch, b"a1", b"a2")
+    ch.reject(tag, requeue=False)
+    ch.consume("q")
+    for body in (b"a1", b"a2", b"a0"):
+        house.advance(1.1)
+        ch.ack(ch.expect_delivery(body).tag)
+
+
+def test_a_delayed_message_keeps_its_order_when_groups_are_turned_on(house, ch):
+    retries = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 60_000}
+    ch.declare_queue("q", durable=True, arguments=retries)
+    publish(ch, b"a0", b"a1")
+    ch.reject(ch.must_get("q").tag)
+    house.vhost().queues["q"].set_rules(Rules({**retries, **GROUPS}))
+    ch.consume("q")
+    assert list(bodies(ch)) == [b"a0"]

@@ -107,7 +107,7 @@ def test_messages_stay_if_the_queue_that_they_are_moved_to_is_deleted(cluster):
     ch.expect_confirms(150)
     command = Command(cluster, "a", "move_messages", name="in", destination="out")
     ch.delete_queue("out")
-    assert command.end() == "queue 'out' is deleted"
+    assert command.end() == "queue 'out' is deleted (moved until then: 100)"
     assert len(ch.get_bodies("in")) == 50
 
 
