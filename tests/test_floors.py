@@ -131,6 +131,7 @@ TESTED_BY = {
     "api/routes.py": "api/test_access.py",
     "api/samples.py": "api/test_nodes.py",
     "api/words.py": "api/test_server.py",
+    "queues/state_names.py": "queues/test_states.py",
     "queues/watermark.py": "cluster/test_watermark.py",
     "sessions/commit_wait.py": "cluster/test_watermark.py",
     "server/attention.py": "api/test_attention.py",

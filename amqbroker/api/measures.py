@@ -11,7 +11,7 @@ from typing import Final, final
 from amqbroker.api.words import Item
 from amqbroker.management.state_columns import AGES, BYTES, COUNTS, STATE_COLUMNS
 from amqbroker.queues.discard import REASONS
-from amqbroker.queues.states import BLOCKED, DEAD_LETTERING, DELAYED, UNACKNOWLEDGED
+from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, UNACKNOWLEDGED
 
 GAUGE: Final = "gauge"
 COUNTER: Final = "counter"

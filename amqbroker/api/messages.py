@@ -20,7 +20,7 @@ from amqbroker.api.words import Answer, ApiError, Item, Later, Request, bad_requ
 from amqbroker.auth.users import User
 from amqbroker.core.broker import Broker
 from amqbroker.management.state_columns import COUNTS
-from amqbroker.queues.states import BLOCKED, READY
+from amqbroker.queues.state_names import BLOCKED, READY
 from amqbroker.server.leases import WAIT_S_MAX
 from amqbroker.sessions.publish_limits import may_publish
 

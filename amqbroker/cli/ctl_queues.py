@@ -21,7 +21,7 @@ from amqbroker.cli.common import fail, shown_count, standard_input
 from amqbroker.cli.ctl_lists import queue_names, vhost_names, vhost_option
 from amqbroker.cli.ctl_rules import decoded_object
 from amqbroker.cli.output import output_options, say, show_rows, wants_json
-from amqbroker.queues.states import STATES
+from amqbroker.queues.state_names import STATES
 
 # A payload in a table is for a first look; JSON has more of it.
 TABLE_BODY_BYTES: Final = 100
@@ -316,7 +316,8 @@ def get(vhost: str, count: int, ack: bool, name: str) -> None:
     """Get messages of a queue.
 
     With --requeue, the default, they go back to their places and are redelivered to whoever gets
-    them next; peek leaves no trace.
+    them next. That counts as an attempt, for the delivery limit and for delayed retries. Use peek
+    to look at messages without changing them.
     """
     show_rows(
         *ask_rows("get", vhost=vhost, name=name, count=count, ack=ack, body_bytes_max=_limit())

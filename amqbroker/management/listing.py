@@ -49,7 +49,7 @@ from amqbroker.management.statistics import (
     samples,
 )
 from amqbroker.management.values import table_to_json
-from amqbroker.queues import states
+from amqbroker.queues import state_names, states
 from amqbroker.queues.arguments import queue_type
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.placement import ELSEWHERE
@@ -249,7 +249,7 @@ def memory_of(queue: Queue) -> int:
 
 def oldest_ready_s(queue: Queue) -> float:
     """The age of the oldest message that `messages_ready` counts."""
-    return max(states.oldest_s(queue, states.READY), states.oldest_s(queue, states.BLOCKED))
+    return max(states.oldest_s(queue, state) for state in (state_names.READY, state_names.BLOCKED))
 
 
 def _of_state(figure: Callable[[Queue, str], float], state: str) -> Callable[[QueueItem], object]:
@@ -296,7 +296,7 @@ QUEUES: Final[Kind[QueueItem]] = Kind(
         **{name: _of_state(states.bytes_in, state) for state, name in BYTES.items()},
         **{name: _of_state(states.oldest_s, state) for state, name in AGES.items()},
         "deduplicated": lambda item: 0 if item[1].seen is None else item[1].seen.dropped,
-        "messages_grouped": _of_state(states.count_in, states.BLOCKED),
+        "messages_grouped": _of_state(states.count_in, state_names.BLOCKED),
         "messages_ram": lambda item: int(
             item[1].ready_count() - on_disk(item[1]) + item[1].unacked_count
         ),

@@ -20,7 +20,8 @@ from amqbroker.queues.absent import AbsentMessages
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.states import BLOCKED, READY, entries_in
+from amqbroker.queues.state_names import BLOCKED, READY
+from amqbroker.queues.states import entries_in
 from amqbroker.store.backlog import SegmentPiece
 from amqbroker.store.records import FILE_HEADER_BYTES
 from amqbroker.store.segment import Segment

@@ -1,16 +1,14 @@
 """The names under which the figures of each message state are shown.
 
 `messages_ready`, `message_bytes` and `oldest_message_s` cover ready and blocked messages together.
-All other states have columns of their own.
+All other states have columns of their own. The command line imports these names without the broker.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Final
 
-from amqbroker.queues.queue import Queue
-from amqbroker.queues.states import BLOCKED, DEAD_LETTERING, DELAYED, UNACKNOWLEDGED, count_in
+from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, UNACKNOWLEDGED
 
 WITH_COLUMNS: Final = (BLOCKED, DELAYED, UNACKNOWLEDGED, DEAD_LETTERING)
 # The names of the columns, by state.
@@ -20,12 +18,3 @@ AGES: Final = {state: f"oldest_{state}_s" for state in WITH_COLUMNS}
 STATE_COLUMNS: Final = (*COUNTS.values(), *BYTES.values(), *AGES.values())
 # The counts that RabbitMQ's totals do not have.
 TOTALS: Final = {COUNTS[state]: state for state in (BLOCKED, DELAYED, DEAD_LETTERING)}
-
-
-def totals_of(queues: Iterable[Queue]) -> dict[str, int]:
-    """Add up the counts TOTALS of these queues."""
-    totals = dict.fromkeys(TOTALS, 0)
-    for queue in queues:
-        for name, state in TOTALS.items():
-            totals[name] += count_in(queue, state)
-    return totals

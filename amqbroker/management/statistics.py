@@ -9,8 +9,12 @@ Source: RabbitMQ's `rabbit_mgmt_format` and `rabbit_mgmt_stats`.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
+from amqbroker.management.state_columns import TOTALS
+from amqbroker.queues.queue import Queue
+from amqbroker.queues.states import count_in
 from amqbroker.traffic import FIGURES, SAMPLE_S, History, Traffic
 
 OF_QUEUES: Final = (
@@ -78,3 +82,12 @@ def length_rate(history: History, moment: int, name: str) -> Stats:
 def samples(history: History, moment: int, places: tuple[int, ...], count: int) -> list[int]:
     """The sums of these figures at the last moments, the newest first."""
     return [sum(int(history.at(moment - back, place)) for place in places) for back in range(count)]
+
+
+def totals_of(queues: Iterable[Queue]) -> dict[str, int]:
+    """Add up the counts TOTALS of these queues."""
+    totals = dict.fromkeys(TOTALS, 0)
+    for queue in queues:
+        for name, state in TOTALS.items():
+            totals[name] += count_in(queue, state)
+    return totals

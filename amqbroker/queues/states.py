@@ -23,19 +23,20 @@ from mypy_extensions import i64
 from amqbroker.message import HELD_ELSEWHERE
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.sorted_entries import SortedEntries
+from amqbroker.queues.state_names import (
+    BLOCKED,
+    DEAD_LETTERING,
+    DELAYED,
+    READY,
+    STATES,
+    UNACKNOWLEDGED,
+)
 from amqbroker.queues.unacked import Holder
 from amqbroker.queues.waiting import Waiting
 
 if TYPE_CHECKING:
     from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
-
-READY: Final = "ready"
-BLOCKED: Final = "blocked"
-DELAYED: Final = "delayed"
-UNACKNOWLEDGED: Final = "unacknowledged"
-DEAD_LETTERING: Final = "dead_lettering"
-STATES: Final = (READY, BLOCKED, DELAYED, UNACKNOWLEDGED, DEAD_LETTERING)
 
 # Larger than any count or index.
 ALL: Final = (1 << 62) - 1

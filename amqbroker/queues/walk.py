@@ -20,7 +20,7 @@ from amqbroker.queues.memory import Reader, ReadRequest
 from amqbroker.queues.retries import delay_again
 from amqbroker.queues.skipped import skip
 from amqbroker.queues.sorted_entries import precedes
-from amqbroker.queues.states import BLOCKED, DELAYED, READY
+from amqbroker.queues.state_names import BLOCKED, DELAYED, READY
 from amqbroker.queues.waiting import Waiting
 
 if TYPE_CHECKING:

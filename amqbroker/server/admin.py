@@ -20,7 +20,7 @@ import anyio.lowlevel
 from amqbroker import __version__
 from amqbroker.config.shown import shown
 from amqbroker.errors import DiskError
-from amqbroker.management.state_columns import totals_of
+from amqbroker.management.statistics import totals_of
 from amqbroker.node import Node
 from amqbroker.server.control import (
     BAD_ARGUMENT,

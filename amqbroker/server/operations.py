@@ -23,6 +23,7 @@ from amqbroker.management.peeking import Peek, Seen
 from amqbroker.management.queue_settings import change_queue, pause_queue
 from amqbroker.management.session import Session
 from amqbroker.queues import states
+from amqbroker.queues.state_names import STATES
 from amqbroker.server.answered import TURNED_DOWN, wait_answered
 from amqbroker.server.control import (
     BAD_ARGUMENT,
@@ -264,8 +265,8 @@ class Operations:
         """Look at the first messages of a queue in one state, or at the ready and blocked ones."""
         vhost, name = arguments.text("vhost"), arguments.text("name")
         state = arguments.text("state") or None
-        if state is not None and state not in states.STATES:
-            what = f"state is one of {', '.join(states.STATES)}, not '{state}'"
+        if state is not None and state not in STATES:
+            what = f"state is one of {', '.join(STATES)}, not '{state}'"
             raise CommandError(BAD_ARGUMENT, what)
         broker = self._runner.node.broker
         for _attempt in range(PEEK_ATTEMPTS):

@@ -14,8 +14,8 @@ import anyio.lowlevel
 from amqbroker import __version__
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import find_queue
-from amqbroker.management.state_columns import TOTALS, totals_of
-from amqbroker.management.statistics import LENGTHS, PLACES, UNACKED, samples
+from amqbroker.management.state_columns import TOTALS
+from amqbroker.management.statistics import LENGTHS, PLACES, UNACKED, samples, totals_of
 from amqbroker.queues.discard import REASONS
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.server.admin import Admin

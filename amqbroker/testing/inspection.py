@@ -9,7 +9,7 @@ from typing import Any, Final, final
 from amqbroker.config import Config
 from amqbroker.config.model import DEFAULT_VHOST
 from amqbroker.management.state_columns import AGES, BYTES, COUNTS
-from amqbroker.queues.states import BLOCKED, READY, STATES
+from amqbroker.queues.state_names import BLOCKED, READY, STATES
 from amqbroker.server.attention import BLOCKED_GROUPS
 from amqbroker.server.control import Rows
 from amqbroker.server.everywhere import NodeAwayError

@@ -3,7 +3,8 @@
 import pytest
 
 from amqbroker.queues.absent import AbsentMessages
-from amqbroker.queues.states import BLOCKED, entries_in
+from amqbroker.queues.state_names import BLOCKED
+from amqbroker.queues.states import entries_in
 from tests.core.house import House, core
 from tests.queues.test_groups import declare
 

@@ -4,7 +4,8 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.queues.skipped import RESTORED_AT_ONCE
-from amqbroker.queues.states import READY, UNACKNOWLEDGED, bytes_in, count_in
+from amqbroker.queues.state_names import READY, UNACKNOWLEDGED
+from amqbroker.queues.states import bytes_in, count_in
 from tests.core.house import House
 from tests.management.test_peeking import bodies as peeked
 from tests.management.test_peeking import look

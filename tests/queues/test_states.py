@@ -7,7 +7,14 @@ from pamqp.commands import Basic, Queue
 from amqbroker.management.peeking import Peek
 from amqbroker.management.session import Session
 from amqbroker.queues import states
-from amqbroker.queues.states import BLOCKED, DEAD_LETTERING, DELAYED, READY, STATES, UNACKNOWLEDGED
+from amqbroker.queues.state_names import (
+    BLOCKED,
+    DEAD_LETTERING,
+    DELAYED,
+    READY,
+    STATES,
+    UNACKNOWLEDGED,
+)
 from amqbroker.sessions.sampling import Sampling
 from tests.core.house import House, core
 from tests.queues.test_groups import declare, publish

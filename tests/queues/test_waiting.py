@@ -2,7 +2,8 @@
 
 from pamqp.commands import Basic
 
-from amqbroker.queues.states import BLOCKED, DELAYED, count_in
+from amqbroker.queues.state_names import BLOCKED, DELAYED
+from amqbroker.queues.states import count_in
 from amqbroker.queues.waiting import FEW, WAITING_BYTES, WATERMARK_DIVISOR
 from tests.core.house import core
 from tests.queues.test_groups import GROUPS, bodies

@@ -7,7 +7,8 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.session import Session
-from amqbroker.queues.states import BLOCKED, DELAYED, READY, STATES, bytes_in, count_in
+from amqbroker.queues.state_names import BLOCKED, DELAYED, READY, STATES
+from amqbroker.queues.states import bytes_in, count_in
 from tests.core.at_end import check_accounts
 from tests.core.house import House, core
 from tests.queues.test_groups import GROUPS, bodies, declare, publish
