@@ -85,6 +85,47 @@ def a_leader_dies_before_it_knows_who_is_in_sync(_seed=0):
     assert ch.get_bodies("q") == [b"1"], "confirmed and lost"
 
 
+def a_leader_dies_while_its_mirror_catches_up(_seed=0):
+    """`c` has returned and follows `b`, but has not received the message that it missed."""
+    cluster = mirrored("bc")
+    cluster.nodes["c"].stop()
+    cluster.advance(2.0)
+    ch = channel(cluster, "d")
+    ch.confirm()
+    publish(ch, b"1")
+    ch.expect_confirms(1)
+    cluster.nodes["c"].start()
+    led = broker(cluster, "b").others.led.queues
+    cluster.until(lambda: any("c" in lead.mirrors for lead in led.values()))
+    cluster.late = {("b", "c")}
+    cluster.advance(1.0)
+    cluster.nodes["b"].stop()
+    cluster.late = set()
+    cluster.advance(3.0)
+    cluster.nodes["b"].start()
+    cluster.advance(5.0)
+    assert ch.get_bodies("q") == [b"1"], "confirmed and lost"
+
+
+def the_controller_dies_while_a_node_returns(_seed=0):
+    """`b` has greeted `a`, but has not received the definitions that it missed."""
+    cluster = MemoryCluster("ab", front="b")
+    cluster.nodes["b"].stop()
+    cluster.advance(2.0)
+    channel(cluster, "a").declare_queue("q", durable=True)
+    cluster.nodes["b"].start()
+    neighbours = cluster.nodes["a"].node.cluster.election.neighbours
+    cluster.until(lambda: "b" in neighbours and neighbours["b"].is_linked)
+    cluster.late = {("a", "b")}
+    cluster.advance(1.5)
+    cluster.nodes["a"].stop()
+    cluster.late = set()
+    cluster.advance(5.0)
+    cluster.nodes["a"].start()
+    cluster.advance(5.0)
+    assert channel(cluster, "a").queue_exists("q"), "declared and lost"
+
+
 def an_old_leader_returns_to_a_node_that_took_over(_seed=0):
     """What `c` does not have is given up. Then `b` comes back with it."""
     cluster = MemoryCluster()
@@ -164,6 +205,8 @@ def a_queue_is_deleted_that_is_to_get_another_leader(_seed=0):
 # The broken rules (breaks.py) that they find.
 SCRIPTED = {
     "leader-counts-late": a_leader_dies_before_it_knows_who_is_in_sync,
+    "leader-adds-behind": a_leader_dies_while_its_mirror_catches_up,
+    "controller-adds-behind": the_controller_dies_while_a_node_returns,
     "stale-stream": a_leader_goes_on_that_is_none_any_more,
     "terms-again": an_old_leader_returns_to_a_node_that_took_over,
     "any-answer": the_controller_dies_while_a_queue_is_deleted,

@@ -8,10 +8,10 @@ from tests.sim.breaks import BREAKS, find
 # Where the search begins. A seed is another run when the code changes: then it takes longer.
 SEEDS = {
     "controller-counts-late": 80,
-    "controller-adds-behind": 126,
+    "controller-adds-behind": 0,
     "controller-twice": 315,
     "leader-counts-late": 0,
-    "leader-adds-behind": 51,
+    "leader-adds-behind": 0,
     "leader-twice": 315,
     "act-uncommitted": 1,
     "shrink-alone": 72,
