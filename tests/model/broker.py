@@ -6,9 +6,13 @@
 - the order of the messages that die in one step, except in a plain queue
 - the moment of a consumer timeout, within two ticks
 - the moment when a refused dead letter is tried again, within a second
+- the reason for a message on disk that has expired and is also above a limit
+- the moment within a step when a message that dies makes room in its group
 - whether a dead letter gets the room that a full queue makes in the same step
 - whether an expired message that is not the first one of a queue with groups goes at once
 """
+
+from dataclasses import replace
 
 from tests.model.channel import FAILED
 from tests.model.queue import DEAD_LETTERING, WAITING, Queue
@@ -21,7 +25,8 @@ LETTER_LATE_MS = 1000 + TICK_MS
 class Broker:
     """One virtual host."""
 
-    def __init__(self):
+    def __init__(self, *, pages):
+        self.pages = pages  # whether the node keeps its messages on disk
         self.now = 0
         self.queues = {}
         self.channels = []
@@ -102,6 +107,7 @@ class Broker:
             queue.ids = {id: known for id, known in queue.ids.items() if known[1]}
             queue.messages = [message for message in queue.messages if message.durable]
             for message in queue.messages:
+                message.content = replace(message.content, persistent=True)
                 message.redelivered |= not clean or message.state == DEAD_LETTERING
                 message.state, message.has_slot, message.offered = WAITING, False, True
         self.forget_returns(view)
@@ -162,12 +168,14 @@ class Broker:
         assert not missing, f"missing dead letters: {missing}"
         for queue in self.queues.values():
             assert not (queue.next() and queue.takers()), f"{queue.name} keeps {queue.next()}"
-            queue.departed = []
+            queue.departed, queue.freed = [], []
         for consumer in [] if self.room_comes_in_turns else served:
             above = [each for each in consumer.queue.takers() if each.priority > consumer.priority]
             assert not above, f"{consumer.tag} was served, though {above} had room"
         assert sorted(view.cancels) == sorted(self.cancels), f"cancelled: {view.cancels}"
         self.cancels, self.room_comes_in_turns = [], False
+        if self.pages:
+            self.forget_returns(view)
 
     def _deliver(self, view, served):
         """Follow one of the node's deliveries. If none is due, let the rules of queues act."""
@@ -177,9 +185,12 @@ class Broker:
             consumer = channel.consumers.get(shown.consumer)
             assert consumer, f"{shown} is for a consumer that is gone"
             queue = consumer.queue
-            if consumer in queue.takers() and shown.is_of(queue.next()):
-                shown.check(queue.next(), queue.rules)
-                assert shown.tag == channel.deliver(queue, consumer, consumer.no_ack), shown
+            message = next(filter(shown.is_of, queue.candidates()), None)
+            if message and consumer in queue.takers():
+                shown.check(message, queue.rules)
+                assert shown.tag == channel.deliver(queue, message, consumer, consumer.no_ack), (
+                    shown
+                )
                 view.deliveries.remove((channel, shown))
                 served.append(consumer)
                 return True
@@ -209,6 +220,11 @@ class Broker:
     def _pass_on(self, view):
         """Follow the node's next dead letter; False if the model has none like it."""
         new = [letter for letter in self.letters if not letter.target]
+        for letter in new if self.pages and view.deaths else []:
+            late = letter.message.content.dead(letter.source, "expired")
+            is_both = not letter.may_wait() and letter.source.has_expired(letter.message)
+            if is_both and view.deaths[0].identity() == late.identity():
+                letter.content = late
         letter = next((each for each in new if view.deaths and view.deaths[0].is_of(each)), None)
         if letter is None:
             return False

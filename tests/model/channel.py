@@ -98,9 +98,8 @@ class Channel:
             *(self.transaction.deliveries() if self.transaction else []),
         ]
 
-    def deliver(self, queue, consumer, no_ack):
-        """The next message of a queue goes out; its delivery tag."""
-        message = queue.next()
+    def deliver(self, queue, message, consumer, no_ack):
+        """A message goes out; its delivery tag."""
         queue.departed.append(message.content)
         self.last_tag += 1
         if no_ack:
@@ -166,6 +165,7 @@ class Channel:
     def commit(self):
         """Publish first, then settle."""
         transaction, self.transaction = self.transaction, Transaction()
+        self.broker.room_comes_in_turns = bool(transaction.publishes and transaction.settles)
         for queue, contents in self.broker.arrivals_of(transaction).items():
             for content in contents:
                 queue.append(content)

@@ -217,11 +217,13 @@ def commit(run):
     channel = run.pick(each for each in run.model.channels if each.transaction)
     if not channel:
         return
-    if run.chance(0.2):
+    arrivals = run.model.arrivals_of(channel.transaction).items()
+    # While messages wait for the disk, lower priorities may overtake them.
+    may_race = any(queue.rules.deduplicates and queue.rules.max_priority for queue, _ in arrivals)
+    if may_race or run.chance(0.2):
         run.call(channel, Tx.Rollback(), Tx.RollbackOk)
         channel.roll_back()
         return run.follow()
-    arrivals = run.model.arrivals_of(channel.transaction).items()
     full = [
         (queue, contents) for queue, contents in arrivals if contents and queue.refuses(*contents)
     ]
@@ -290,7 +292,7 @@ def get(run):
         if not isinstance(answer, Message):
             return run.follow()
         Shown.of_delivery(answer).check(expected, queue.rules)
-        assert answer.tag == channel.deliver(queue, None, method.no_ack)
+        assert answer.tag == channel.deliver(queue, expected, None, method.no_ack)
         at_most = len(queue.having(WAITING))
         queue.apply_rules()
         left, at_least = answer.method.message_count, len(queue.having(WAITING))

@@ -94,6 +94,7 @@ class Queue:
     active: object = None  # the consumer that is served if only one is
     had_consumer: bool = False
     arrivals: int = 0
+    freed: list = field(default_factory=list)  # groups whose message has died in this step
     departed: list[Content] = field(default_factory=list)  # delivered or expired in this step
 
     def having(self, *states):
@@ -108,11 +109,18 @@ class Queue:
             is_free = not self.rules.has_groups or content.group in (None, "")
             yield is_free or taken[content.group] <= self.rules.group_limit
 
+    def candidates(self):
+        """The messages of which a client gets one next. That is the first unblocked one, unless its
+        group was freed only in the course of this step."""
+        alive = [] if self.paused else [m for m in self.having(WAITING) if not self.is_overdue(m)]
+        for message in compress(alive, self.unblocked(each.content for each in alive)):
+            yield message
+            if message.content.group not in self.freed:
+                break
+
     def next(self):
         """The message that a client gets next, or None."""
-        alive = [each for each in self.having(WAITING) if not self.is_overdue(each)]
-        unblocked = compress(alive, self.unblocked(each.content for each in alive))
-        return None if self.paused else next(unblocked, None)
+        return next(self.candidates(), None)
 
     def depends_on_turns(self):
         """Whether it matters if new messages come in one turn: between two turns consumers make
@@ -178,6 +186,8 @@ class Queue:
 
     def remove(self, message):
         """A message is gone for good."""
+        if self.rules.has_groups and message.has_slot and message.state != UNACKNOWLEDGED:
+            self.freed += [message.content.group] if message.content.group else []
         if not self.deleted:
             self.messages.remove(message)
 

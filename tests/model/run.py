@@ -31,7 +31,7 @@ class Run:
         self.features = [name for name in FEATURES if random.random() < share or name in main]
         self.pages = random.random() < 0.4
         self.node = Node(pages=self.pages)
-        self.model = Broker()
+        self.model = Broker(pages=self.pages)
         self.view = View()
         self.peers = {}  # by the number of the connection
         self.wires = {}  # the real channel of each channel of the model
@@ -144,8 +144,6 @@ class Run:
         for action in actions:
             action(view)
         self.model.settle(view)
-        if self.pages:
-            self.model.forget_returns(view)
         self._compare(view)
 
     def _compare(self, view):
