@@ -218,9 +218,7 @@ def commit(run):
     if not channel:
         return
     arrivals = run.model.arrivals_of(channel.transaction).items()
-    # While messages wait for the disk, lower priorities may overtake them.
-    may_race = any(queue.rules.deduplicates and queue.rules.max_priority for queue, _ in arrivals)
-    if may_race or run.chance(0.2):
+    if any(_may_race(queue, channel.transaction) for queue, _ in arrivals) or run.chance(0.2):
         run.call(channel, Tx.Rollback(), Tx.RollbackOk)
         channel.roll_back()
         return run.follow()
@@ -237,6 +235,13 @@ def commit(run):
         return _closed(run, channel)
     channel.commit()
     run.follow()
+
+
+def _may_race(queue, transaction):
+    """Whether a commit leaves an order open. Consumers may get its publishes before its returns,
+    and lower priorities may overtake messages that wait for the disk."""
+    returns = any(outcome in (FAILED, RETURNED) for _, outcome in transaction.settles)
+    return (returns and queue.takers()) or (queue.rules.deduplicates and queue.rules.max_priority)
 
 
 def _may_fit(queue, contents):
