@@ -24,13 +24,14 @@ from amqbroker.cluster.replication.leader import LedQueues
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.exchanges.base import Table
+from amqbroker.message import HELD_ELSEWHERE
 from amqbroker.queues.copies import attach
 from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.groups import NO_KEY
 from amqbroker.queues.placement import ELSEWHERE, LEADER
 from amqbroker.queues.queue import Queue
-from amqbroker.sessions import leader_changes, remote_sessions, settling
+from amqbroker.sessions import leader_changes, remote_sessions, revoked, settling
 from amqbroker.sessions.ack_timeouts import watch_claim
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.sessions.held import ACK, FAIL, REJECT, REQUEUE
@@ -392,6 +393,8 @@ class NewLeader:
         assert queue.vhost is not None, queue.name
         self._broker.start_expiry(self._broker.vhosts[queue.vhost.name], queue)
         queue.wake()
+        for claim in own:
+            _revoke_own(claim)
         self._forwarding.send_again(self._nodes.own_id)
         remote_sessions.try_again(self._broker)
 
@@ -420,9 +423,11 @@ class NewLeader:
             queue.had_consumer = True
             queue.consumers.add(consumer)
             self._sessions.reservations.resume(claim.node, claim.client_id, claim.number, consumer)
+        refused: list[tuple[int, int]] = []
         for place in claim.places:
             entry = places.pop(place, None)
             if entry is None:
+                refused.append(place)
                 continue
             tag = channel.next_delivery_tag
             channel.next_delivery_tag = tag + 1
@@ -436,6 +441,18 @@ class NewLeader:
             if consumer is not None:
                 consumer.unacked += 1
         watch_claim(channel, queue, consumer)
+        if refused:
+            # A claim may be made twice.
+            held = {(int(entry.queue_id), int(entry.index)) for entry in channel.held()}
+            lost = [(0, place[0], place[1]) for place in refused if place not in held]
+            self._sessions.revoke(claim.node, claim.client_id, claim.number, queue, lost)
+
+
+def _revoke_own(claim: Claim) -> None:
+    """Revoke the deliveries that this claim was not granted."""
+    tags = {int(entry.delivery_tag) for entry in claim.held}
+    left = [entry for entry in claim.channel.held() if entry.file == HELD_ELSEWHERE]
+    revoked.forget(claim.channel, [entry for entry in left if entry.delivery_tag in tags])
 
 
 def _leave_out(own: list[Claim], claims: list[RemoteClaim], settled: list[Settled]) -> None:

@@ -128,6 +128,7 @@ class OtherNodes(Others):
             protocol.SESSION_ROOM: self.sessions.on_session_room,
             protocol.SESSION_END: self.sessions.on_session_end,
             protocol.SESSION_DELAY: self._on_session_delay,
+            protocol.REVOKED: self.sessions.on_revoked,
             protocol.CHECK_COMMIT: self.commit_checks.on_check,
             protocol.COMMIT_CHECKED: self.commit_checks.on_checked,
             protocol.REPLY: self.sessions.on_reply,
@@ -305,6 +306,10 @@ class OtherNodes(Others):
     def check_commit(self, committer: Committer, questions: list[Question]) -> None:
         """Ask the leaders of these queues whether a transaction can be committed."""
         self.commit_checks.ask(committer, questions)
+
+    def revoke(self, node: str, client_id: int, number: int, entries: list[QueueEntry]) -> None:
+        """Tell a client's node that these deliveries of one queue have timed out."""
+        self.sessions.revoke_entries(node, client_id, number, entries)
 
     def delay_session(self, node: str, client_id: int, delay_ms: int) -> None:
         """Tell for how long the next command of this client has waited here; 0 if none waits."""

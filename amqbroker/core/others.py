@@ -186,7 +186,13 @@ class Others(Forwarder):
         raise NotImplementedError
 
     def check_commit(self, committer: Committer, questions: list[Question]) -> None:
-        """Ask the leaders of these queues whether a transaction can be committed."""
+        """Ask the leaders of these queues whether a transaction can be committed. Without
+        questions, the commit is tried again at the next tick."""
+        raise NotImplementedError
+
+    def revoke(self, node: str, client_id: int, number: int, entries: list[QueueEntry]) -> None:
+        """Tell a client's node that these deliveries of one queue, to the channel of this number,
+        have timed out (sessions/revoked.py)."""
         raise NotImplementedError
 
     def delay_session(self, node: str, client_id: int, delay_ms: int) -> None:

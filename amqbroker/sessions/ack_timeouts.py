@@ -205,6 +205,9 @@ class AckWatch(TimerTarget):
             client.close_channel(channel, error)
             return False
         channel.forgive(old)
+        others = client.broker.others
+        if others is not None and client.proxy_for:
+            others.revoke(client.proxy_for, client.id, int(channel.number), old)
         if consumer is not None and cancelled:
             del channel.consumers[consumer.tag]
             consumer.leave()

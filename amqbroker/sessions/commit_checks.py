@@ -1,9 +1,12 @@
 """Decides whether a transaction can be committed, before any of it takes effect.
 
-A commit fails if a consumer timeout has taken back a delivery that it acknowledges, or if a queue
-would refuse one of its messages. In a cluster the leaders of the queues are asked first
+A commit fails if the broker has taken back a delivery that it acknowledges, or if a queue would
+refuse one of its messages. In a cluster the leaders of the queues are asked first
 (cluster/clients/commit_checks.py). A leader that agrees keeps its word: the deliveries no longer
 time out, and the messages come in even if other publishers have filled the queue meanwhile.
+
+A leader is asked about a delivery only if it can time out, or if the session or the term in which
+it was made has ended.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT
 from amqbroker.sessions.ack_timeouts import timeout_ms
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.sessions.held import ACCEPTED, ACK, NO_ROOM, REJECT, TAKEN_BACK, UNDECIDED
-from amqbroker.sessions.remote_sessions import OTHER_NODE
+from amqbroker.sessions.remote_sessions import OTHER_NODE, is_claimed
 from amqbroker.wire.commands import Method
 
 if TYPE_CHECKING:
@@ -32,7 +35,8 @@ if TYPE_CHECKING:
 # The first release whose nodes can be asked.
 CHECKS_SINCE: Final = 4
 TAKEN_BACK_TEXT: Final = (
-    "transaction not committed: a delivery that it settles timed out and was returned to its queue"
+    "transaction not committed: a delivery that it settles was returned to its queue, after a "
+    "consumer timeout or a failure in the cluster"
 )
 
 
@@ -55,10 +59,13 @@ def check(channel: Channel, transaction: Transaction, frame: Frame) -> bool:
     others = channel.client.broker.others
     if others is None or transaction.verdict == ACCEPTED:
         return True
-    questions = _questions(channel, transaction, others, outputs)
-    if not questions:
-        transaction.verdict = ACCEPTED
-        return True
+    questions: list[Question] = []
+    # A node that is cut off may have stalled, and not know yet that its deliveries were requeued.
+    if not (transaction.settles and others.is_cut_off()):
+        questions = _questions(channel, transaction, others, outputs)
+        if not questions:
+            transaction.verdict = ACCEPTED
+            return True
     channel.committing = True
     channel.waiting_position = OTHER_NODE
     channel.defer(Method(channel.number, frame))
@@ -136,18 +143,21 @@ def _questions(
     questions = doubtful if can_ask and not is_single else {}
     transaction.has_room = len(questions) == len(doubtful)
     for settle in transaction.settles:
-        if not can_ask or settle.outcome not in (ACK, REJECT):
+        if settle.outcome not in (ACK, REJECT):
             continue
         for entry in settle.entries:
-            if entry.file != HELD_ELSEWHERE:
-                continue
             queue = entry.line.queue
-            consumer = entry.consumer if isinstance(entry.consumer, ChannelConsumer) else None
-            may_time_out = timeout_ms(channel, queue, consumer) != NO_LIMIT
-            if may_time_out and not queue.deleted and queue.role != ELSEWHERE:
-                # This node leads the queue now, and did not find the message for this channel.
+            if entry.file != HELD_ELSEWHERE or queue.deleted:
+                continue
+            # The leader's tag is cleared when the session or the term ends.
+            was_interrupted = entry.deliveries == 0
+            if queue.role != ELSEWHERE or (was_interrupted and not is_claimed(queue)):
+                # This node leads the queue now, and did not find the message for this channel. Or
+                # the leader requeued it when the session ended.
                 raise precondition_failed(TAKEN_BACK_TEXT)
-            if may_time_out and not queue.deleted and others.can_be_led(queue):
+            consumer = entry.consumer if isinstance(entry.consumer, ChannelConsumer) else None
+            is_in_doubt = was_interrupted or timeout_ms(channel, queue, consumer) != NO_LIMIT
+            if is_in_doubt and can_ask and others.can_be_led(queue):
                 _about(questions, queue).deliveries.append(entry)
     return list(questions.values())
 
@@ -176,8 +186,9 @@ class WaitingCommit(Committer):
         channel = self._channel
         if channel.transaction is not self._transaction:
             return
-        assert self._transaction.verdict == UNDECIDED, self._transaction.verdict
-        self._transaction.verdict = verdict
+        # A delivery may have been revoked meanwhile.
+        if self._transaction.verdict == UNDECIDED:
+            self._transaction.verdict = verdict
         channel.committing = False
         channel.waiting_position = 0
         channel.client.run(channel.take_deferred())

@@ -80,7 +80,7 @@ class RemoteCommand:
 class RemoteChannel:
     """A channel of the client, as another node has it."""
 
-    __slots__ = ("consumers", "expected", "full", "rejoining")
+    __slots__ = ("consumers", "expected", "full", "rejoining", "revoked")
 
     def __init__(self) -> None:
         # Whose answers come next, None for those of no concern.
@@ -90,6 +90,19 @@ class RemoteChannel:
         self.full: deque[Content] = deque()
         # By consumer: what comes before the answer to this command is from an earlier term.
         self.rejoining: dict[str, RemoteCommand] = {}
+        # Tags of deliveries that were revoked (revoked.py), and may still be on their way here.
+        self.revoked: set[int] = set()
+
+    def revoke(self, tags: list[int]) -> None:
+        """Do not pass these deliveries on to the client."""
+        self.revoked.update(tags)
+        self.full = deque([each for each in self.full if each.delivery_tag not in self.revoked])
+
+    def is_revoked(self, tag: int) -> bool:
+        """Whether the delivery that has just arrived is revoked. Lower tags cannot follow it."""
+        found = tag in self.revoked
+        self.revoked = {each for each in self.revoked if each > tag}
+        return found
 
 
 @final
@@ -164,7 +177,10 @@ class RemoteSession:
                 remote = self.channels.get(number)
                 if channel is None or remote is None or number in self.closing:
                     continue
-                if reply.tag is None:
+                if remote.revoked and remote.is_revoked(int(reply.delivery_tag)):
+                    if reply.tag is None:
+                        _get_again(channel, remote.expected.popleft())
+                elif reply.tag is None:
                     self._got(channel, remote, reply)
                 elif reply.tag not in remote.rejoining and (remote.full or channel.is_full()):
                     remote.full.append(reply)
@@ -202,7 +218,7 @@ class RemoteSession:
             return
         if command.is_outdated():
             self.settle(int(channel.number), content.delivery_tag, REQUEUE)
-            _begin_anew(channel)
+            _get_again(channel, command)
             return
         client = self.client
         tag = channel.next_delivery_tag
@@ -354,6 +370,13 @@ def _hold(
         entry.limited = True
         channel.unacked_global += 1
     channel.unacked.add(entry)
+
+
+def _get_again(channel: Channel, command: RemoteCommand | None) -> None:
+    """Repeat a basic.get whose answer cannot be passed on, if the channel still waits for it."""
+    if command is not None and channel.remote_command is command:
+        command.is_asked = False
+        _begin_anew(channel)
 
 
 def _go_on(channel: Channel) -> None:

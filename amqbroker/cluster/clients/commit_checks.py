@@ -59,11 +59,12 @@ class CommitChecks:
     # Commits of this node's clients.
 
     def ask(self, committer: Committer, questions: list[Question]) -> None:
-        """Send each leader the questions about its queues."""
+        """Send each leader the questions about its queues. Without questions, the commit starts
+        over at the next tick."""
         self._number += 1
         check = Check(committer, questions)
         self._checks[self._number] = check
-        if any(self._nodes.link_to(node) is None for node in check.awaited):
+        if not questions or any(self._nodes.link_to(node) is None for node in check.awaited):
             check.must_start_over = True
             return
         for node in check.awaited:

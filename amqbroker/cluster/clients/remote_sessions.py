@@ -19,7 +19,9 @@ from amqbroker.cluster.links.packing import Packer, PacketError, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
 from amqbroker.message import Message
-from amqbroker.sessions import proxies, remote_sessions
+from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.queue import Queue
+from amqbroker.sessions import proxies, remote_sessions, revoked
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.reply_to import deliver_reply
 
@@ -68,6 +70,40 @@ class RemoteSessions:
         packer = Packer()
         packer.number(client_id)
         self._nodes.tell(node, protocol.SESSION_END, packer)
+
+    def revoke_entries(
+        self, node: str, client_id: int, number: int, entries: list[QueueEntry]
+    ) -> None:
+        """Revoke these deliveries of one queue, which a proxy's channel had."""
+        proxy = self.proxy(node, client_id)
+        channel = None if proxy is None else proxy.channels.get(number)
+        if channel is None:
+            return
+        deliveries: list[tuple[int, int, int]] = []
+        for entry in entries:
+            tag, place = int(entry.delivery_tag), (int(entry.queue_id), int(entry.index))
+            # The client's node does not know the tags that its claims were given.
+            is_claimed = channel.claimed.get(place) == tag
+            deliveries.append((0 if is_claimed else tag, place[0], place[1]))
+        self.revoke(node, client_id, number, entries[0].line.queue, deliveries)
+
+    def revoke(
+        self,
+        node: str,
+        client_id: int,
+        number: int,
+        queue: Queue,
+        deliveries: list[tuple[int, int, int]],
+    ) -> None:
+        """Revoke deliveries, by tag, line and index. This does not wait behind the session's
+        frames, which stop while the client does not read."""
+        packer = Packer()
+        for field in (client_id, number, int(queue.id), remote_sessions.term_of(queue)):
+            packer.number(field)
+        for delivery in deliveries:
+            for field in delivery:
+                packer.number(field)
+        self._nodes.tell(node, protocol.REVOKED, packer)
 
     def end_turn(self) -> None:
         """Send what this turn has for the clients of proxies."""
@@ -120,6 +156,24 @@ class RemoteSessions:
         proxy = self.proxy(node, unpacker.number())
         if proxy is not None:
             proxies.give_room(proxy, unpacker.number())
+
+    def on_revoked(self, node: str, unpacker: Unpacker) -> None:
+        """Forget deliveries that their leader has revoked. Raises PacketError."""
+        client = self._broker.clients.get(unpacker.number())
+        number = unpacker.number()
+        queue = self._broker.queues_by_id.get(unpacker.number())
+        term = unpacker.number()
+        deliveries: list[tuple[int, int, int]] = []
+        while unpacker.has_more():
+            deliveries.append((unpacker.number(), unpacker.number(), unpacker.number()))
+        if client is None or queue is None:
+            return
+        if queue.leader != node or remote_sessions.term_of(queue) > term:
+            # They are claimed from the next leader already, which decides.
+            return
+        session, channel = client.remote_sessions.get(node), client.channels.get(number)
+        if session is not None and channel is not None and number not in session.closing:
+            revoked.on_revoked(channel, queue, deliveries)
 
     def on_session_end(self, node: str, unpacker: Unpacker) -> None:
         """End a proxy, or the session of this node's client."""

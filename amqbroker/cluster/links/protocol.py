@@ -39,6 +39,8 @@ SESSION_BYTES: Final = 17  # client, frames, either way
 SESSION_ROOM: Final = 18  # client, number of octets that it has taken
 SESSION_END: Final = 19  # client
 SESSION_DELAY: Final = 20  # client, milliseconds for which its next command has waited (since 0.4)
+REVOKED: Final = 23  # client, channel, queue, term, {tag, line, index}: the client no longer has
+#                      these deliveries (sessions/revoked.py). Older nodes leave it out
 REPLY: Final = 34  # key, address, header, body: a direct reply to a requester
 
 # Publishes to queues of other nodes (clients/outgoing.py).

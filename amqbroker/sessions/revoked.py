@@ -1,0 +1,56 @@
+"""Forgets deliveries that their queue's leader has revoked.
+
+A leader revokes a delivery to a client of another node when it times out, and when it cannot grant
+a claim (leader_changes.py). The client's node must forget it, or would claim it from the next
+leader, although another client has the message by then. As after a timeout on a single node, the
+client may still settle the delivery, without effect, and a transaction that acknowledges it fails.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from amqbroker.message import HELD_ELSEWHERE
+from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.unacked import forget_limited
+from amqbroker.sessions.held import ACCEPTED, ACK, REJECT, TAKEN_BACK
+
+if TYPE_CHECKING:
+    from amqbroker.queues.queue import Queue
+    from amqbroker.sessions.channel import Channel
+
+
+def on_revoked(channel: Channel, queue: Queue, deliveries: list[tuple[int, int, int]]) -> None:
+    """Forget the deliveries that the queue's leader names: each by its tag on that node, its line
+    and its index. The tag of one that was claimed is 0."""
+    missing = dict.fromkeys(deliveries, True)
+    found: list[QueueEntry] = []
+    for entry in channel.held():
+        key = (int(entry.deliveries), int(entry.queue_id), int(entry.index))
+        if entry.file == HELD_ELSEWHERE and missing.pop(key, False):
+            found.append(entry)
+    session = channel.client.remote_sessions.get(queue.leader)
+    remote = None if session is None else session.channels.get(int(channel.number))
+    if remote is not None:
+        remote.revoke([tag for tag, _, _ in missing if tag != 0])
+    forget(channel, found)
+
+
+def forget(channel: Channel, entries: list[QueueEntry]) -> None:
+    """Remove these deliveries from the channel, and from its transaction."""
+    if not entries:
+        return
+    late = [entry for entry in entries if channel.unacked.take(entry.delivery_tag) is not None]
+    transaction = channel.transaction
+    if transaction is not None:
+        tags = {int(entry.delivery_tag) for entry in entries}
+        for settle in transaction.settles:
+            gone = [entry for entry in settle.entries if entry.delivery_tag in tags]
+            settle.entries = [entry for entry in settle.entries if entry.delivery_tag not in tags]
+            # A commit that has passed its checks cannot be undone.
+            if gone and transaction.verdict != ACCEPTED:
+                late.extend(gone)
+                if settle.outcome in (ACK, REJECT):
+                    transaction.verdict = TAKEN_BACK
+    channel.forgive(late)
+    channel.release(forget_limited(entries))
