@@ -200,6 +200,13 @@ class Outgoing:
             if is_due and not kept.is_refused:
                 self._send(link, kept, AGAIN, position)
 
+    def has_unsent(self, queue_id: i64) -> bool:
+        """Whether a publish to this queue is still to be sent."""
+        return queue_id in self._held_back and any(
+            kept.queue.id == queue_id and kept.sent_at == UNSENT and not kept.is_refused
+            for kept in self.kept
+        )
+
     def not_taken(self, queue_id: i64) -> None:
         """Keep what is for this queue: the other node does not lead it, or not yet."""
         self._begun.pop(queue_id, None)
