@@ -15,7 +15,7 @@ from amqbroker.api.access import may_look_into
 from amqbroker.api.pace import Pace
 from amqbroker.api.words import ApiError, Item, Request, bad_request, not_authorised, not_found
 from amqbroker.core.broker import Broker
-from amqbroker.management.errors import ACCESS_REFUSED, NO_SUCH_USER, NOT_FOUND
+from amqbroker.management.errors import ACCESS_REFUSED, NO_SUCH_USER, NOT_FOUND, is_temporary
 from amqbroker.server.control import FAILED, CommandError, Commands, Result, Rows
 from amqbroker.server.everywhere import NodeAwayError
 from amqbroker.server.runner import Runner
@@ -110,7 +110,7 @@ def refusal(error: CommandError) -> ApiError:
         return not_found(plain=error.plain)
     if error.code == ACCESS_REFUSED:
         return not_authorised(error.text)
-    if isinstance(error, NodeAwayError):
+    if isinstance(error, NodeAwayError) or is_temporary(error.code, error.text):
         return ApiError(UNAVAILABLE, "unavailable", error.text, Retry_After="1")
     if error.code == FAILED:
         return ApiError(500, "internal_error", error.text)

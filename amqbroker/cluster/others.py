@@ -12,6 +12,7 @@ from amqbroker.cluster.claims import Claims
 from amqbroker.cluster.clients.commit_checks import CommitChecks
 from amqbroker.cluster.clients.forwarding import Forwarding
 from amqbroker.cluster.clients.remote_sessions import RemoteSessions
+from amqbroker.cluster.clients.room_checks import RoomChecks
 from amqbroker.cluster.clients.uncommitted import UncommittedChanges
 from amqbroker.cluster.cluster import Cluster, lower
 from amqbroker.cluster.definitions.deletions import Deletions
@@ -74,6 +75,7 @@ class OtherNodes(Others):
         self.led.publishers = self.forwarding
         self.sessions = RemoteSessions(broker, nodes)
         self.commit_checks = CommitChecks(broker, nodes, self.sessions)
+        self.room_checks = RoomChecks(broker, nodes, self.commit_checks, self.forwarding)
         self.uncommitted = UncommittedChanges(broker, self.sessions)
         self.new_leader = NewLeader(broker, nodes, self.led, self.forwarding, self.sessions)
         self.claims = Claims(broker, nodes, self.new_leader)
@@ -297,6 +299,15 @@ class OtherNodes(Others):
         leads, or led when it was delivered."""
         self.claims.settled(client_id, number, entry, outcome)
 
+    def must_ask_for_room(self, queue: Queue) -> bool:
+        """Whether dead letters for this queue wait until its leader says that it has room."""
+        return self.room_checks.applies_to(queue)
+
+    def room_for(self, queue: Queue, messages: list[Message]) -> int:
+        """The number of these dead letters that may be sent now. If none may, the queue's leader is
+        asked."""
+        return self.room_checks.room_for(queue, messages)
+
     def takes_publishes(self, queue: Queue) -> bool:
         """Whether the queue can have a leader, and has as many replicas in sync as it needs."""
         placement = queue.placement
@@ -392,6 +403,7 @@ class OtherNodes(Others):
         self.led.tick(now)
         self.forwarding.tick(now)
         self.commit_checks.tick()
+        self.room_checks.tick(now)
         self.deletions.tick()
         self.sessions.reservations.tick(now)
         self.failover.tick()

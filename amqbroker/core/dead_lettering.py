@@ -6,7 +6,8 @@ is left is for the next turn, so neither long chains nor wide fanouts grow the s
 Letters wait for a slow disk where publishers would (`waits_for_disk`). Meanwhile rules drop no more
 that would have to be sent on: their queues stand in `turn.stalled` until letters go again. If more
 than that is discarded, by consumers or since new messages push out old ones, publishers wait.
-Letters of replicated queues also wait for the mirrors (dead_letter_barrier.py).
+Letters of replicated queues also wait for the mirrors (dead_letter_barrier.py), and letters to a
+queue below `min-in-sync` wait as for a full one.
 
 No dead letter is lost on its way: what outlives a restart leaves its queue only once its targets
 have it on disk. Until then, and while a target is full and refuses (overflow `reject-publish`), the
@@ -69,6 +70,8 @@ if TYPE_CHECKING:
 UNSYNCED_MAX: Final = 65_536
 # When refused letters are tried again, if no delivery of the full queue was a sign before.
 RETRY_S: Final = 1.0
+# Another node is asked for room for so many letters at once.
+ASKED_MAX: Final = 256
 # The position of an entry that has left its queue.
 GONE: Final = -1
 # What is said once is remembered for so many queues.
@@ -106,6 +109,12 @@ class Sending:
         self.target = target
         self.may_wait = may_wait
         self.may_be_there = False
+
+
+def _needs_replicas(letter: Sending) -> bool:
+    """Whether the letter waits while its target is below `min-in-sync`. A delayed message does not:
+    it is delivered in time as long as one node is left."""
+    return letter.may_wait and not letter.dying.queue.delays
 
 
 @final
@@ -178,7 +187,11 @@ class DeadLettering(TimerTarget):
     def look_at(self, queue: Queue) -> None:
         """A queue was served for which letters wait."""
         letters = self._full.get(queue.id)
-        if letters is not None and not queue.refuses(letters[0].message):
+        if (
+            letters is not None
+            and not self._must_ask(queue)
+            and not queue.refuses(letters[0].message)
+        ):
             self.has_room = True
 
     def synced(self, position: i64) -> None:
@@ -361,20 +374,44 @@ class DeadLettering(TimerTarget):
     def _deliver(self, dying: Dying, message: Message, target: Queue, may_wait: bool) -> i64:
         """To one queue; the position to wait for, or 0 if it refused and the letter is on its way
         elsewhere, waits, or is dropped."""
-        if target.id not in self._full:
+        letter = Sending(dying, message, target, may_wait)
+        is_short = self._is_short(target)
+        must_ask = self._must_ask(target)
+        if is_short and _needs_replicas(letter):
+            dying.open += 1
+            self._hold(letter)
+            return 0
+        if must_ask and may_wait and not self._refuses(target, message):
+            dying.open += 1
+            self.has_room = self.has_room or target.id not in self._full
+            self._keep(letter)
+            return 0
+        if is_short or must_ask or target.id not in self._full:
             if self._refuses(target, message):
                 # Consumers may take, and time may have taken, what is in the way.
                 target.catch_up()
             if not self._refuses(target, message):
-                return self._put(Sending(dying, message, target, may_wait))
+                return self._put(letter)
         rules = target.rules
         if rules.overflow == REJECT_PUBLISH_DLX and rules.dead_letter_exchange is not None:
             dying.open += 1
-            self._turned_away.append(Sending(dying, message, target, may_wait))
+            self._turned_away.append(letter)
         elif may_wait:
             dying.open += 1
-            self._hold(Sending(dying, message, target, may_wait))
+            self._hold(letter)
         return 0
+
+    def _must_ask(self, target: Queue) -> bool:
+        """Whether only another node knows if the queue has room."""
+        others = self._broker.others
+        return others is not None and others.must_ask_for_room(target)
+
+    def _is_short(self, target: Queue) -> bool:
+        """Whether the queue can have a leader, but has fewer replicas in sync than it needs."""
+        others = self._broker.others
+        if others is None or target.placement is None:
+            return False
+        return not others.takes_publishes(target) and others.can_be_led(target)
 
     def _refuses(self, target: Queue, message: Message) -> bool:
         """Whether the queue has no room, or no node of a cluster can take it."""
@@ -445,7 +482,17 @@ class DeadLettering(TimerTarget):
 
     # Letters that are refused.
 
+    def found_full(self, target: Queue) -> None:
+        """Another node has said that this queue has no room for the next letter."""
+        letters = self._full.get(target.id)
+        if letters is not None:
+            self._warn_held(letters[0])
+
     def _hold(self, held: Sending) -> None:
+        self._warn_held(held)
+        self._keep(held)
+
+    def _keep(self, held: Sending) -> None:
         queue = held.dying.queue
         target = held.target
         if queue.groups is not None:
@@ -455,16 +502,20 @@ class DeadLettering(TimerTarget):
         queue.held_bytes += held.message.cost
         if self._has_too_many(queue):
             queue.holds_back = True
+        target.is_awaited = True
+        self._full.setdefault(target.id, []).append(held)
+        self._set_timer()
+
+    def _warn_held(self, held: Sending) -> None:
+        queue = held.dying.queue
+        target = held.target
         assert target.vhost is not None
         self._say(
             f"{queue.id} {target.id}",
             f"dead letters of {queue_resource(queue.name, target.vhost.name)} stay in it, because "
             f"{queue_resource(target.name, target.vhost.name)} is full or cannot be reached. "
-            "Consume from that queue, or raise its limit",
+            "Consume from that queue, raise its limit, or start the nodes of its replicas",
         )
-        target.is_awaited = True
-        self._full.setdefault(target.id, []).append(held)
-        self._set_timer()
 
     def _has_too_many(self, queue: Queue) -> bool:
         return (
@@ -484,13 +535,21 @@ class DeadLettering(TimerTarget):
         given: i64 = 0
         for target_id, letters in list(self._full.items()):
             target = letters[0].target
+            is_short = self._is_short(target)
+            allowed = -1
             done = 0
             for held in letters:
-                if not target.deleted and self._refuses(target, held.message):
+                if not target.deleted and (
+                    (is_short and _needs_replicas(held)) or self._refuses(target, held.message)
+                ):
                     break
-                if given == count_max or self.waits_for_disk():
+                if given == count_max or done == allowed or self.waits_for_disk():
                     self.has_room = True
                     break
+                if done == 0:
+                    allowed = self._allowed(target, letters)
+                    if allowed == 0:
+                        break
                 self._give(held)
                 done += 1
                 given += 1
@@ -500,6 +559,13 @@ class DeadLettering(TimerTarget):
                 del self._full[target_id]
         self._set_timer()
         return given
+
+    def _allowed(self, target: Queue, letters: list[Sending]) -> int:
+        """The number of these letters that the queue's leader allows for now."""
+        others = self._broker.others
+        if others is None or target.deleted or not others.must_ask_for_room(target):
+            return len(letters)
+        return others.room_for(target, [held.message for held in letters[:ASKED_MAX]])
 
     def _give(self, held: Sending) -> None:
         """The queue takes it, or is gone."""

@@ -181,6 +181,15 @@ class Others(Forwarder):
         to wait for. Without a publisher the queue takes it whatever its limits."""
         raise NotImplementedError
 
+    def must_ask_for_room(self, queue: Queue) -> bool:
+        """Whether dead letters for this queue wait until its leader says that it has room."""
+        raise NotImplementedError
+
+    def room_for(self, queue: Queue, messages: list[Message]) -> int:
+        """The number of these dead letters that may be sent now. If none may, the queue's leader is
+        asked."""
+        raise NotImplementedError
+
     def takes_publishes(self, queue: Queue) -> bool:
         """Whether the queue can have a leader, and has as many replicas in sync as it needs."""
         raise NotImplementedError

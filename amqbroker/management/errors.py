@@ -16,6 +16,8 @@ BAD_ARGUMENT: Final = "bad-argument"
 REFUSED: Final = "refused"
 # The user for whom it was asked has no permission.
 ACCESS_REFUSED: Final = "access-refused"
+# The end of the text of a refusal that a failover causes. Its code is REFUSED like that of others.
+TRY_AGAIN: Final = ": try again"
 
 
 class Reason(NamedTuple):
@@ -38,6 +40,16 @@ class ManagementError(Exception):
         self.code = code
         self.text = text
         self.plain = plain or text
+
+
+def led_elsewhere(queue: str) -> str:
+    """The text for a request whose queue has got another leader meanwhile."""
+    return f"another node has the messages of queue '{queue}' now{TRY_AGAIN}"
+
+
+def is_temporary(code: str, text: str) -> bool:
+    """Whether the same request may work once a failover is over."""
+    return code == REFUSED and text.endswith(TRY_AGAIN)
 
 
 def declined(error: AmqpError) -> ManagementError:

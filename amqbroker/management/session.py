@@ -19,7 +19,7 @@ from amqbroker.core.names import queue_resource
 from amqbroker.core.others import Elsewhere
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import AmqpError
-from amqbroker.management.errors import REFUSED, ManagementError, declined, refusal
+from amqbroker.management.errors import REFUSED, ManagementError, declined, led_elsewhere, refusal
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.placement import ELSEWHERE
@@ -138,8 +138,7 @@ class Session:
         try:
             consuming.get(self._channel, m.BasicGet(0, queue, False))
         except Elsewhere:
-            what = f"another node has the messages of queue '{queue}' now: try again"
-            raise ManagementError(REFUSED, what) from None
+            raise ManagementError(REFUSED, led_elsewhere(queue)) from None
         except AmqpError as error:
             raise refusal(error) from None
 

@@ -28,6 +28,7 @@ from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.others import Call, OtherNodes
 from amqbroker.cluster.replication.publish_numbers import LIFE_MASK
+from amqbroker.management.errors import TRY_AGAIN
 from amqbroker.management.state_columns import STATE_COLUMNS
 from amqbroker.releases import release_for, release_of
 from amqbroker.server.control import (
@@ -161,7 +162,7 @@ class Everywhere(Carrier):
             controller = others.controller()
             if not controller:
                 raise CommandError(
-                    REFUSED, "the cluster has no controller at the moment: try again"
+                    REFUSED, f"the cluster has no controller at the moment{TRY_AGAIN}"
                 )
             return await self._ask(controller, name, arguments)
         if name in LEADER:

@@ -13,7 +13,14 @@ import anyio
 from amqbroker.core.broker import Broker
 from amqbroker.errors import AmqpError, DiskError
 from amqbroker.management.actions import find_queue
-from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, REFUSED, ManagementError, refusal
+from amqbroker.management.errors import (
+    BAD_ARGUMENT,
+    NOT_FOUND,
+    REFUSED,
+    ManagementError,
+    led_elsewhere,
+    refusal,
+)
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.session import full_queue, why_down
 from amqbroker.management.users import find_user
@@ -175,7 +182,7 @@ class Moving:
         if queue.owner != 0:
             raise refusal(locked(name, vhost.name))
         if queue.role == ELSEWHERE:
-            raise ManagementError(REFUSED, _led_elsewhere(name))
+            raise ManagementError(REFUSED, led_elsewhere(name))
         queue.catch_up()
         move = Move(broker, vhost, queue, target, selection, user)
         progress = Progress(arguments, move)
@@ -278,14 +285,10 @@ def _selection(where: dict[str, object]) -> Selection:
         raise ManagementError(BAD_ARGUMENT, error.explanation) from None
 
 
-def _led_elsewhere(name: str) -> str:
-    return f"another node has the messages of queue '{name}' now: try again"
-
-
 def _why_over(move: Move) -> str:
     """Why a move ended before its time."""
     if move.has_left:
-        return _led_elsewhere(move.queue.name)
+        return led_elsewhere(move.queue.name)
     if move.queue.deleted:
         return f"queue '{move.queue.name}' is deleted"
     return f"{HELD_MAX:,} messages were skipped, which are not to move: move or consume some first"

@@ -150,3 +150,38 @@ def test_without_a_register_all_goes_on_until_somebody_must_go(world):
     world.register_is_away = False
     world.run(2)
     assert world.controller().cluster.own_position() >= position
+
+
+@pytest.mark.parametrize("node", "ac")
+def test_a_short_isolation_closes_no_clients_of_a_node_that_has_run_for_long(world, node):
+    election = world.nodes[node].cluster.election
+    for _ in range(2):
+        world.run(CUT_OFF_S + 1)
+        assert world.members() == {"a", "b", "c"}
+        world.cuts = {frozenset((node, other)) for other in "abc" if other != node}
+        for _ in range(12):
+            world.run(0.5)
+            assert not election.must_close(world.now)
+        assert node not in world.members()
+        world.cuts = set()
+
+
+def test_a_node_that_was_removed_closes_its_clients_in_time(world):
+    election = world.nodes["c"].cluster.election
+    world.run(CUT_OFF_S + 1)
+    world.cuts = {frozenset("ac"), frozenset("bc")}
+    world.run(CUT_OFF_S - 1)
+    assert not election.must_close(world.now)
+    world.run(2)
+    assert election.must_close(world.now)
+
+
+def test_a_controller_without_zookeeper_keeps_its_clients_when_a_member_falls_silent(world):
+    election = world.nodes["a"].cluster.election
+    world.register_is_away = True
+    world.run(CUT_OFF_S + 1)
+    world.cuts = {frozenset("ac"), frozenset("bc")}
+    world.run(5)
+    assert not election.must_close(world.now)
+    world.run(CUT_OFF_S)
+    assert election.must_close(world.now)

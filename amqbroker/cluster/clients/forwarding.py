@@ -217,6 +217,10 @@ class Forwarding(Publishers):
                 limit = awaited
         return limit
 
+    def has_unsent(self, queue: Queue) -> bool:
+        """Whether a publish to this queue is still to be sent to its leader."""
+        return self._to(queue.leader).has_unsent(queue.id)
+
     def is_behind(self) -> bool:
         """Whether so much is under way that publishers wait."""
         return any(outgoing.bytes > KEPT_BYTES_MAX for outgoing in self._outgoing.values())

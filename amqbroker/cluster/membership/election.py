@@ -104,6 +104,8 @@ class Election:
         self.leaving: dict[str, bool] = {}
         self._read_at = -READ_S
         self._sure_at = now
+        # The latest `heard_at`, which itself falls back when this node is removed or changes roles.
+        self._in_touch_at = now
         self._wished_at = now
         self._free_since = -1.0
         self._somebody_joins = True
@@ -167,8 +169,9 @@ class Election:
         return not self.is_member() or now - self.heard_at(now) > LAPSE_S
 
     def must_close(self, now: float) -> bool:
-        """Whether clients are to be sent away."""
-        return now - self.heard_at(now) > CUT_OFF_S
+        """Whether clients are to be sent away: this node has been cut off for long, without a
+        break."""
+        return now - max(self.heard_at(now), self._in_touch_at) > CUT_OFF_S
 
     def wants_read(self, now: float) -> bool:
         """Whether the register should be read."""
@@ -308,6 +311,7 @@ class Election:
 
     def tick(self, now: float, ready: dict[str, Member]) -> None:
         """Look who is gone, and who may come: `ready` are nodes that have all definitions."""
+        self._in_touch_at = max(self._in_touch_at, self.heard_at(now))
         register = self.register
         if register is None or not self.is_member():
             self._somebody_joins = True

@@ -1,0 +1,64 @@
+"""Dead letters wait in their source while their target is below `min-in-sync`."""
+
+import pytest
+
+from amqbroker.management.policies import set_policy
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_mirrored import declared
+from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
+
+TO_DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+
+
+def leave_alone(cluster):
+    """Only node a goes on."""
+    for node in "cb":
+        cluster.nodes[node].stop()
+        cluster.advance(5.0)
+
+
+def bring_back(cluster):
+    for node in "bc":
+        cluster.nodes[node].start()
+    cluster.advance(10.0)
+
+
+@pytest.mark.parametrize("overflow", ["drop-head", "reject-publish-dlx"])
+def test_letters_wait_for_a_queue_below_min_in_sync(overflow):
+    cluster = MemoryCluster()
+    arguments = {"x-overflow": overflow, "x-dead-letter-exchange": "amq.fanout"}
+    channel(cluster, "a").declare_queue("dead", durable=True, arguments=arguments)
+    replicate(cluster, "dead")
+    ch = declared(cluster, "a", **TO_DEAD)
+    for body in (b"1", b"2"):
+        ch.publish(body, key="q", properties=PERSISTENT)
+    tags = [ch.must_get("q").tag for _ in range(2)]
+    leave_alone(cluster)
+    for tag in tags:
+        ch.reject(tag, requeue=False)
+    cluster.advance(3.0)
+    assert (ch.get_bodies("dead"), queue(cluster, "a").held) == ([], 2)
+    bring_back(cluster)
+    assert (ch.get_bodies("dead"), queue(cluster, "a").held) == ([b"1", b"2"], 0)
+
+
+def replicate(cluster, name):
+    node = broker(cluster, "a")
+    set_policy(node, "/", "all", f"^{name}$", {"ha-mode": "all"})
+    cluster.advance(3.0)
+
+
+def test_a_letter_that_cannot_wait_is_dropped_by_a_queue_below_min_in_sync():
+    cluster = MemoryCluster()
+    declared(cluster, "a", "dead")
+    declared(cluster, "a", "hasty", **TO_DEAD, **{"x-dead-letter-strategy": "at-most-once"})
+    ch = declared(cluster, "a", **TO_DEAD)
+    for name in ("q", "hasty"):
+        ch.publish(name.encode(), key=name, properties=PERSISTENT)
+    tags = [ch.must_get(name).tag for name in ("q", "hasty")]
+    leave_alone(cluster)
+    for tag in tags:
+        ch.reject(tag, requeue=False)
+    cluster.advance(3.0)
+    bring_back(cluster)
+    assert (ch.get_bodies("dead"), ch.get_bodies("hasty")) == ([b"q"], [])
