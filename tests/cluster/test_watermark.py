@@ -4,6 +4,8 @@ import pytest
 from pamqp.commands import Basic, Queue, Tx
 
 from amqbroker.management.policies import set_policy
+from amqbroker.queues.policies import ALL, Policy
+from amqbroker.queues.rules import Rules
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_sessions import PERSISTENT, channel, queue
 from tests.semantics.peer import Peer
@@ -92,6 +94,20 @@ def test_other_mirrored_queues_deliver_at_once(cluster, arguments, policy):
     cluster.slow_disks = {"c"}
     publish(ch, b"m")
     assert bodies(worker) == [b"m"]
+
+
+def test_a_policy_that_makes_replication_async_releases_uncommitted_messages(cluster):
+    ch = declared(cluster, QUORUM)
+    worker = consumer(cluster)
+    cluster.slow_disks = {"c"}
+    publish(ch, b"m")
+    ch.send(Queue.Declare(queue="q", passive=True))
+    leader = queue(cluster, "b")
+    asynchronous = Policy("p", "^q$", ALL, 0, {"replication": "async"})
+    leader.set_rules(Rules(leader.arguments, asynchronous))
+    cluster.advance(0.2)
+    assert bodies(worker) == [b"m"]
+    assert [each.message_count for each in received(ch)] == [0]
 
 
 def test_an_id_is_not_delivered_twice_unmarked_when_its_leader_is_lost(cluster):

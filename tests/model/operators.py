@@ -184,7 +184,9 @@ def move(run):
         return  # two copies of a message in one queue could not be told apart
     homes = {message: target or _home(run, queue, message) for message in meant}
     for home in filter(None, homes.values()):
-        if home.depends_on_turns() or (home.takers() and home.rules.max_priority):
+        # A move from disk takes several turns, and dead letters may return between them.
+        comes_back = queue.rules.refuses and home.rules.dead_letters_to == queue.name
+        if home.depends_on_turns() or (home.takers() and home.rules.max_priority) or comes_back:
             count = 1
     plan = [(message, home) for message, home in homes.items() if home][: count or None]
     looked_at = meant.index(plan[-1][0]) + 1 if count and len(plan) == count else len(meant)
