@@ -258,6 +258,8 @@ class TransactionalWorker(Worker):
     def open(self):
         # The outputs of the commit in flight; None if there is no commit.
         self.committing = None
+        # The tags of deliveries that have timed out. No later fault may undo that.
+        self.taken_back = set()
         self.send(Tx.Select())
         super().open()
 
@@ -265,6 +267,7 @@ class TransactionalWorker(Worker):
         return [] if self.committing is None else self.committing or ["a commit"]
 
     def act(self):
+        self.taken_back |= {tag for tag, held in self.held.items() if self.has_timed_out(held)}
         if self.committing is not None:
             return
         self.replace_cancelled()
@@ -279,7 +282,7 @@ class TransactionalWorker(Worker):
         name = record.body.decode().strip("<>") + "+"
         record.output = self.ledger.add(name, self.run.queues[OUTPUT], record.group)
         self.committing.append(record.output)
-        if self.has_timed_out(held):
+        if tag in self.taken_back:
             self.timed_out.append(record)
         self.publish(record.output)
         self.send(Basic.Ack(tag))
