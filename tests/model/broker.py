@@ -96,6 +96,8 @@ class Broker:
         for channel in [each for each in self.channels if each.connection == connection]:
             self.close_channel(channel)
         for queue in [each for each in self.queues.values() if each.owner == connection]:
+            # Messages that have expired at their consumers die before the queue does.
+            queue.apply_rules()
             self.delete(queue)
 
     def restart(self, view, *, clean):

@@ -259,3 +259,14 @@ def test_any_mix_of_operations_keeps_every_message_once_and_each_group_in_order(
     check_accounts(core(house.node))
     assert [bytes_in(queue, state) for state in STATES] == [0] * len(STATES)
     assert (queue.groups._by_key, queue.turn.blocked_quota.count) == ({}, 0)
+
+
+def test_a_finished_move_leaves_no_message_set_aside():
+    house = House()
+    ch = house.channel()
+    for name in ("q", "other"):
+        ch.declare_queue(name, durable=True)
+    publish(ch, b"a1", b"b1")
+    finish(house, begin(house, "q", "other", headers={"customer": "b"}))
+    queue = house.queue("q")
+    assert (queue.skipped, queue.line.ready.count) == (None, 1)

@@ -165,6 +165,18 @@ def test_a_client_that_connects_again_finds_its_exclusive_queue_free(bench):
     assert ready(bench, "out") == 2
 
 
+def test_a_client_that_is_gone_still_binds_a_shared_queue(bench):
+    ch = bench.channel()
+    limit(bench, 0)
+    burst(ch, 1)
+    ch.send(Queue.Bind(queue="in", exchange="amq.fanout", nowait=True))
+    ch.publish(b"third", exchange="amq.fanout")
+    ch.peer.drop()
+    limit(bench, -1)
+    bench.advance(0.2)
+    assert ready(bench, "in") == 3
+
+
 def test_a_client_that_closes_only_its_own_side_gets_its_answers():
     house = House()
     ch = house.channel()
