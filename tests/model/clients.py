@@ -162,9 +162,9 @@ def publish(run):
                 if channel.transaction:
                     channel.transaction.publishes.append((content, [q.name for q in queues]))
                     continue
-                is_taken = all([each.publish(content) for each in queues])  # noqa: C419
+                taken = [each.publish(content) for each in queues]
                 if channel.confirms is not None:
-                    channel.confirms.append(is_taken)
+                    channel.confirms.append(all(taken))
         run.follow()
 
 

@@ -64,7 +64,7 @@ def play(seed, steps=range(STEPS_A_RUN)):
             run.random.seed(f"{seed} {number}")
             (drawn,) = run.random.choices(list(WEIGHTS), list(WEIGHTS.values()))
             (OPENING[number] if number < len(OPENING) else drawn)(run)
-    except Exception as error:
+    except Exception as error:  # any error of the node is a finding
         is_ours = isinstance(error, AssertionError) and "tests/model" in _origin(error)
         outcome.finding = str(error).split("\n")[0] if is_ours else ""
         outcome.finding = outcome.finding or traceback.format_exc()
