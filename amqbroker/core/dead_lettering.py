@@ -393,7 +393,9 @@ class DeadLettering(TimerTarget):
             if not self._refuses(target, message):
                 return self._put(letter)
         rules = target.rules
-        if rules.overflow == REJECT_PUBLISH_DLX and rules.dead_letter_exchange is not None:
+        passes_on = rules.overflow == REJECT_PUBLISH_DLX and rules.dead_letter_exchange is not None
+        # A queue without a leader is not full, nor is one that earlier letters still wait for.
+        if passes_on and (not may_wait or target.refuses(message)):
             dying.open += 1
             self._turned_away.append(letter)
         elif may_wait:

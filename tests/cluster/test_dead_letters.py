@@ -62,3 +62,17 @@ def test_a_letter_that_cannot_wait_is_dropped_by_a_queue_below_min_in_sync():
     cluster.advance(3.0)
     bring_back(cluster)
     assert (ch.get_bodies("dead"), ch.get_bodies("hasty")) == ([b"q"], [])
+
+
+def test_letters_wait_for_a_queue_without_a_leader_whatever_its_overflow():
+    cluster = MemoryCluster()
+    arguments = {"x-overflow": "reject-publish-dlx", "x-dead-letter-exchange": "amq.fanout"}
+    channel(cluster, "b").declare_queue("dead", durable=True, arguments=arguments)
+    ch = declared(cluster, "a", **TO_DEAD)
+    ch.publish(b"m", key="q", properties=PERSISTENT)
+    cluster.nodes["b"].stop()
+    cluster.advance(5.0)
+    ch.reject(ch.must_get("q").tag, requeue=False)
+    cluster.nodes["b"].start()
+    cluster.advance(10.0)
+    assert ch.get_bodies("dead") == [b"m"]
