@@ -95,20 +95,25 @@ def check_copies(cluster, *, has_counts=False):
             assert brokers[node].others.numbers.of(queue_id) == numbers, name
 
 
-def check_placements(cluster):
+def check_placements(cluster, gone=frozenset()):
     """Each mirrored queue has as many copies as it is to have, on nodes that are there, and all of
-    them are in sync."""
+    them are in sync. Nodes that are `gone` and not forgotten fill the places that are left."""
     broker = cluster.up()[0].node.broker
     members = cluster.register.members.keys()
+    absent = cluster.register.away.keys() & gone
     for queue in broker.queues_by_id.values():
         if queue.placement is not None:
             wanted = copies_of(broker, queue) or Copies(1)
-            copies, in_sync = set(queue.placement.copies), set(queue.placement.in_sync)
+            placed = set(queue.placement.copies)
+            copies, in_sync = placed - absent, set(queue.placement.in_sync)
             assert copies == in_sync, f"{queue.name}: {in_sync} in sync of {copies}"
             assert copies <= members, f"{queue.name} on {copies}, with nodes {set(members)}"
             if not wanted.names:
                 count = min(wanted.count or len(members), len(members))
                 assert len(copies) == count, f"{queue.name} on {copies}, with nodes {set(members)}"
+                known = members | absent
+                count = min(wanted.count or len(known), len(known))
+                assert len(placed) == count, f"{queue.name} on {placed}, with nodes {known}"
 
 
 def check_nothing_is_under_way(cluster):

@@ -140,21 +140,22 @@ class Channel:
             self.finish(deliveries, outcome)
 
     def finish(self, deliveries, outcome):
-        """Settle deliveries for good."""
+        """Settle deliveries for good. One ack for several consumers of a queue takes effect in the
+        order of their tags, and the queue delivers in between."""
         consumers = {delivery.consumer for delivery in deliveries}
         if len(consumers) > 1 or any(delivery.is_limited for delivery in deliveries):
             self.broker.room_comes_in_turns = True
         by_queue = sorted(deliveries, key=lambda each: id(each.queue))
         for queue, own in groupby(by_queue, key=lambda each: each.queue):
-            messages = [delivery.message for delivery in own]
+            tags = {each.message: each.consumer.tag if each.consumer else "" for each in own}
             if outcome in (FAILED, RETURNED):
-                queue.take_back(messages, outcome)
+                queue.take_back(list(tags), outcome)
                 continue
-            for message in messages:
+            for message, tag in tags.items():
                 if outcome == REJECT:
                     queue.die(message, "rejected")
                 else:
-                    queue.remove(message)
+                    queue.remove(message, is_late=tag != min(tags.values()))
 
     def give_back(self, deliveries, how):
         """Deliveries return at once, also in a transaction."""

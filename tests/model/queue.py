@@ -94,7 +94,7 @@ class Queue:
     active: object = None  # the consumer that is served if only one is
     had_consumer: bool = False
     arrivals: int = 0
-    freed: list = field(default_factory=list)  # groups whose message has died in this step
+    freed: list = field(default_factory=list)  # groups that got a slot in the course of this step
     departed: list[Content] = field(default_factory=list)  # delivered or expired in this step
 
     def having(self, *states):
@@ -111,12 +111,15 @@ class Queue:
 
     def candidates(self):
         """The messages of which a client gets one next. That is the first unblocked one, unless its
-        group was freed only in the course of this step."""
+        group was freed only in the course of this step. None overtakes one of its own group."""
         alive = [] if self.paused else [m for m in self.having(WAITING) if not self.is_overdue(m)]
+        passed = set()
         for message in compress(alive, self.unblocked(each.content for each in alive)):
-            yield message
+            if message.content.group not in passed:
+                yield message
             if message.content.group not in self.freed:
                 break
+            passed.add(message.content.group)
 
     def next(self):
         """The message that a client gets next, or None."""
@@ -184,9 +187,10 @@ class Queue:
         """A client or an operator takes a message."""
         message.state, message.offered, message.has_slot = UNACKNOWLEDGED, True, True
 
-    def remove(self, message):
-        """A message is gone for good."""
-        if self.rules.has_groups and message.has_slot and message.state != UNACKNOWLEDGED:
+    def remove(self, message, *, is_late=False):
+        """A message is gone for good. If its ack `is_late`, others may be delivered before that."""
+        is_late = is_late or message.state != UNACKNOWLEDGED
+        if self.rules.has_groups and message.has_slot and is_late:
             self.freed += [message.content.group] if message.content.group else []
         if not self.deleted:
             self.messages.remove(message)

@@ -8,9 +8,11 @@ import pytest
 from tests.model.machine import play
 
 RUNS = 36
+# One ack for two consumers: the first gets a message while an older one is still blocked.
+ACK_IN_PARTS = 1000798
 
 
-@pytest.mark.parametrize("seed", range(RUNS))
+@pytest.mark.parametrize("seed", [*range(RUNS), ACK_IN_PARTS])
 def test_the_node_does_what_its_model_does(seed):
     outcome = play(seed)
     assert not outcome.finding, str(outcome)

@@ -498,7 +498,7 @@ class Run:
         if self.cluster.gone:
             # Until others have the copies of nodes that stay away.
             self.cluster.advance(80.0)
-        at_rest.check_placements(self.cluster)
+        at_rest.check_placements(self.cluster, {node.name for node in self.cluster.gone})
         at_rest.check_copies(self.cluster, has_counts=self.is_calm)
         at_rest.check_nothing_is_under_way(self.cluster)
         at_rest.check_accounts(self.cluster)
