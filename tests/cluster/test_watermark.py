@@ -4,10 +4,11 @@ import pytest
 from pamqp.commands import Basic, Queue, Tx
 
 from amqbroker.management.policies import set_policy
+from amqbroker.management.session import Session
 from amqbroker.queues.policies import ALL, Policy
 from amqbroker.queues.rules import Rules
 from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import PERSISTENT, channel, queue
+from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
 from tests.semantics.peer import Peer
 from tests.semantics.transports import NodeBroker
 
@@ -216,6 +217,20 @@ def test_a_consumer_gets_the_messages_published_before_its_cancel(cluster):
     disks_catch_up(cluster)
     delivery, cancelled = received(ch)
     assert (delivery.body, cancelled.consumer_tag) == (b"m", "t")
+
+
+def test_an_operator_waits_for_an_uncommitted_message(cluster):
+    ch = declared(cluster, QUORUM)
+    cluster.slow_disks = {"a"}
+    publish(ch, b"m")
+    leader = broker(cluster, "b")
+    session = Session(leader, leader.vhosts["/"])
+    session.get("q")
+    cluster.run()
+    assert (session.is_waiting(), session.taken()) == (True, [])
+    disks_catch_up(cluster)
+    assert [entry.message.body for entry in session.taken()] == [b"m"]
+    session.close(ack=True)
 
 
 def test_a_command_does_not_wait_for_a_full_disk(cluster):
