@@ -145,9 +145,10 @@ class Broker:
             late = [d for d in channel.unacked.values() if self._times_out(d, d.tag in still_open)]
             slow = [each for each in channel.consumers.values() if each.tag in view.cancels]
             self.cancels += [c.tag for c in slow if any(each.consumer is c for each in late)]
-            self.cancel(*slow)
             channel.timed_out += [delivery.tag for delivery in late]
             channel.give_back(late, FAILED)
+            # Only now may an auto-delete queue go: its dead letters are on their way.
+            self.cancel(*slow)
 
     def _times_out(self, delivery, is_open):
         age, content = self.now - delivery.at, delivery.message.content

@@ -10,9 +10,11 @@ from tests.model.machine import play
 RUNS = 36
 # One ack for two consumers: the first gets a message while an older one is still blocked.
 ACK_IN_PARTS = 1000798
+# The last consumer of an auto-delete queue times out with a message at its delivery limit.
+LAST_TIMEOUT = 1001498
 
 
-@pytest.mark.parametrize("seed", [*range(RUNS), ACK_IN_PARTS])
+@pytest.mark.parametrize("seed", [*range(RUNS), ACK_IN_PARTS, LAST_TIMEOUT])
 def test_the_node_does_what_its_model_does(seed):
     outcome = play(seed)
     assert not outcome.finding, str(outcome)
