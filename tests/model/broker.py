@@ -7,6 +7,7 @@
 - the moment of a consumer timeout, within two ticks
 - the moment when a refused dead letter is tried again, within a second
 - the reason for a message on disk that has expired and is also above a limit
+- whether a deleted queue still sends the dead letters of messages that are only on disk
 - the moment within a step when a message that dies makes room in its group
 - whether a dead letter gets the room that a full queue makes in the same step
 - whether an expired message that is not the first one of a queue with groups goes at once
@@ -167,6 +168,9 @@ class Broker:
             pass
         assert not view.deliveries, f"not the next of their queues: {view.deliveries}"
         assert not view.deaths, f"unexpected dead letters: {view.deaths}"
+        if self.pages:
+            # A deleted queue takes along the dead letters that it had yet to read from disk.
+            self.letters = [each for each in self.letters if each.target or not each.source.deleted]
         missing = [letter.content for letter in self.letters if not letter.target]
         assert not missing, f"missing dead letters: {missing}"
         for queue in self.queues.values():

@@ -153,6 +153,9 @@ def get(run):
     if not queue or not _is_calm(queue):
         return
     count, how = run.random.randint(1, 3), run.random.choice(["return", "return", "ack", "reject"])
+    if any(letter.target is queue for letter in run.model.letters):
+        # Reads from disk take several turns, and refused dead letters arrive between them.
+        count = 1
     flags = {"ack": how != "return", "reject": how == "reject"}
     rows = run.ctl("get", name=queue.name, count=count, **flags)
     taken = queue.having(WAITING)[:count]
