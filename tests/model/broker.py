@@ -8,9 +8,13 @@
 - the moment when a refused dead letter is tried again, within a second
 - the reason for a message on disk that has expired and is also above a limit
 - whether a deleted queue still sends the dead letters of messages that are only on disk
-- the moment within a step when a message that dies makes room in its group
-- whether a dead letter gets the room that a full queue makes in the same step
+- the moment within a step when a message that dies makes room in its group, and so whether a new
+  message of that group with a time to live of 0 is delivered or expires
+- whether a dead letter gets the room that a full queue makes in the same step, which a
+  deduplicating queue may give away before it delivers
 - whether an expired message that is not the first one of a queue with groups goes at once
+- whether limits and expiry act on the publishes of a commit before its returns make room under the
+  prefetch limit of the channel
 """
 
 from dataclasses import replace
@@ -74,6 +78,11 @@ class Broker:
                 if not is_repeated and not queue.is_duplicate(content):
                     earlier.append(content)
         return arrivals
+
+    def apply_rules_first(self, queue, view):
+        """Let the rules of a queue act before its consumers, unless its next message went out."""
+        if not view.delivers(queue.next()):
+            queue.apply_rules()
 
     # Clients go.
 
@@ -175,7 +184,7 @@ class Broker:
         assert not missing, f"missing dead letters: {missing}"
         for queue in self.queues.values():
             assert not (queue.next() and queue.takers()), f"{queue.name} keeps {queue.next()}"
-            queue.departed, queue.freed = [], []
+            queue.departed, queue.freed, queue.blocked = [], [], view.blocked(queue)
         for consumer in [] if self.room_comes_in_turns else served:
             above = [each for each in consumer.queue.takers() if each.priority > consumer.priority]
             assert not above, f"{consumer.tag} was served, though {above} had room"
@@ -211,7 +220,9 @@ class Broker:
         queue.expire_delayed()
         queue.expire()
         for message in queue.having(WAITING) if queue.rules.has_groups else []:
-            if queue.is_overdue(message) and not view.find(queue, WAITING, message):
+            if not queue.has_expired(message) or view.find(queue, WAITING, message):
+                continue
+            if message.offered or (queue.was_blocked(message) and not view.delivers(message)):
                 queue.die(message, "expired")
 
     def _try_again(self, view):
@@ -250,7 +261,8 @@ class Broker:
         return True
 
     def _is_refused(self, letter, target, view):
-        if target.refuses(letter.content) or any(each.target is target for each in self.letters):
+        is_behind_others = any(each.target is target for each in self.letters)
+        if is_behind_others or target.must_refuse(letter.content):
             return True
         # It may have come before the queue could make room.
         is_absent = view.holds_back(letter) if letter.may_wait() else not view.has(target, letter)

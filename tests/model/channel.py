@@ -67,6 +67,11 @@ class Transaction:
             return len({each.consumer for each in earlier + deliveries}) <= 1
         return outcome == REJECT or all(each in (REJECT, outcome) for _, each in self.settles)
 
+    def returns_limited(self, queue):
+        """Whether the commit returns a message to this queue that counts for the channel limit."""
+        returned = [d for each, how in self.settles if how in (FAILED, RETURNED) for d in each]
+        return any(each.queue is queue and each.is_limited for each in returned)
+
     def deliveries(self):
         """All deliveries that the commit will settle."""
         return [delivery for deliveries, _ in self.settles for delivery in deliveries]

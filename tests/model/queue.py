@@ -96,6 +96,7 @@ class Queue:
     arrivals: int = 0
     freed: list = field(default_factory=list)  # groups that got a slot in the course of this step
     departed: list[Content] = field(default_factory=list)  # delivered or expired in this step
+    blocked: list[Message] = field(default_factory=list)  # as the node showed before this step
 
     def having(self, *states):
         """The messages in these states, in the order of the queue."""
@@ -120,6 +121,13 @@ class Queue:
             if message.content.group not in self.freed:
                 break
             passed.add(message.content.group)
+
+    def was_blocked(self, message):
+        """Whether a waiting message has its turn only by a slot that was freed in this step."""
+        group, waiting = message.content.group, self.having(WAITING)
+        before = [m for m in self.messages if m.has_slot] + waiting[: waiting.index(message)]
+        taken = sum(each.content.group == group for each in before) + self.freed.count(group)
+        return group in self.freed and taken >= self.rules.group_limit
 
     def next(self):
         """The message that a client gets next, or None."""
@@ -148,10 +156,19 @@ class Queue:
         waiting = [message.content for message in self.having(WAITING)]
         return self.rules.refuses and self.exceeds_limits([*waiting, *contents])
 
+    def must_refuse(self, content):
+        """Whether the queue has no room even if consumers take what they may. A deduplicating queue
+        without groups counts on that while the messages wait for the disk."""
+        counts_on_takers = self.rules.deduplicates and not self.rules.has_groups
+        room = sum(consumer.room() for consumer in self.takers()) if counts_on_takers else 0
+        left = [each.content for place, each in enumerate(self.having(WAITING)) if place >= room]
+        return self.rules.refuses and self.exceeds_limits([*left, content])
+
     def has_room_for(self, content):
-        """Whether the queue takes a message. Expired ones give way to it."""
+        """Whether the queue takes a message. Expired ones give way to it, also behind blocked
+        ones."""
         if self.refuses(content):
-            self.expire(also_new=True)
+            self.expire(also_new=True, behind=self.blocked)
         return not self.refuses(content)
 
     def publish(self, content):
@@ -268,9 +285,10 @@ class Queue:
         for message in filter(self.has_expired, self.having(DELAYED)):
             self.die(message, "expired")
 
-    def expire(self, *, also_new=False):
-        """Expired messages go from the head. New ones are offered to consumers first."""
-        for message in self.having(WAITING):
+    def expire(self, *, also_new=False, behind=()):
+        """Expired messages go from the head, which may be `behind` some others. New ones are
+        offered to consumers first."""
+        for message in [each for each in self.having(WAITING) if each not in behind]:
             if not self.has_expired(message) or not (message.offered or also_new):
                 break
             self.die(message, "expired")

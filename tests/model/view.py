@@ -109,13 +109,20 @@ class View:
     def has(self, queue, letter):
         """Whether a dead letter is in a queue, or is among the deliveries that are left."""
         shown = [each for state in STATES for each in self.messages[queue.name, state]]
-        shown += [each for _, each in self.deliveries]
-        return any(each.is_of(letter) for each in shown)
+        return any(each.is_of(letter) for each in shown) or self.delivers(letter)
+
+    def delivers(self, message):
+        """Whether a message or a dead letter is among the deliveries that are left."""
+        return any(shown.is_of(message) for _, shown in self.deliveries)
 
     def find(self, queue, state, message):
         """A message of the model as the node shows it in this state, or None."""
         shown = self.messages.get((queue.name, state), [])
         return next((each for each in shown if each.is_of(message)), None)
+
+    def blocked(self, queue):
+        """The waiting messages of the model that the node shows as blocked."""
+        return [message for message in queue.having(WAITING) if self.find(queue, BLOCKED, message)]
 
     # The comparison.
 
@@ -133,7 +140,7 @@ class View:
     def check_blocked(self, queue):
         """Blocked messages wait for their groups, and are listed by them. A queue finds out which
         ones are blocked when it looks for one to deliver."""
-        blocked, waiting = self._blocked(queue), queue.having(WAITING)
+        blocked, waiting = self.blocked(queue), queue.having(WAITING)
         assert len(blocked) == len(self.messages[queue.name, BLOCKED]), "a blocked one is not ready"
         unblocked = queue.unblocked(message.content for message in waiting)
         stuck = [message for message, may_go in zip(waiting, unblocked, strict=True) if not may_go]
@@ -145,13 +152,10 @@ class View:
         groups = Counter(str(message.content.group) for message in blocked)
         assert self.groups[queue.name] == groups, f"the groups are {self.groups[queue.name]}"
 
-    def _blocked(self, queue):
-        return [message for message in queue.having(WAITING) if self.find(queue, BLOCKED, message)]
-
     def check_figures(self, queue, api, metrics):
         """The model, ctl, the HTTP API and the metrics have the same figures."""
         by_state = {state: queue.having(state) for state in STATES}
-        by_state[BLOCKED] = self._blocked(queue)
+        by_state[BLOCKED] = self.blocked(queue)
         expected = {"consumers": len(queue.consumers)}
         expected["messages"] = len(queue.having(WAITING, DELAYED, UNACKNOWLEDGED))
         for state, messages in by_state.items():
