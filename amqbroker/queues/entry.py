@@ -20,6 +20,9 @@ DELIVERY_COUNT: Final = "x-delivery-count"
 # RabbitMQ 4.3 counts all returns here, and only failures in the other. This broker counts all
 # returns in both.
 ACQUIRED_COUNT: Final = "x-acquired-count"
+# The `delivery_tag` of a refused publish that is dead-lettered. Its index is not its own: the next
+# message that the queue accepts has it too.
+NEVER_ENQUEUED: Final = -1
 
 
 @final

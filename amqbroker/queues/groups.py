@@ -25,6 +25,7 @@ from mypy_extensions import i64
 from amqbroker.exchanges.terms import term
 from amqbroker.log import WARNING
 from amqbroker.message import LET_GO, Message
+from amqbroker.queues.entry import NEVER_ENQUEUED
 from amqbroker.queues.message_ids import find_value
 from amqbroker.queues.sorted_entries import BY_EXPIRY, SortedEntries
 from amqbroker.queues.waiting import Waiting
@@ -239,6 +240,8 @@ class Groups(Waiting):
 
     def free_slot(self, entry: QueueEntry) -> None:
         """Give the slot of a message that will not return to the next one of its key."""
+        if entry.delivery_tag == NEVER_ENQUEUED:
+            return
         group = self._out.pop(entry.index, None)
         if group is not None:
             group.out -= 1

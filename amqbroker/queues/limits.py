@@ -26,7 +26,7 @@ from mypy_extensions import i64
 from amqbroker.message import MOVED
 from amqbroker.queues import delays
 from amqbroker.queues.discard import EXPIRED, MAXLEN
-from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
 from amqbroker.queues.expiry import deadline_of
 from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT, REJECT_PUBLISH_DLX
 
@@ -140,7 +140,9 @@ def _refuse(queue: Queue, line: Line, message: Message) -> None:
     it stays in the queue that it comes from."""
     if queue.rules.overflow == REJECT_PUBLISH_DLX and message.bits & MOVED == 0:
         line.memory.hold(message)
-        queue.discard([QueueEntry(message, line, line.next_index)], MAXLEN)
+        entry = QueueEntry(message, line, line.next_index)
+        entry.delivery_tag = NEVER_ENQUEUED
+        queue.discard([entry], MAXLEN)
 
 
 def drop_head(queue: Queue, drops_max: i64, one_by_one: bool) -> i64:

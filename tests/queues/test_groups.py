@@ -586,3 +586,19 @@ def test_a_delayed_message_keeps_its_order_when_groups_are_turned_on(house, ch):
     house.vhost().queues["q"].set_rules(Rules({**retries, **GROUPS}))
     ch.consume("q")
     assert list(bodies(ch)) == [b"a0"]
+
+
+def test_a_refused_publish_frees_no_slot_of_the_message_after_it(house, ch):
+    limit = {"max_length": 1, "overflow": "reject-publish-dlx"}
+    declare(ch, dead_letter_exchange="", dead_letter_routing_key="dead", **limit)
+    ch.declare_queue("dead", durable=True)
+    publish(ch, b"b1")
+    house.disk_is_slow = True
+    with ch.peer.one_write():
+        ch.publish(b"refused", key="q", properties=Basic.Properties(delivery_mode=2))
+        ch.send(Basic.Consume(queue="q", consumer_tag="c"))
+        ch.publish(b"a1", key="q", properties=Basic.Properties(headers={"customer": "a"}))
+    house.disk_is_slow = False
+    house.advance(0.2)
+    publish(ch, b"a2")
+    assert list(bodies(ch)) == [b"b1", b"a1"]
