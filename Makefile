@@ -85,7 +85,7 @@ check: $(DEV)/.ready
 	$(DEV)/bin/ruff check --output-format=concise .
 	$(DEV)/bin/mypy
 	$(DEV)/bin/mypy --platform darwin --cache-dir .mypy_cache/darwin
-	$(DEV)/bin/python -m pytest -q tests/test_floors.py tests/test_docstrings.py tests/test_documents.py
+	$(DEV)/bin/python -m pytest -q tests/test_architecture.py tests/test_docstrings.py tests/test_documents.py
 
 compile: $(DEV)/.ready
 	AMQBROKER_REQUIRE_COMPILED=1 $(DEV)/bin/python setup.py -q build_ext --inplace

@@ -48,6 +48,7 @@ COMPILED = (
     "server/runner.py",
     "sessions",
     "store",
+    "transfer",
     "wire",
 )
 # Edges that lie in a compiled package, and classes that mypyc cannot make.

@@ -32,7 +32,7 @@ IN_SEGMENT: Final = -1
 HELD_ELSEWHERE: Final = -3
 
 # In a cluster an index has the number of the leader's term before so many bits, which count the
-# messages of that term (queues/copies.py).
+# messages of that term (queues/replica.py).
 TERM_BITS: Final = 40
 
 # What objects cost besides the bytes in them, measured on CPython 3.11 with compiled classes.

@@ -22,16 +22,16 @@ from amqbroker.auth.logins import PasswordCheck
 from amqbroker.auth.sasl import MECHANISMS, offered_to
 from amqbroker.auth.users import UserStore
 from amqbroker.cluster.cluster import Cluster
+from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.join import Identity, join
-from amqbroker.cluster.others import OtherNodes
 from amqbroker.config import Config
 from amqbroker.core import full_disk
-from amqbroker.core.account import Account, take_account
+from amqbroker.core.apply_config import apply_changes, apply_config
 from amqbroker.core.broker import Broker
-from amqbroker.core.configured import apply_changes, apply_config
-from amqbroker.core.emptying import empty_file, empty_sparse_file
+from amqbroker.core.compaction import empty_file, empty_sparse_file
+from amqbroker.core.memory_usage import MemoryUsage, take_account
+from amqbroker.core.page_out import relieve, store_some
 from amqbroker.core.recovery import restore
-from amqbroker.core.unloading import relieve, store_some
 from amqbroker.errors import INTERNAL_ERROR, ConnectionException, broken_journal
 from amqbroker.message import Entry
 from amqbroker.queues.expiry import clock_was_set
@@ -130,7 +130,7 @@ class Node:
         if recovered is not None:
             restore(self._broker, recovered)
         self.cluster: Cluster | None = None
-        self._others: OtherNodes | None = None
+        self._others: ClusterGateway | None = None
         if identity is None:
             apply_config(self._broker)
         else:
@@ -681,7 +681,7 @@ class Node:
         counts.alarm = broker.alarm
         return counts
 
-    def memory_account(self) -> Account:
+    def memory_account(self) -> MemoryUsage:
         """The memory that the broker takes, by purpose."""
         return take_account(self._broker, self._base_bytes)
 

@@ -14,9 +14,9 @@ import yaml
 from click.testing import CliRunner
 
 from amqbroker import cli, testing
+from amqbroker.admin.commands import maintenance
 from amqbroker.cli.client import ControlClient
 from amqbroker.config import load, unknown_variables
-from amqbroker.server import maintenance
 from tests.ports import free_port
 from tests.server.process import wait_until
 

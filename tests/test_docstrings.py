@@ -6,7 +6,7 @@ import ast
 from collections.abc import Iterable
 from pathlib import Path
 
-from tests.test_floors import MODULES, by_path, sources
+from tests.test_architecture import MODULES, by_path, sources
 
 FILES = [*MODULES, *sources("tests", "benchmarks", "interop", "fuzz", "examples")]
 

@@ -16,7 +16,7 @@ from typing import Final, final
 import anyio
 import anyio.to_thread
 
-from amqbroker.api.words import ApiError, not_authorised
+from amqbroker.api.http import ApiError, not_authorised
 from amqbroker.auth.passwords import verify
 from amqbroker.auth.users import ADMINISTRATOR, User
 from amqbroker.core.broker import Broker

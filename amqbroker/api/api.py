@@ -11,13 +11,13 @@ from contextlib import suppress
 from itertools import chain
 from typing import Final, final
 
+from amqbroker.admin.control import FAILED, CommandError, Commands, Result, Rows
+from amqbroker.admin.dispatch import NodeAwayError
 from amqbroker.api.access import may_look_into
-from amqbroker.api.pace import Pace
-from amqbroker.api.words import ApiError, Item, Request, bad_request, not_authorised, not_found
+from amqbroker.api.http import ApiError, Item, Request, bad_request, not_authorised, not_found
+from amqbroker.api.pacing import Pace
 from amqbroker.core.broker import Broker
 from amqbroker.management.errors import ACCESS_REFUSED, NO_SUCH_USER, NOT_FOUND, is_temporary
-from amqbroker.server.control import FAILED, CommandError, Commands, Result, Rows
-from amqbroker.server.everywhere import NodeAwayError
 from amqbroker.server.runner import Runner
 
 # Statuses of what commands refuse. Everything else is the request's fault as well.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from amqbroker.api.api import Api
-from amqbroker.api.words import Answer, Item, Request
+from amqbroker.api.http import Answer, Item, Request
 
 # The queues of one kind that are named; the others are counted.
 NAMED_MAX: Final = 10

@@ -9,7 +9,7 @@ from typing import Final
 
 from aiohttp import web
 
-from amqbroker.api.words import ApiError, bad_request
+from amqbroker.api.http import ApiError, bad_request
 
 BODY_BYTES_MAX: Final = 32 * 1024 * 1024
 READ_S: Final = 300.0

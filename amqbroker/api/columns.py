@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final
 
-from amqbroker.api.words import Item, Request
+from amqbroker.api.http import Item, Request
 
 # The parts that are wanted of a value; None for all of it.
 Parts = dict[str, "Parts | None"]

@@ -11,9 +11,9 @@ from typing import Final
 from amqbroker.api import access
 from amqbroker.api.api import Api
 from amqbroker.api.columns import with_columns
+from amqbroker.api.http import Answer, Item, Request, done, not_authorised, not_found
 from amqbroker.api.lists import listed
 from amqbroker.api.topology import channel_details, consumer_details, shown
-from amqbroker.api.words import Answer, Item, Request, done, not_authorised, not_found
 
 CONNECTION: Final = (
     *("name", "vhost", "user", "user_provided_name", "host", "port", "peer_host", "peer_port"),

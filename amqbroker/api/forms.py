@@ -7,7 +7,7 @@ from email.message import Message
 from typing import Final
 from urllib.parse import parse_qsl
 
-from amqbroker.api.words import bad_request
+from amqbroker.api.http import bad_request
 
 LINE: Final = b"\r\n"
 # Between the headers of a part and its content.

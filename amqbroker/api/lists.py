@@ -10,8 +10,8 @@ from heapq import merge
 from typing import Final, Generic, TypeVar, final
 
 from amqbroker.api.columns import with_columns
-from amqbroker.api.pace import Pace
-from amqbroker.api.words import Item, Raw, Request, bad_request, encoded
+from amqbroker.api.http import Item, Raw, Request, bad_request, encoded
+from amqbroker.api.pacing import Pace
 from amqbroker.patterns import Pattern, PatternError
 
 T = TypeVar("T")

@@ -11,17 +11,17 @@ from base64 import b64decode, b64encode
 from secrets import token_urlsafe
 from typing import Final
 
+from amqbroker.admin.commands.leases import WAIT_S_MAX
 from amqbroker.api import access
 from amqbroker.api.api import Api
+from amqbroker.api.http import Answer, ApiError, Item, Later, Request, bad_request, not_found
 from amqbroker.api.lists import listed
 from amqbroker.api.queues import check_shared
 from amqbroker.api.topology import exchange_name
-from amqbroker.api.words import Answer, ApiError, Item, Later, Request, bad_request, not_found
 from amqbroker.auth.users import User
 from amqbroker.core.broker import Broker
 from amqbroker.management.state_columns import COUNTS
 from amqbroker.queues.state_names import BLOCKED, READY
-from amqbroker.server.leases import WAIT_S_MAX
 from amqbroker.sessions.publish_limits import may_publish
 
 # Whether the message is done with.

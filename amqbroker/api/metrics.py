@@ -18,7 +18,8 @@ from prometheus_client.registry import Collector
 
 from amqbroker import __version__
 from amqbroker.api.api import Api
-from amqbroker.api.measures import (
+from amqbroker.api.http import ApiError, Item
+from amqbroker.api.metric_table import (
     ALSO,
     CHURN,
     CHURN_FAMILY,
@@ -35,7 +36,6 @@ from amqbroker.api.measures import (
     Measure,
 )
 from amqbroker.api.nodes import cluster_label
-from amqbroker.api.words import ApiError, Item
 from amqbroker.core.broker import Broker
 from amqbroker.traffic import BOUNDS_S
 

@@ -19,6 +19,16 @@ from amqbroker.api import access
 from amqbroker.api.api import Api
 from amqbroker.api.columns import with_columns
 from amqbroker.api.forms import file_in
+from amqbroker.api.http import (
+    Answer,
+    ApiError,
+    Item,
+    Request,
+    bad_request,
+    done,
+    not_authorised,
+    not_found,
+)
 from amqbroker.api.lists import listed
 from amqbroker.api.samples import (
     delivered_in,
@@ -32,22 +42,12 @@ from amqbroker.api.samples import (
     with_minutes,
     with_totals,
 )
-from amqbroker.api.words import (
-    Answer,
-    ApiError,
-    Item,
-    Request,
-    bad_request,
-    done,
-    not_authorised,
-    not_found,
-)
 from amqbroker.auth.sasl import MECHANISMS
 from amqbroker.config import ServerProperties
 from amqbroker.core.broker import Broker
 from amqbroker.core.names import queue_resource
 from amqbroker.exchanges.registry import EXCHANGE_TYPES
-from amqbroker.management.definitions_file import SECTIONS
+from amqbroker.management.definitions.export import SECTIONS
 from amqbroker.management.plugins import PLUGINS
 from amqbroker.management.statistics import OF_CHANNELS
 from amqbroker.queues.arguments import CLASSIC, QUORUM

@@ -6,7 +6,7 @@ from functools import cache
 from importlib.resources import files
 from typing import Final
 
-from amqbroker.api.words import Answer, ApiError
+from amqbroker.api.http import Answer, ApiError
 
 KINDS: Final = {
     "html": "text/html; charset=utf-8",

@@ -11,10 +11,10 @@ from typing import Final
 from amqbroker.api import access
 from amqbroker.api.api import Api
 from amqbroker.api.columns import with_columns
+from amqbroker.api.http import Answer, Item, Request, bad_request, created, done, not_found
 from amqbroker.api.lists import NOWHERE, Entry, arranged, is_paged, listed, name_test, rank
 from amqbroker.api.samples import details, span, with_samples
 from amqbroker.api.topology import consumer_details, shown
-from amqbroker.api.words import Answer, Item, Request, bad_request, created, done, not_found
 from amqbroker.management.down_queues import DOWN, FIGURES
 from amqbroker.management.state_columns import COUNTS, STATE_COLUMNS
 from amqbroker.sessions.access import locked

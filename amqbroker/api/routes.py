@@ -13,7 +13,7 @@ from typing import Final, final
 from amqbroker.api import access, attention, connections, messages, nodes, queues, rules, topology
 from amqbroker.api.access import MANAGEMENT, MONITORING, POLICYMAKER
 from amqbroker.api.api import Api
-from amqbroker.api.words import (
+from amqbroker.api.http import (
     DELETE,
     GET,
     POST,

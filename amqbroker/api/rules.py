@@ -11,10 +11,10 @@ from typing import Final
 from amqbroker.api import access
 from amqbroker.api.api import Api
 from amqbroker.api.columns import with_columns
+from amqbroker.api.http import Answer, Fields, Item, Request, bad_request, created, done, not_found
 from amqbroker.api.lists import listed
 from amqbroker.api.samples import lengths, stats, together, vhost_totals, with_totals
-from amqbroker.api.words import Answer, Fields, Item, Request, bad_request, created, done, not_found
-from amqbroker.management.definitions_file import user_item
+from amqbroker.management.definitions.export import user_item
 from amqbroker.management.statistics import OF_CHANNELS
 
 EVERYTHING: Final = ".*"

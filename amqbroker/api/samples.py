@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from amqbroker.api.api import UNAVAILABLE, Api
-from amqbroker.api.words import ApiError, Item, Request
+from amqbroker.api.http import ApiError, Item, Request
 from amqbroker.management.state_columns import TOTALS
 from amqbroker.management.statistics import LENGTHS
 from amqbroker.traffic import SAMPLE_S

@@ -15,19 +15,19 @@ from urllib.parse import parse_qsl, unquote
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
+from amqbroker.admin.commands.health import STARTING
+from amqbroker.admin.control import Commands
 from amqbroker.api import nodes, routes
 from amqbroker.api.access import FROM_PAGE, Logins
 from amqbroker.api.api import Api
 from amqbroker.api.bodies import read_body
 from amqbroker.api.forms import login_in
+from amqbroker.api.http import GET, POST, Answer, ApiError, Later, Request, encoded
 from amqbroker.api.metrics import Metrics
-from amqbroker.api.pace import Pace
+from amqbroker.api.pacing import Pace
 from amqbroker.api.pages import PAGE_HEADERS, page
 from amqbroker.api.routes import Handler
 from amqbroker.api.sockets import Misdirected, Sockets
-from amqbroker.api.words import GET, POST, Answer, ApiError, Later, Request, encoded
-from amqbroker.server.control import Commands
-from amqbroker.server.health import STARTING
 from amqbroker.server.runner import Runner
 
 # Requests that are carried out at a time; the others wait.

@@ -14,8 +14,7 @@ from urllib.parse import quote, unquote
 
 from amqbroker.api.api import Api
 from amqbroker.api.columns import with_columns
-from amqbroker.api.lists import listed
-from amqbroker.api.words import (
+from amqbroker.api.http import (
     Answer,
     Item,
     Request,
@@ -23,6 +22,7 @@ from amqbroker.api.words import (
     done,
     not_found,
 )
+from amqbroker.api.lists import listed
 
 # How the default exchange is called where a name cannot be empty.
 DEFAULT: Final = "amq.default"

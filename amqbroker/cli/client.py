@@ -25,7 +25,7 @@ from typing import Any, Final, TypeVar, final
 import click
 
 from amqbroker.cli.common import configured_data_dir, fail, find_data_dir
-from amqbroker.hidden import SECRETS, text_without_secrets
+from amqbroker.redaction import SECRETS, text_without_secrets
 
 EXIT_USAGE: Final = 64
 EXIT_DATA: Final = 65
@@ -46,7 +46,7 @@ EXIT_CODES: Final[dict[str, int]] = {
 
 # How long a broker has for a look at itself; it may be in the middle of a long turn.
 ANSWER_TIMEOUT_S: Final = 30.0
-# A drain waits for replicas and for new leaders (server/maintenance.py).
+# A drain waits for replicas and for new leaders (admin/commands/maintenance.py).
 DRAIN_TIMEOUT_S: Final = 300.0
 # Suggestions of a shell are not worth waiting for.
 COMPLETION_TIMEOUT_S: Final = 1.0
@@ -297,7 +297,7 @@ class ControlClient:
 
     def __init__(self, folder: Path, timeout_s: float | None = None, node: str = "") -> None:
         """Connect. Raises OSError."""
-        from amqbroker.server.control_address import socket_address
+        from amqbroker.admin.address import socket_address
 
         self._node = node
         self._next_id = 1
@@ -325,7 +325,7 @@ class ControlClient:
     ) -> Answer:
         """The whole answer to a command; rows that come ahead of it go to `on_rows`. Raises
         OSError, or ValueError if it is no answer."""
-        from amqbroker.server.control_address import CONTROL_VERSION
+        from amqbroker.admin.address import CONTROL_VERSION
 
         request = {
             "version": CONTROL_VERSION,

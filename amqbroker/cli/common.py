@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NoReturn, TextIO, TypeVar
 import click
 
 from amqbroker.cli.output import printable
-from amqbroker.hidden import text_without_secrets
+from amqbroker.redaction import text_without_secrets
 
 if TYPE_CHECKING:
     from amqbroker.config import Config, Problem

@@ -34,8 +34,8 @@ class FailedStart:
 
     def _released_start(self) -> float | None:
         # Most waits are over before these slow imports are needed.
+        from amqbroker.store.directory import LOCK_NAME
         from amqbroker.store.files import folder_user
-        from amqbroker.store.folder import LOCK_NAME
 
         try:
             started = (self._folder / LOCK_NAME).stat().st_mtime

@@ -84,8 +84,8 @@ def dump(
 
     Messages that are settled are left out. What is broken is told by `journal verify`.
     """
+    from amqbroker.store.directory import read_folder
     from amqbroker.store.files import RealDisk
-    from amqbroker.store.folder import read_folder
     from amqbroker.store.inspect import stored_messages
 
     path = find_data_dir(config_file, data_dir)

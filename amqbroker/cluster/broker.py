@@ -6,13 +6,13 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.cluster.definitions.host import ClusterHost
 from amqbroker.cluster.definitions.log import Change, Definitions
-from amqbroker.cluster.definitions.surroundings import Surroundings
-from amqbroker.cluster.others import OtherNodes
+from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.core import definitions
+from amqbroker.core.apply_config import found_cluster
+from amqbroker.core.apply_definitions import ORDER, follow, is_shared
 from amqbroker.core.broker import Broker
-from amqbroker.core.configured import found_cluster
-from amqbroker.core.following import ORDER, follow, is_shared
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.queues.placement import ELSEWHERE, read_placement
 from amqbroker.wire.tables import decode_table
@@ -28,7 +28,7 @@ class BrokerDefinitions(Definitions):
     """The definitions of a broker that runs."""
 
     # Set by `join`, which makes them later.
-    others: OtherNodes
+    others: ClusterGateway
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -112,11 +112,11 @@ class BrokerDefinitions(Definitions):
 
 
 @final
-class BrokerSurroundings(Surroundings):
+class BrokerHost(ClusterHost):
     """Tells a broker what happens in the cluster."""
 
     # Set by `join`, which makes them later.
-    others: OtherNodes
+    others: ClusterGateway
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker

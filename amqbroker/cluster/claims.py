@@ -21,7 +21,7 @@ from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.new_leader import NewLeader, Settled, pack_claim, say_unheard
 from amqbroker.core.broker import Broker
-from amqbroker.core.others import EVERYTHING
+from amqbroker.core.cluster_api import EVERYTHING
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.queue import Queue

@@ -12,8 +12,8 @@ from mypy_extensions import i64
 
 from amqbroker import __version__
 from amqbroker.cluster.definitions.commit import Commits
+from amqbroker.cluster.definitions.host import ClusterHost
 from amqbroker.cluster.definitions.log import NONE, DefinitionLog, Definitions, read_version
-from amqbroker.cluster.definitions.surroundings import Surroundings
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packets import Packet
@@ -54,7 +54,7 @@ class Cluster:
         definitions: Definitions,
         log: DefinitionLog,
         journal: Journal,
-        surroundings: Surroundings,
+        surroundings: ClusterHost,
     ) -> None:
         self.nodes = nodes
         self.election = nodes.election

@@ -10,7 +10,7 @@
 Each node is the leader of a mirrored queue, one of its mirrors, or neither:
 
     leader    has consumers, rules and all messages; `Queue.role` is LEADER
-    mirror    has the messages as they are on disk (queues/copies.py)
+    mirror    has the messages as they are on disk (queues/replica.py)
     neither   knows the definition
 """
 
@@ -27,10 +27,10 @@ from amqbroker.cluster.replication.leader import LedQueues
 from amqbroker.cluster.replication.mirror import MirroredQueues
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
-from amqbroker.queues.copies import Copy, attach
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.placement import ALONE, ELSEWHERE, LEADER, Placement
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replica import Replica, attach
 from amqbroker.sessions import leader_changes
 
 
@@ -252,7 +252,7 @@ class Failover:
     def _clear(self, queue: Queue) -> None:
         """Drop all messages of a queue of which this node is to have no copy."""
         for line in queue.lines():
-            if line.log is not None and isinstance(line.log.witness, Copy):
+            if line.log is not None and isinstance(line.log.witness, Replica):
                 line.log.witness.clear()
         if queue.seen is not None:
             queue.seen.clear()

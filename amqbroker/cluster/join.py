@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from typing import Final, final
 
-from amqbroker.cluster.broker import BrokerDefinitions, BrokerSurroundings
+from amqbroker.cluster.broker import BrokerDefinitions, BrokerHost
 from amqbroker.cluster.cluster import Cluster, remembered
 from amqbroker.cluster.definitions.log import DefinitionLog
+from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.membership.election import Election
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member
-from amqbroker.cluster.others import OtherNodes
 from amqbroker.cluster.replication.replacements import former_ids
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import KeyReader
-from amqbroker.core.waiting import is_shared
+from amqbroker.core.delay_queues import is_shared
 from amqbroker.queues.placement import ALONE, ELSEWHERE
 from amqbroker.timers import TimerTarget
 
@@ -36,7 +36,7 @@ class Identity:
 class Ticker(TimerTarget):
     """Lets a cluster look at the time."""
 
-    def __init__(self, broker: Broker, others: OtherNodes) -> None:
+    def __init__(self, broker: Broker, others: ClusterGateway) -> None:
         self._broker = broker
         self._others = others
         self.on_timer(0, broker.now)
@@ -50,16 +50,16 @@ class Ticker(TimerTarget):
 
 def join(
     broker: Broker, identity: Identity, numbers: dict[int, dict[int, int]]
-) -> tuple[Cluster, OtherNodes]:
+) -> tuple[Cluster, ClusterGateway]:
     """Make a broker that was restored one node of several. `numbers` are those of the publishes
     that its queues have."""
-    own, surroundings = BrokerDefinitions(broker), BrokerSurroundings(broker)
+    own, surroundings = BrokerDefinitions(broker), BrokerHost(broker)
     records = _records(broker)
     log = DefinitionLog.recover(own, records)
     election = Election(identity.member, identity.life, remembered(records), broker.now)
     election.former_ids = former_ids(own, records, election.me, election.remembered)
     cluster = Cluster(Nodes(election), own, log, broker.journal, surroundings)
-    others = OtherNodes(broker, cluster, numbers)
+    others = ClusterGateway(broker, cluster, numbers)
     own.others = surroundings.others = others
     broker.others = others
     broker.turn.forwarder = others

@@ -25,17 +25,17 @@ from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.exchanges.base import Table
 from amqbroker.message import HELD_ELSEWHERE
-from amqbroker.queues.copies import attach
 from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.groups import NO_KEY
 from amqbroker.queues.placement import ELSEWHERE, LEADER
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replica import attach
 from amqbroker.sessions import leader_changes, remote_sessions, revoked, settling
 from amqbroker.sessions.ack_timeouts import watch_claim
 from amqbroker.sessions.consumer import ChannelConsumer
-from amqbroker.sessions.held import ACK, FAIL, REJECT, REQUEUE
 from amqbroker.sessions.leader_changes import Claim
+from amqbroker.sessions.transaction_buffer import ACK, FAIL, REJECT, REQUEUE
 from amqbroker.wire.tables import decode_table
 
 # Instead of the term that follows, for a queue that is deleted, or if it is not known.

@@ -32,9 +32,9 @@ from amqbroker.config.model import (
     Vhost,
     ZooKeeper,
 )
-from amqbroker.config.remarks import remarks
 from amqbroker.config.text import text_of
 from amqbroker.config.tree import ConfigError, Problem
+from amqbroker.config.warnings import remarks
 
 __all__ = [
     "DEFAULT_VHOST",

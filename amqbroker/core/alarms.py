@@ -45,7 +45,7 @@ class Alarms:
         self.memory_kept: i64 = 0
         self.memory_watermark: i64 = NO_WATERMARK
         self.memory_is_low = False
-        # The memory of remembered ids, and the queue that has most of it (account.py).
+        # The memory of remembered ids, and the queue that has most of it (memory_usage.py).
         self.id_bytes: i64 = 0
         self.most_ids = ""
         self.disk_free_bytes: i64 = 0

@@ -19,12 +19,12 @@ from amqbroker.auth.publish_limits import PublishLimit
 from amqbroker.auth.users import UserStore
 from amqbroker.config import Config
 from amqbroker.core.alarms import Alarms, megabytes
+from amqbroker.core.cluster_api import ClusterApi
 from amqbroker.core.dead_lettering import DeadLettering
+from amqbroker.core.delay_queues import waiting_queue
 from amqbroker.core.events import Events
 from amqbroker.core.new_queues import Misspelt
-from amqbroker.core.others import Others
-from amqbroker.core.vhost import VirtualHost, Walk
-from amqbroker.core.waiting import waiting_queue
+from amqbroker.core.vhost import RoutingResult, VirtualHost
 from amqbroker.core.work import Work
 from amqbroker.exchanges.base import Table
 from amqbroker.log import LogLine
@@ -83,7 +83,7 @@ class Broker:
         self.global_parameters: dict[str, str] = {}
         # The other nodes of a cluster, and all queues by their id, which is what those know them
         # by.
-        self.others: Others | None = None
+        self.others: ClusterApi | None = None
         self.queues_by_id: dict[int, Queue] = {}
         # How long a delivery may be outstanding where neither consumer nor queue says it.
         self.consumer_timeout_ms: i64 = config.limits.consumer_timeout_ms or NO_LIMIT
@@ -279,7 +279,7 @@ class Broker:
         self.events.queue_created(vhost.name, queue)
         return position
 
-    def targets(self, vhost: VirtualHost, walk: Walk) -> list[Queue]:
+    def targets(self, vhost: VirtualHost, walk: RoutingResult) -> list[Queue]:
         """The queues that a walk found, with those in which delayed messages wait."""
         queues = list(walk.queues.values())
         if walk.delaying:

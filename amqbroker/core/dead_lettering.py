@@ -30,9 +30,9 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.core.dead_letter_barrier import DeadLetterBarrier
+from amqbroker.core.delay_queues import waiting_queue
 from amqbroker.core.names import exchange_resource, queue_resource
 from amqbroker.core.vhost import VirtualHost
-from amqbroker.core.waiting import waiting_queue
 from amqbroker.exchanges.base import Exchange
 from amqbroker.message import PENDING, Message
 from amqbroker.queues.dead_letters import (
@@ -79,7 +79,7 @@ SAID_MAX: Final = 1_000
 
 
 @final
-class Dying:
+class PendingDeadLetter:
     """An entry that is about to leave its queue.
 
     `open` of its letters are not yet where they should be; `position` is of those that are, and
@@ -103,7 +103,9 @@ class Sending:
 
     __slots__ = ("dying", "may_be_there", "may_wait", "message", "target")
 
-    def __init__(self, dying: Dying, message: Message, target: Queue, may_wait: bool) -> None:
+    def __init__(
+        self, dying: PendingDeadLetter, message: Message, target: Queue, may_wait: bool
+    ) -> None:
         self.dying = dying
         self.message = message
         self.target = target
@@ -131,7 +133,7 @@ class DeadLettering(TimerTarget):
         # Letters to full queues that send on what they refuse.
         self._turned_away: list[Sending] = []
         # Entries whose letters are in a batch that is not on disk yet.
-        self._unsynced: list[tuple[int, Dying]] = []
+        self._unsynced: list[tuple[int, PendingDeadLetter]] = []
         # Letters that other nodes take and are not sure to have, by message and queue.
         self._sent: dict[tuple[int, int], Sending] = {}
         self._said: dict[str, bool] = {}
@@ -163,7 +165,7 @@ class DeadLettering(TimerTarget):
             discard.place += 1
             turn.discarded -= 1
             discard.queue.sends_on(entry)
-            dying = Dying(discard.queue, entry)
+            dying = PendingDeadLetter(discard.queue, entry)
             left -= self._send(discard.queue, entry.message, discard.reason, dying)
             if discard.place == len(discard.entries):
                 done += 1
@@ -259,7 +261,7 @@ class DeadLettering(TimerTarget):
 
     # One letter.
 
-    def _send(self, queue: Queue, message: Message, reason: int, dying: Dying) -> i64:
+    def _send(self, queue: Queue, message: Message, reason: int, dying: PendingDeadLetter) -> i64:
         """This message died in this queue; `dying` is the entry that it comes from in the end. What
         that cost: as many letters as went out, and 1 at least."""
         if queue.delays:
@@ -301,7 +303,7 @@ class DeadLettering(TimerTarget):
         self._arrived(dying, position)
         return max(len(targets), 1)
 
-    def _send_delayed(self, queue: Queue, message: Message, dying: Dying) -> i64:
+    def _send_delayed(self, queue: Queue, message: Message, dying: PendingDeadLetter) -> i64:
         """Send on a message of a delayed exchange. It is like `_send`, but the message is no dead
         letter."""
         message, queues = self._go_on(queue, message)
@@ -371,7 +373,9 @@ class DeadLettering(TimerTarget):
             )
         return found
 
-    def _deliver(self, dying: Dying, message: Message, target: Queue, may_wait: bool) -> i64:
+    def _deliver(
+        self, dying: PendingDeadLetter, message: Message, target: Queue, may_wait: bool
+    ) -> i64:
         """To one queue; the position to wait for, or 0 if it refused and the letter is on its way
         elsewhere, waits, or is dropped."""
         letter = Sending(dying, message, target, may_wait)
@@ -447,7 +451,7 @@ class DeadLettering(TimerTarget):
         turn.may_repeat = False
         return position
 
-    def _arrived(self, dying: Dying, position: i64) -> None:
+    def _arrived(self, dying: PendingDeadLetter, position: i64) -> None:
         """One letter is where it should be. After the last one the entry leaves its queue, on disk
         no earlier than all letters are on disk."""
         dying.position = max(dying.position, position)
@@ -464,12 +468,12 @@ class DeadLettering(TimerTarget):
         else:
             self._unsynced.append((position, dying))
 
-    def _leaves(self, dying: Dying) -> None:
+    def _leaves(self, dying: PendingDeadLetter) -> None:
         """All letters are safe where they are."""
         self._forget_sent(dying)
         dying.entry.line.settle(dying.entry)
 
-    def _forget_sent(self, dying: Dying) -> None:
+    def _forget_sent(self, dying: PendingDeadLetter) -> None:
         dying.position = GONE
         for key in dying.sent:
             self._sent.pop(key, None)

@@ -10,9 +10,9 @@ from typing import Final, final
 
 from amqbroker.auth.permissions import EXCHANGE, QUEUE, READ, WRITE
 from amqbroker.auth.users import User
+from amqbroker.core.cluster_api import ClusterApi
 from amqbroker.core.names import queue_resource
 from amqbroker.core.older_nodes import check_arguments
-from amqbroker.core.others import Others
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import Table
@@ -69,7 +69,7 @@ def add_queue_type(
 
 
 def check_new_queue(
-    others: Others | None,
+    others: ClusterApi | None,
     user: User,
     vhost: VirtualHost,
     name: str,

@@ -18,7 +18,7 @@ from amqbroker.releases import release_for, release_for_argument
 from amqbroker.wire.tables import decode_table
 
 if TYPE_CHECKING:
-    from amqbroker.core.others import Others
+    from amqbroker.core.cluster_api import ClusterApi
 
 # The name of the field as it stands in a definition.
 _FIELD: Final = b"\x05needs"
@@ -30,7 +30,7 @@ _KINDS: Final = {
 }
 
 
-def first_refused(others: Others | None, names: Iterable[str]) -> tuple[str, str]:
+def first_refused(others: ClusterApi | None, names: Iterable[str]) -> tuple[str, str]:
     """The first of these (releases.py) that a node of the cluster may not know, and why; two empty
     texts if all do."""
     for name in names:
@@ -40,7 +40,7 @@ def first_refused(others: Others | None, names: Iterable[str]) -> tuple[str, str
     return "", ""
 
 
-def check_arguments(others: Others | None, resource: str, arguments: Table) -> None:
+def check_arguments(others: ClusterApi | None, resource: str, arguments: Table) -> None:
     """Raise 406 for an argument of a queue that a node of the cluster may not know."""
     for name, value in arguments.items():
         reason = _lacks(others, release_for_argument(name, value))
@@ -50,7 +50,7 @@ def check_arguments(others: Others | None, resource: str, arguments: Table) -> N
             )
 
 
-def _lacks(others: Others | None, release: int) -> str:
+def _lacks(others: ClusterApi | None, release: int) -> str:
     return others.lacks_release(release) if others is not None and release > 0 else ""
 
 

@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Final
 
 from amqbroker.auth import permissions
 from amqbroker.auth.users import User
+from amqbroker.core.cluster_api import ClusterApi
 from amqbroker.core.names import exchange_resource, queue_resource
 from amqbroker.core.new_queues import add_queue_type, check_new_queue, check_queue_limit
-from amqbroker.core.others import Others
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import QUEUE, Binding, Destination, Exchange, Table
@@ -35,7 +35,7 @@ NAME_BYTES_MAX: Final = 255
 
 
 def check_partitions(
-    others: Others | None, user: User, vhost: VirtualHost, exchange: Exchange
+    others: ClusterApi | None, user: User, vhost: VirtualHost, exchange: Exchange
 ) -> None:
     """Raise 403 or 406 unless all queues that this exchange lacks can be made by this user."""
     if not exchange.partitions:

@@ -14,16 +14,16 @@ from amqbroker import log
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.core.policy_changes import apply_all
-from amqbroker.core.stored import read_policy, read_queue, read_user, read_vhost
+from amqbroker.core.read_definitions import read_policy, read_queue, read_user, read_vhost
 from amqbroker.core.vhost import WAITING_PREFIX, VirtualHost
 from amqbroker.errors import DiskError
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.registry import make_exchange
 from amqbroker.message import Entry
-from amqbroker.queues.copies import put_ready
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replica import put_ready
 from amqbroker.store.recovery import Recovered
 from amqbroker.wire.tables import decode_table
 

@@ -80,7 +80,7 @@ class Route:
 
 
 @final
-class Walk:
+class RoutingResult:
     """The queues that one walk through the exchanges found."""
 
     def __init__(self) -> None:
@@ -472,12 +472,12 @@ class VirtualHost(QueueHost):
         routing_keys: list[str],
         headers: Table | None,
         header: bytes | None = None,
-    ) -> Walk:
+    ) -> RoutingResult:
         """Every queue that a message to this exchange with these keys and headers reaches.
 
         `header` is its content header, for exchanges that look at a property.
         """
-        found = Walk()
+        found = RoutingResult()
         if exchange.name == DEFAULT_EXCHANGE:
             for name in routing_keys:
                 queue = self.queues.get(name)

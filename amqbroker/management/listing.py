@@ -19,15 +19,16 @@ from difflib import get_close_matches
 from itertools import chain
 from typing import Final, Generic, TypeVar, final
 
-from amqbroker.core.account import DURABLE_BYTES, QUEUE_BYTES
 from amqbroker.core.broker import Broker
+from amqbroker.core.memory_usage import DURABLE_BYTES, QUEUE_BYTES
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.idle import idle_reason
 from amqbroker.management.lookup import find_vhost
-from amqbroker.management.nodes_of_queues import (
+from amqbroker.management.policies import policy_of_exchange, policy_of_queue
+from amqbroker.management.queue_nodes import (
     in_sync,
     leader_of,
     members,
@@ -35,7 +36,6 @@ from amqbroker.management.nodes_of_queues import (
     mirrors_in_sync,
     online,
 )
-from amqbroker.management.policies import policy_of_exchange, policy_of_queue
 from amqbroker.management.state_columns import AGES, BYTES, COUNTS
 from amqbroker.management.statistics import (
     DELIVERIES,

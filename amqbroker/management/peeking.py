@@ -16,8 +16,8 @@ from __future__ import annotations
 from typing import Final, final
 
 from amqbroker.message import Message
-from amqbroker.queues.absent import AbsentMessages
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.evicted import EvictedMessages
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import BLOCKED, READY
@@ -98,7 +98,7 @@ class _LinePeek:
             Seen(entry.index, entry.message, entry.redelivered, entry.deliveries) for entry in found
         ]
         self._line = line
-        self.absent = AbsentMessages()
+        self.absent = EvictedMessages()
         # The messages that are not ready and whose bodies are still to be read, the first one last.
         self._unread = [seen for seen in self._memory if seen.message.is_absent()]
         self._unread.sort(key=lambda seen: -seen.index)

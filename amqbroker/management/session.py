@@ -15,8 +15,8 @@ from pamqp.base import Frame
 from amqbroker.auth.permissions import EVERYTHING, Permissions
 from amqbroker.auth.users import ADMINISTRATOR, IMPERSONATOR, User
 from amqbroker.core.broker import Broker
+from amqbroker.core.cluster_api import Redirect
 from amqbroker.core.names import queue_resource
-from amqbroker.core.others import Elsewhere
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import AmqpError
 from amqbroker.management.errors import REFUSED, ManagementError, declined, led_elsewhere, refusal
@@ -29,8 +29,8 @@ from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.confirms import Confirms
 from amqbroker.sessions.handlers import HANDLERS
-from amqbroker.sessions.held import ACK, REJECT, REQUEUE
 from amqbroker.sessions.publishing import publish
+from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
 from amqbroker.wire import methods as m
 
 NAME: Final = "amqbroker ctl"
@@ -84,7 +84,7 @@ class Session:
         self._client.proxy_for = client_node
         try:
             HANDLERS[type(frame)](self._channel, frame)
-        except Elsewhere:
+        except Redirect:
             # It is there, and agrees, or this node could not have said so.
             return 0
         except AmqpError as error:
@@ -137,7 +137,7 @@ class Session:
         self._client.output.take()
         try:
             consuming.get(self._channel, m.BasicGet(0, queue, False))
-        except Elsewhere:
+        except Redirect:
             raise ManagementError(REFUSED, led_elsewhere(queue)) from None
         except AmqpError as error:
             raise refusal(error) from None

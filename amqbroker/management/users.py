@@ -19,8 +19,8 @@ from amqbroker import log
 from amqbroker.auth.permissions import Permissions, TopicPermission
 from amqbroker.auth.users import NO_LIMIT, User
 from amqbroker.core import definitions
+from amqbroker.core.apply_config import is_configured_user
 from amqbroker.core.broker import Broker
-from amqbroker.core.configured import is_configured_user
 from amqbroker.exchanges.base import Table
 from amqbroker.management.errors import BAD_ARGUMENT, NO_SUCH_USER, REFUSED, ManagementError
 from amqbroker.management.limits import (

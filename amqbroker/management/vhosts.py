@@ -14,8 +14,8 @@ from typing import Final
 from amqbroker import log
 from amqbroker.auth.users import NO_LIMIT
 from amqbroker.core import definitions
+from amqbroker.core.apply_config import is_configured_user, is_configured_vhost
 from amqbroker.core.broker import Broker
-from amqbroker.core.configured import is_configured_user, is_configured_vhost
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.core.work import TurnOver
 from amqbroker.exchanges.base import Table

@@ -30,7 +30,7 @@ ALL_RETURNS: Final = "all"
 FAILED_RETURNS: Final = "failed"
 OTHER_RETURNS: Final = "returned"
 RETRY_TYPES: Final = (NO_RETRY, ALL_RETURNS, FAILED_RETURNS, OTHER_RETURNS)
-# Of queues that drop a message that comes again (seen.py).
+# Of queues that drop a message that comes again (deduplication.py).
 DEDUPLICATION: Final = (
     "x-message-deduplication",
     "x-deduplication-header",

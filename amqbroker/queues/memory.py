@@ -2,7 +2,7 @@
 
 `bytes` is kept exactly: a message counts once, however many queues hold it, from the moment that a
 queue gets it until the last one has settled it or put it on disk. What is out for delivery counts
-too. What is out and goes to disk as well (unloading.py) keeps a place in its queue and its channel,
+too. What is out and goes to disk as well (page_out.py) keeps a place in its queue and its channel,
 and counts in `unloaded` instead.
 
 A queue's tail goes to disk, oldest first, when the tail alone is too long, or, the longest tails

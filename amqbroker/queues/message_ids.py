@@ -1,7 +1,7 @@
 """The id of a message for deduplication, as it is read from the message's headers.
 
 An id is the encoded value of one header, with its type octet. The id of several headers is an array
-of their values. A queue remembers only a digest of it (seen.py).
+of their values. A queue remembers only a digest of it (deduplication.py).
 
 Clients encode the same number in different widths. Stored digests cannot be converted, so a number
 is remembered in the width that it came in, and looked up in the other widths as well.

@@ -20,17 +20,17 @@ from amqbroker.message import Message
 from amqbroker.queues import delays, limits
 from amqbroker.queues.arguments import QUORUM, queue_type
 from amqbroker.queues.consumers import Consumers, WaitingGet
-from amqbroker.queues.copier import Copier
+from amqbroker.queues.deduplication import see_ids
 from amqbroker.queues.discard import DISCARDED_MAX, Discard
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.expiry import drop_expired, set_head_timer
 from amqbroker.queues.groups import groups_for
 from amqbroker.queues.line import Line
+from amqbroker.queues.page_in import DeadLetterLoader, has_absent
 from amqbroker.queues.placement import ALONE, Placement
-from amqbroker.queues.reloading import Reloading, has_absent
+from amqbroker.queues.replicator import Replicator
 from amqbroker.queues.retries import count_returns, is_shorter
 from amqbroker.queues.rules import Rules
-from amqbroker.queues.seen import see_ids
 from amqbroker.queues.settings import UNCHANGED, Settings
 from amqbroker.queues.watermark import Watermark, update_watermark
 from amqbroker.store.journal import Journal
@@ -144,7 +144,7 @@ class Queue:
         self.leader = ""
         self.role: i64 = ALONE
         self.placement: Placement | None = None
-        self.copier: Copier | None = None
+        self.copier: Replicator | None = None
         self.arguments = arguments
         self._settings = UNCHANGED
         self.rules = Rules(arguments)
@@ -167,7 +167,7 @@ class Queue:
         self.held_bytes: i64 = 0
         self.holds_back = False
         self.is_awaited = False  # It is full, and dead letters wait for room in it.
-        self.reloading: Reloading | None = None
+        self.reloading: DeadLetterLoader | None = None
         self.retries: Retries | None = None
         self.skipped: Skipped | None = None
         self.watermark: Watermark | None = None
@@ -553,7 +553,7 @@ class Queue:
             for entry in entries:
                 entry.line.add_dead_letter(entry)
             if self.reloading is None and has_absent(entries):
-                self.reloading = Reloading(self)
+                self.reloading = DeadLetterLoader(self)
             if self.reloading is not None:
                 self.reloading.add(entries, reason)
             else:

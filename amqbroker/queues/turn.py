@@ -22,11 +22,11 @@ from amqbroker.traffic import History, Waits
 
 if TYPE_CHECKING:
     from amqbroker.message import Message
+    from amqbroker.queues.deduplication import SeenIds
     from amqbroker.queues.discard import Discard
     from amqbroker.queues.groups import Groups
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.retries import Retries
-    from amqbroker.queues.seen import SeenIds
     from amqbroker.queues.skipped import Skipped
     from amqbroker.queues.unacked import Holder
     from amqbroker.queues.watermark import Watermark
@@ -94,7 +94,7 @@ class Turn:
         self.may_be_refused = False
         # Queues were asked whether they have room for what comes to them now.
         self.room_is_known = False
-        # Ids of messages that are to be in the next batch (seen.py).
+        # Ids of messages that are to be in the next batch (deduplication.py).
         self.remembering: list[SeenIds] = []
         # The watermarks of queues with uncommitted messages.
         self.uncommitted: list[Watermark] = []

@@ -4,7 +4,7 @@ Blocked messages (groups.py), delayed ones (retries.py) and those that a move ha
 (skipped.py) belong to their queue, not to a client. They are kept in delivery order, so that peek,
 a move and the age of the oldest message need no scan.
 
-Their bodies leave memory when it is short (core/unloading.py), but an entry stays for each. `Quota`
+Their bodies leave memory when it is short (core/page_out.py), but an entry stays for each. `Quota`
 limits the number of these entries across all queues of a node.
 """
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.queues.absent import AbsentMessages
+from amqbroker.queues.evicted import EvictedMessages
 from amqbroker.queues.expiry import drop_expired
 from amqbroker.queues.memory import Reader, ReadRequest
 from amqbroker.queues.retries import delay_again
@@ -68,7 +68,7 @@ class Walk(Reader):
         self._index: i64 = 0
         self._farthest_line_id: i64 = self._line_id
         self._farthest_index: i64 = 0
-        self._absent = AbsentMessages()
+        self._absent = EvictedMessages()
         # The entry whose body is being read, and the last one for which that failed.
         self._wanted: QueueEntry | None = None
         self._failed: QueueEntry | None = None

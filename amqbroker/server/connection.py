@@ -14,7 +14,7 @@ it is the node that holds it, and its consumers wait.
 
 A peer that sends no more may still read: clients end their side right behind connection.close and
 wait for close-ok. TLS in asyncio cannot close one side alone: what there is to say is said at once.
-A peer that still sends when all is said is read by closing.py.
+A peer that still sends when all is said is read by linger.py.
 
 When a connection ends, the node gets every byte that has arrived: the slices that wait, and after a
 reset also those that the socket still holds.
@@ -33,7 +33,7 @@ from mypy_extensions import mypyc_attr
 
 from amqbroker.auth.certificates import TlsPeer
 from amqbroker.node import PeerInfo
-from amqbroker.server.closing import Closing, reset
+from amqbroker.server.linger import Linger, reset
 from amqbroker.wire.outbox import Piece
 
 if TYPE_CHECKING:
@@ -81,7 +81,7 @@ class Connection:
         self._tls = tls
         self._transport: asyncio.Transport | None = None
         self._write_pieces: Callable[[list[Piece]], None]
-        self._closing: Closing | None = None
+        self._closing: Linger | None = None
         self.id = 0
         self._may_write = True
         # What was read and not handed on yet, the last slice first.
@@ -219,7 +219,7 @@ class Connection:
         if self._closing is None:
             self._slices.clear()
             self._runner.waiting.pop(self.id, None)
-            self._closing = Closing(self, transport, self._runner.read_buffer, self._runner.loop)
+            self._closing = Linger(self, transport, self._runner.read_buffer, self._runner.loop)
         if self._may_write:
             self._may_write = False
             self._closing.all_is_said()

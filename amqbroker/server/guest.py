@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 
 from amqbroker.auth.users import is_loopback
+from amqbroker.core.apply_config import GUEST, guest_is_known
 from amqbroker.core.broker import Broker
-from amqbroker.core.configured import GUEST, guest_is_known
 
 logger = logging.getLogger("amqbroker")
 

@@ -27,33 +27,33 @@ import anyio
 import anyio.lowlevel
 
 from amqbroker import __version__, build, slowness
-from amqbroker.api.listening import HttpListeners
+from amqbroker.admin.commands.access import AccessCommands
+from amqbroker.admin.commands.alarm_limits import AlarmLimits
+from amqbroker.admin.commands.application import Application
+from amqbroker.admin.commands.definitions import Definitions, DefinitionsError, import_file
+from amqbroker.admin.commands.diagnostics import DiagnosticCommands
+from amqbroker.admin.commands.health import Health
+from amqbroker.admin.commands.leases import LeaseCommands
+from amqbroker.admin.commands.maintenance import Maintenance
+from amqbroker.admin.commands.moves import MoveCommands
+from amqbroker.admin.commands.node import NodeCommands
+from amqbroker.admin.commands.queues import QueueCommands
+from amqbroker.admin.commands.reload import ConfigReloader, Reread
+from amqbroker.admin.commands.statistics import Statistics
+from amqbroker.admin.commands.topology import TopologyCommands
+from amqbroker.admin.control import ControlServer
+from amqbroker.api.listeners import HttpListeners
 from amqbroker.config import Config
 from amqbroker.errors import DiskError
 from amqbroker.node import Node
 from amqbroker.server import logs
-from amqbroker.server.admin import Admin
-from amqbroker.server.alarm_limits import AlarmLimits
-from amqbroker.server.application import Application
-from amqbroker.server.attention import Attention
-from amqbroker.server.clustering import Clustering, Outside, Place
-from amqbroker.server.control import ControlServer
-from amqbroker.server.declarations import Declarations
-from amqbroker.server.definitions import Definitions, DefinitionsError, import_file
+from amqbroker.server.cluster.service import ClusterService, Environment, Place
 from amqbroker.server.guest import warn_of_guest
-from amqbroker.server.health import Health
-from amqbroker.server.leases import Leasing
 from amqbroker.server.listeners import ConfiguredError, Listeners, StartError
-from amqbroker.server.maintenance import Maintenance
-from amqbroker.server.measuring import Measuring, resident_bytes, set_limits
-from amqbroker.server.moving import Moving
-from amqbroker.server.operations import Operations
-from amqbroker.server.reloading import Reloading, Reread
-from amqbroker.server.rule_operations import RuleOperations
+from amqbroker.server.monitor import ResourceMonitor, resident_bytes, set_limits
 from amqbroker.server.runner import Runner
 from amqbroker.server.service_manager import notify_ready
 from amqbroker.server.stalled import Stalled
-from amqbroker.server.statistics import Statistics
 from amqbroker.server.tasks import start
 from amqbroker.store.files import DataFolder, open_data_folder
 
@@ -70,7 +70,7 @@ FILES_MIN: Final = 32
 # OPEN_MAX of macOS, which accepts this soft limit even if it refuses the hard one.
 FILES_PORTABLE: Final = 10_240
 
-OUTSIDE: Final = Outside()
+OUTSIDE: Final = Environment()
 
 logger = logging.getLogger("amqbroker")
 
@@ -79,7 +79,7 @@ M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3
 # Without it every 64 KiB body is a system call and sixteen page faults: a third of the processor
 # time of such messages, and half of that of bodies of 16 MiB. What stays free is given back within
-# seconds (measuring.py).
+# seconds (monitor.py).
 KEPT_FREE_BYTES: Final = 64 * 1024 * 1024
 # The most that glibc takes.
 MAPPED_FROM_BYTES: Final = 32 * 1024 * 1024
@@ -166,7 +166,7 @@ async def serve(
     stop: anyio.Event,
     application: Application | None = None,
     close_timeout_s: float = CLOSE_TIMEOUT_S,
-    outside: Outside = OUTSIDE,
+    outside: Environment = OUTSIDE,
 ) -> None:
     """Serve until `stop` is set. `on_ready` gets the listeners once clients can connect. A stop
     waits `close_timeout_s` for clients to answer connection.close. `application` is for a broker
@@ -184,15 +184,15 @@ async def serve(
         node = make_node(config, folder, clock(), outside.wall, place)
         runner = Runner(node, folder.writer.write, folder.read_at, folder.read_cached, clock)
         listeners = Listeners(runner)
-        admin = Admin(node, folder, data_dir, listeners.shown, stop.set)
+        admin = NodeCommands(node, folder, data_dir, listeners.shown, stop.set)
         add_commands(runner, listeners, admin, application)
         outside.began(runner, admin.commands)
         statistics = Statistics(runner, admin)
-        measuring = Measuring(runner, folder)
+        measuring = ResourceMonitor(runner, folder)
         http = HttpListeners(runner, admin.commands)
         await measuring.measure_disk()
         control = ControlServer(data_dir, admin.commands)
-        clustering = place and Clustering(runner, admin.commands, config, place, outside)
+        clustering = place and ClusterService(runner, admin.commands, config, place, outside)
         try:
             await listeners.open(config)
             async with anyio.create_task_group() as tasks:
@@ -232,22 +232,22 @@ async def serve(
 
 
 def add_commands(
-    runner: Runner, listeners: Listeners, admin: Admin, application: Application | None
+    runner: Runner, listeners: Listeners, admin: NodeCommands, application: Application | None
 ) -> None:
     """Add all commands that the command line and the HTTP API may use, beside those of `admin`
     itself."""
     Maintenance(runner, listeners, admin)
     Health(runner.node, listeners, admin)
     AlarmLimits(runner, admin.commands)
-    Operations(runner, admin.commands)
-    RuleOperations(runner, admin.commands)
-    Declarations(runner, admin.commands)
+    QueueCommands(runner, admin.commands)
+    AccessCommands(runner, admin.commands)
+    TopologyCommands(runner, admin.commands)
     Definitions(runner, admin.commands)
-    Moving(runner, admin.commands)
-    Attention(runner, admin.commands)
-    Leasing(runner, admin.commands)
+    MoveCommands(runner, admin.commands)
+    DiagnosticCommands(runner, admin.commands)
+    LeaseCommands(runner, admin.commands)
     reread = None if application is None else application.reread
-    reloading = Reloading(runner, listeners, admin.commands, reread)
+    reloading = ConfigReloader(runner, listeners, admin.commands, reread)
     if application is not None:
         application.begins(reloading, admin.commands)
 

@@ -17,8 +17,8 @@ from typing import Final, cast, final
 
 from amqbroker.auth.certificates import DISTINGUISHED_NAME, TlsPeer, distinguished_name, name_in
 from amqbroker.node import PeerInfo
-from amqbroker.server.closing import CLOSE_TIMEOUT_S
 from amqbroker.server.connection import address_of
+from amqbroker.server.linger import CLOSE_TIMEOUT_S
 from amqbroker.server.protocol import ClientProtocol
 from amqbroker.server.runner import Runner
 from amqbroker.server.tls import Certificates

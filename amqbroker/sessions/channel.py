@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 from pamqp.base import Frame
 
-from amqbroker.core.others import Publisher, must_decide
+from amqbroker.core.cluster_api import Publisher, must_decide
 from amqbroker.core.vhost import Route, VirtualHost
 from amqbroker.errors import broken_journal, not_found
 from amqbroker.message import Message
@@ -29,10 +29,10 @@ from amqbroker.sessions import remote_sessions
 from amqbroker.sessions.ack_timeouts import AckWatch
 from amqbroker.sessions.confirms import Confirms
 from amqbroker.sessions.consumer import ChannelConsumer, left_at
-from amqbroker.sessions.held import Transaction
-from amqbroker.sessions.leaving import Deliveries
 from amqbroker.sessions.remote_sessions import RemoteCommand
 from amqbroker.sessions.reply_to import ReplyConsumer
+from amqbroker.sessions.teardown import Deliveries
+from amqbroker.sessions.transaction_buffer import Transaction
 from amqbroker.traffic import Traffic
 
 if TYPE_CHECKING:

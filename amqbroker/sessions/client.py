@@ -23,9 +23,9 @@ from amqbroker import log
 from amqbroker.auth.certificates import TlsPeer
 from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import User
-from amqbroker.core.account import Account
 from amqbroker.core.broker import Broker
-from amqbroker.core.others import Elsewhere
+from amqbroker.core.cluster_api import Redirect
+from amqbroker.core.memory_usage import MemoryUsage
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.core.work import TurnOver
 from amqbroker.errors import (
@@ -41,19 +41,19 @@ from amqbroker.errors import (
 )
 from amqbroker.message import Message
 from amqbroker.sessions import connection_methods, events, remote_sessions
-from amqbroker.sessions.blame import blame, caused_by, channel_of
 from amqbroker.sessions.blocking import publish_met
 from amqbroker.sessions.cancels import Cancels
 from amqbroker.sessions.channel import Channel
+from amqbroker.sessions.error_source import blame, caused_by, channel_of
 from amqbroker.sessions.handlers import HANDLERS
 from amqbroker.sessions.heartbeat import Heartbeat
-from amqbroker.sessions.held_commands import HeldCommands
-from amqbroker.sessions.leaving import ExclusiveQueues
+from amqbroker.sessions.pending_commands import PendingCommands
 from amqbroker.sessions.publish_limits import must_wait
 from amqbroker.sessions.publishing import publish
 from amqbroker.sessions.read_ahead import ReadAhead, read_ahead_of
 from amqbroker.sessions.remote_sessions import RemoteSession
 from amqbroker.sessions.settling import ack
+from amqbroker.sessions.teardown import ExclusiveQueues
 from amqbroker.timers import Timer, TimerTarget
 from amqbroker.traffic import Octets
 from amqbroker.wire import frames, handshake
@@ -129,7 +129,7 @@ class Client(TimerTarget):
         self._closed_channels: dict[int, bool] = {}
         self._channel: Channel | None = None
         self.cancels = Cancels(self)
-        self.held = HeldCommands(self)
+        self.held = PendingCommands(self)
         self.read_ahead: ReadAhead | None = None
         # Those that are deleted as the connection ends.
         self._exclusive: ExclusiveQueues | None = None
@@ -301,7 +301,7 @@ class Client(TimerTarget):
             except TurnOver:
                 self.held.put_first(commands[done - 1 :])
                 return
-            except Elsewhere as elsewhere:
+            except Redirect as elsewhere:
                 self._go_elsewhere(command, elsewhere)
             except ChannelException as error:
                 self._soft_error(command, error)
@@ -320,7 +320,7 @@ class Client(TimerTarget):
             return True
         return self.credentials is None and not self.reading_blocked and not self.is_over_limit
 
-    def _go_elsewhere(self, command: object, elsewhere: Elsewhere) -> None:
+    def _go_elsewhere(self, command: object, elsewhere: Redirect) -> None:
         """Let another node of the cluster carry out a command."""
         assert isinstance(command, Method), command
         try:
@@ -693,7 +693,7 @@ class Client(TimerTarget):
         if self.heartbeat_s > 0:
             self._heartbeat = Heartbeat(self, self.broker.timers, self.heartbeat_s, self.broker.now)
 
-    def add_to(self, account: Account) -> None:
+    def add_to(self, account: MemoryUsage) -> None:
         """Count what this connection takes in memory."""
         buffered = self.output.size() + self.parser.unfinished_bytes() + self.deferred_bytes
         if self.read_ahead is not None:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from pamqp.base import Frame
 
-from amqbroker.core.others import Committer, Others, Question
+from amqbroker.core.cluster_api import ClusterApi, Committer, Question
 from amqbroker.errors import AmqpError, precondition_failed
 from amqbroker.message import HELD_ELSEWHERE, Message
 from amqbroker.queues.limits import have_room
@@ -23,14 +23,21 @@ from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT
 from amqbroker.sessions.ack_timeouts import timeout_ms
 from amqbroker.sessions.consumer import ChannelConsumer
-from amqbroker.sessions.held import ACCEPTED, ACK, NO_ROOM, REJECT, TAKEN_BACK, UNDECIDED
 from amqbroker.sessions.remote_sessions import OTHER_NODE, is_claimed
+from amqbroker.sessions.transaction_buffer import (
+    ACCEPTED,
+    ACK,
+    NO_ROOM,
+    REJECT,
+    TAKEN_BACK,
+    UNDECIDED,
+)
 from amqbroker.wire.commands import Method
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
-    from amqbroker.sessions.held import HeldPublish, Transaction
+    from amqbroker.sessions.transaction_buffer import HeldPublish, Transaction
 
 # The first release whose nodes can be asked.
 CHECKS_SINCE: Final = 4
@@ -126,7 +133,7 @@ def _about(questions: dict[int, Question], queue: Queue) -> Question:
 
 
 def _questions(
-    channel: Channel, transaction: Transaction, others: Others, outputs: list[Question]
+    channel: Channel, transaction: Transaction, others: ClusterApi, outputs: list[Question]
 ) -> list[Question]:
     """Find what only other nodes know. Raises 406 if a queue takes no publishes at all."""
     # The refusal of a single message leaves nothing behind.

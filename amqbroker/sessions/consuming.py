@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, cast, final
 
 from pamqp.base import Frame
 
+from amqbroker.core.cluster_api import must_lead
 from amqbroker.core.names import REPLY_QUEUE, made_up_name, queue_resource
-from amqbroker.core.others import must_lead
 from amqbroker.errors import access_refused, not_allowed, not_implemented, precondition_failed
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.terms import field_type

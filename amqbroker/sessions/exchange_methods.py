@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final, cast
 
 from pamqp.base import Frame
 
-from amqbroker.core import waiting
+from amqbroker.core import delay_queues
+from amqbroker.core.cluster_api import must_decide
 from amqbroker.core.definitions import exchange_key
 from amqbroker.core.names import exchange_resource, strip_line_ends
-from amqbroker.core.others import must_decide
 from amqbroker.core.partitions import (
     check_partitions,
     delete_exchange,
@@ -64,7 +64,7 @@ def declare(channel: Channel, frame: Frame) -> None:
         check_partitions(channel.client.broker.others, channel.client.user, vhost, exchange)
         position = vhost.add_exchange(exchange)
         position = max(position, make_partitions(channel.client.broker, vhost, exchange))
-        position = max(position, waiting.make_shared(channel.client.broker, vhost, exchange))
+        position = max(position, delay_queues.make_shared(channel.client.broker, vhost, exchange))
         _answer(channel, method.nowait, m.ExchangeDeclareOk(), position)
         return
     # An unknown type is refused before it is compared.

@@ -29,9 +29,9 @@ from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.placement import ALONE
 from amqbroker.sessions import access, remote_sessions
 from amqbroker.sessions.confirms import Confirms
-from amqbroker.sessions.held import HeldPublish
 from amqbroker.sessions.reply_to import own_reply_address, reply
 from amqbroker.sessions.tracing import trace_publish
+from amqbroker.sessions.transaction_buffer import HeldPublish
 from amqbroker.wire import methods as m
 from amqbroker.wire import properties
 from amqbroker.wire.writer import write_return

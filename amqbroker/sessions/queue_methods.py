@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, cast
 from pamqp.base import Frame
 
 from amqbroker import log
+from amqbroker.core.cluster_api import Redirect, must_decide, must_lead, must_stay
 from amqbroker.core.definitions import binding_key, queue_key
 from amqbroker.core.names import (
     REPLY_PREFIX,
@@ -19,7 +20,6 @@ from amqbroker.core.names import (
     strip_line_ends,
 )
 from amqbroker.core.new_queues import add_queue_type, check_new_queue, check_queue_limit
-from amqbroker.core.others import Elsewhere, must_decide, must_lead, must_stay
 from amqbroker.errors import access_refused, not_found, precondition_failed
 from amqbroker.exchanges.base import QUEUE, Binding, Destination, Table
 from amqbroker.queues.arguments import (
@@ -155,7 +155,7 @@ def _declare_reply(channel: Channel, name: str, nowait: bool) -> None:
     if name != REPLY_QUEUE and key not in broker.reply_consumers:
         node = node_of(broker, key)
         if node:
-            raise Elsewhere(node)
+            raise Redirect(node)
         raise not_found(f"no {queue_resource(name, channel.vhost.name)}")
     if not nowait:
         channel.send(m.QueueDeclareOk(name, 0, 1))

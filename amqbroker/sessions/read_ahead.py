@@ -26,9 +26,9 @@ from amqbroker.core.names import REPLY_QUEUE
 from amqbroker.core.work import Work
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.sessions.held import FAIL
-from amqbroker.sessions.leaving import ExclusiveQueues
 from amqbroker.sessions.settling import finish
+from amqbroker.sessions.teardown import ExclusiveQueues
+from amqbroker.sessions.transaction_buffer import FAIL
 from amqbroker.timers import Timer, TimerTarget
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Ack, Method

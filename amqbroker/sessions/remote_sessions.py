@@ -1,7 +1,7 @@
 """Remote sessions: commands of this node's clients that other nodes execute.
 
 A queue's messages are with the node that leads it, definitions are the controller's. A method that
-needs either raises `Elsewhere`. The client then has a remote session on that node, where a proxy
+needs either raises `Redirect`. The client then has a remote session on that node, where a proxy
 (proxies.py) runs the same frame on a channel of the same number, by the same code. What it answers
 comes back in the frames that the client would get: answers are passed on as they are, deliveries
 get a tag of this channel.
@@ -23,8 +23,8 @@ from librt.strings import BytesWriter
 from mypy_extensions import i64
 from pamqp.base import Frame
 
+from amqbroker.core.cluster_api import CONTROLLER, ClusterApi, Redirect
 from amqbroker.core.names import queue_resource
-from amqbroker.core.others import CONTROLLER, Elsewhere, Others
 from amqbroker.errors import ChannelException, ConnectionException, not_found
 from amqbroker.exchanges.base import Table
 from amqbroker.message import HELD_ELSEWHERE, LET_GO, Message
@@ -32,9 +32,9 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.groups import key_of, only_key
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.queue import Queue
-from amqbroker.sessions.answers import ChannelPublisher
 from amqbroker.sessions.consumer import ChannelConsumer
-from amqbroker.sessions.held import ACK, FAIL, REQUEUE
+from amqbroker.sessions.remote_confirms import ChannelPublisher
+from amqbroker.sessions.transaction_buffer import ACK, FAIL, REQUEUE
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Method
 from amqbroker.wire.replies import Content, read_replies
@@ -111,7 +111,7 @@ class RemoteSession:
 
     __slots__ = ("_acks", "channels", "client", "closing", "node", "others", "owed")
 
-    def __init__(self, client: Client, node: str, others: Others) -> None:
+    def __init__(self, client: Client, node: str, others: ClusterApi) -> None:
         self.client = client
         self.node = node
         self.others = others
@@ -395,7 +395,7 @@ def _reason(close: Frame) -> tuple[int, str, int, int]:
 # What a session calls.
 
 
-def go(client: Client, method: Method, elsewhere: Elsewhere) -> None:
+def go(client: Client, method: Method, elsewhere: Redirect) -> None:
     """Let another node execute a command. Raises 404 if that node is gone with the queue."""
     others = client.broker.others
     channel = client.channels[int(method.channel)]
@@ -548,7 +548,7 @@ def must_have(channel: Channel, tag: str) -> None:
     for session in channel.client.remote_sessions.values():
         remote = session.channels.get(int(channel.number))
         if remote is not None and tag in remote.consumers:
-            raise Elsewhere(session.node)
+            raise Redirect(session.node)
 
 
 def knows(channel: Channel, tag: str) -> bool:

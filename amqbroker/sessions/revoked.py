@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from amqbroker.message import HELD_ELSEWHERE
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.unacked import forget_limited
-from amqbroker.sessions.held import ACCEPTED, ACK, REJECT, TAKEN_BACK
+from amqbroker.sessions.transaction_buffer import ACCEPTED, ACK, REJECT, TAKEN_BACK
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue

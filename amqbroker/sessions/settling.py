@@ -17,7 +17,7 @@ from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.unacked import forget_limited
 from amqbroker.sessions import remote_sessions
-from amqbroker.sessions.held import ACK, FAIL, REJECT, REQUEUE, TAKEN_BACK
+from amqbroker.sessions.transaction_buffer import ACK, FAIL, REJECT, REQUEUE, TAKEN_BACK
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Ack
 

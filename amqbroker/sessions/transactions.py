@@ -31,9 +31,9 @@ from amqbroker.queues.dead_letters import has_bcc
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.unacked import delivery_tag_of
 from amqbroker.sessions.commit_checks import check, refusal, targets
-from amqbroker.sessions.held import HeldPublish, Transaction
 from amqbroker.sessions.publishing import deliver, expect_expiry
 from amqbroker.sessions.settling import SETTLED_AT_ONCE, finish
+from amqbroker.sessions.transaction_buffer import HeldPublish, Transaction
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Method
 

@@ -2,8 +2,8 @@
 
 A folder is consistent between two batches of the journal, for a start must be able to go on from
 there after a crash. At such a moment names and sizes are noted and deletes are held back
-(holding.py); the copying itself has time. Files that are never written to again become hard links,
-or copies where there can be none; of those that grow, the bytes that were there are copied.
+(pinned_disk.py); the copying itself has time. Files that are never written to again become hard
+links, or copies where there can be none; of those that grow, the bytes that were there are copied.
 
 The copy is made as `<destination>.partial` and gets its name when all of it is on disk, so that
 what has the name is whole. Each step is one call, to be made in a worker thread.
@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final, final
 
 from amqbroker.errors import DiskError
-from amqbroker.store.folder import DAMAGED_SUFFIX
+from amqbroker.store.directory import DAMAGED_SUFFIX
 from amqbroker.store.mark import MARK_NAME
 from amqbroker.store.open_file import sync_all
 from amqbroker.store.records import SNAPSHOT_NAME, journal_number

@@ -23,10 +23,10 @@ from anyio import to_thread
 
 from amqbroker.errors import DiskError
 from amqbroker.store.backup import Backup, GrowingFiles
-from amqbroker.store.folder import LOCK_NAME, JournalFiles, open_folder
-from amqbroker.store.holding import HoldingDisk
+from amqbroker.store.directory import LOCK_NAME, JournalFiles, open_folder
 from amqbroker.store.journal import JOURNAL_FILE_BYTES, Journal
 from amqbroker.store.open_file import OpenFile, OsErrors, sync_all
+from amqbroker.store.pinned_disk import PinnedDisk
 from amqbroker.store.records import SEED_BYTES
 from amqbroker.store.recovery import Recovered
 from amqbroker.store.writer import JournalWriter
@@ -347,7 +347,7 @@ class DataFolder:
         self,
         path: Path,
         lock: FolderLock,
-        disk: HoldingDisk,
+        disk: PinnedDisk,
         files: JournalFiles,
         recovered: Recovered,
         journal: Journal,
@@ -436,7 +436,7 @@ def open_data_folder(path: Path, file_bytes_max: int = JOURNAL_FILE_BYTES) -> Da
             raise DiskError(f"the data folder {path} is no folder") from None
     lock = FolderLock(path)
     try:
-        disk = HoldingDisk(RealDisk(path))
+        disk = PinnedDisk(RealDisk(path))
         recovered, journal, files = open_folder(disk, os.urandom(SEED_BYTES), file_bytes_max)
         try:
             files.keep_reserve()

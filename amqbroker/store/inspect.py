@@ -25,8 +25,8 @@ from mypy_extensions import i64
 from amqbroker.errors import DiskError
 from amqbroker.message import Entry, Message
 from amqbroker.store.blocks import BlockReader, guess_header_crc
+from amqbroker.store.directory import DAMAGED_SUFFIX, LOCK_NAME
 from amqbroker.store.disk import SOCKET_NAME, Disk
-from amqbroker.store.folder import DAMAGED_SUFFIX, LOCK_NAME
 from amqbroker.store.mark import MARK_NAME, MARK_NEW_NAME
 from amqbroker.store.records import (
     BLOCK_HEADER_BYTES,

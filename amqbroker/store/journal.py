@@ -38,6 +38,7 @@ from mypy_extensions import i64
 from amqbroker.message import IN_SEGMENT, PENDING, WRITTEN, Entry
 from amqbroker.store import encoding, replacing, rewriting
 from amqbroker.store.batch import Batch as Batch
+from amqbroker.store.in_flight import InFlightBatch, JournalFile
 from amqbroker.store.old_files import OldFiles
 from amqbroker.store.queue_log import ENTRY_OVERHEAD_BYTES, QueueLog
 from amqbroker.store.ranges import split
@@ -55,7 +56,6 @@ from amqbroker.store.recovery import QueueState, Recovered
 from amqbroker.store.segment_outbox import SegmentOutbox
 from amqbroker.store.segments import segment_name
 from amqbroker.store.snapshot import encode_snapshot
-from amqbroker.store.taken import JournalFile, Taken
 
 # A file is small enough to be read at once, and large enough that most messages die before their
 # file is full.
@@ -130,7 +130,7 @@ class Journal:
         self.segments = SegmentOutbox(seed)
         # The batch that is with the edge; 0 for none.
         self._in_flight: i64 = 0
-        self._taken: Taken | None = None
+        self._taken: InFlightBatch | None = None
         self._next: i64 = ALL
         self._starts_again = False  # the file that was begun is not there
         # Settled ranges that a batch took, and those that wait for a segment to be there.
@@ -336,7 +336,7 @@ class Journal:
         writer = self._writer
         writer.begin(crc)
         outbox = self.segments
-        taken = Taken(relieves, writer.sequence, self._covered, self._file_bytes)
+        taken = InFlightBatch(relieves, writer.sequence, self._covered, self._file_bytes)
         waited = bool(self.appended or self._defined or self.moved_bytes)
         encode = self._encode_relief if relieves else self._encode_all
         sync = encode(number, waited, taken)
@@ -366,7 +366,12 @@ class Journal:
         return self._make_batch(taken, chunks, sync, starts_file, waited)
 
     def _make_batch(
-        self, taken: Taken, chunks: list[bytes], sync: bool, starts_file: bool, is_awaited: bool
+        self,
+        taken: InFlightBatch,
+        chunks: list[bytes],
+        sync: bool,
+        starts_file: bool,
+        is_awaited: bool,
     ) -> Batch:
         outbox = self.segments
         # While segments wait for room, entries may be on disk in old journal files only. And if
@@ -535,7 +540,7 @@ class Journal:
         self.files_by_number[number] = file
         return file
 
-    def _encode_all(self, number: i64, waited: bool, taken: Taken) -> bool:
+    def _encode_all(self, number: i64, waited: bool, taken: InFlightBatch) -> bool:
         """All records of a batch; True if it must be synced."""
         self._encode_definitions(taken)
         if self._is_whole:
@@ -561,7 +566,7 @@ class Journal:
             self._redelivered = []
         return sync
 
-    def _encode_relief(self, number: i64, waited: bool, taken: Taken) -> bool:
+    def _encode_relief(self, number: i64, waited: bool, taken: InFlightBatch) -> bool:
         """Encode the records that make room, as far as they do not depend on others that wait for
         room."""
         self._encode_definitions(taken)
@@ -583,19 +588,19 @@ class Journal:
         self._encode_settled(taken, limits)
         return True
 
-    def _encode_segments(self, taken: Taken) -> None:
+    def _encode_segments(self, taken: InFlightBatch) -> None:
         for part in self.segments.parts:
             self._writer.segment(part)
         taken.parts.extend(self.segments.parts)
         self.segments.parts = []
 
-    def _encode_definitions(self, taken: Taken) -> None:
+    def _encode_definitions(self, taken: InFlightBatch) -> None:
         encoding.encode_definitions(self._writer, self._defined)
         taken.defined = self._defined
         self._defined = []
         self._defined_are_due = False
 
-    def _encode_appended(self, number: i64, taken: Taken) -> None:
+    def _encode_appended(self, number: i64, taken: InFlightBatch) -> None:
         """Entries of one message that follow each other share its bytes."""
         writer = self._writer
         message = None
@@ -615,7 +620,7 @@ class Journal:
         taken.numbers = self.numbers
         self.numbers = {}
 
-    def _encode_settled(self, taken: Taken, limits: dict[int, int]) -> None:
+    def _encode_settled(self, taken: InFlightBatch, limits: dict[int, int]) -> None:
         """Ranges of a queue that has a limit wait from there on."""
         writer = self._writer
         for log in self.counted:
@@ -654,7 +659,7 @@ class Journal:
                 still_dirty.append(log)
         self.dirty = still_dirty
 
-    def _put_back(self, taken: Taken) -> None:
+    def _put_back(self, taken: InFlightBatch) -> None:
         """Let all records of a batch wait again, before those that came since."""
         number = self._file.number
         self._defined = taken.defined + self._defined
@@ -676,7 +681,7 @@ class Journal:
         encoding.put_back_numbers(self.numbers, taken.numbers)
         self.segments.parts = taken.parts + self.segments.parts
 
-    def _take_deletable(self, taken: Taken) -> list[int]:
+    def _take_deletable(self, taken: InFlightBatch) -> list[int]:
         deletable: list[int] = []
         while self._files[0] is not self._file and self._files[0].live == 0:
             file = self._files.pop(0)

@@ -10,7 +10,7 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.message import MESSAGE_OVERHEAD_BYTES
-from amqbroker.store.taken import JournalFile
+from amqbroker.store.in_flight import JournalFile
 
 # With more files than this, and those of what is in memory, the oldest one is to be emptied.
 FILES_MAX: Final = 4

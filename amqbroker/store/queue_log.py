@@ -12,13 +12,13 @@ from mypy_extensions import i64
 
 from amqbroker.message import IN_SEGMENT, LET_GO, PENDING, REPLACED, SETTLED, WRITTEN, Entry
 from amqbroker.store.backlog import Backlog
-from amqbroker.store.counts import Counts
+from amqbroker.store.delivery_counts import DeliveryCounts
 from amqbroker.store.ranges import merged
 
 if TYPE_CHECKING:
     from amqbroker.store.journal import Journal
+    from amqbroker.store.observer import LogObserver
     from amqbroker.store.segment import Segment
-    from amqbroker.store.witness import Witness
 
 # What an entry costs in the queue to the disk besides its bytes.
 ENTRY_OVERHEAD_BYTES: Final = 64
@@ -53,7 +53,7 @@ class QueueLog:
         self.queue_id: i64 = queue_id
         self.next_index: i64 = next_index  # what the queue's next entry must at least have
         self.backlog = Backlog(queue_id, journal.segments)
-        self.counts = Counts({})
+        self.counts = DeliveryCounts({})
         self.journal = journal
         self.live = live  # entries of this queue that live, by journal file
         self._appended: i64 = 0  # entries that wait for the next batch
@@ -67,7 +67,7 @@ class QueueLog:
         self.is_dirty = False
         self._is_closed = False
         # None where no other node has the messages as well.
-        self.witness: Witness | None = None
+        self.witness: LogObserver | None = None
 
     def append(self, entry: Entry) -> i64:
         """Write this entry with the next batch; the position to wait for."""
@@ -180,7 +180,7 @@ class QueueLog:
         self._first = NONE
         self._last = NONE
         self._is_closed = True
-        self.counts = Counts({})
+        self.counts = DeliveryCounts({})
         self.backlog.close()
         del journal.logs[self.queue_id]
 

@@ -28,7 +28,7 @@ from mypy_extensions import i64
 from amqbroker.errors import DiskError
 from amqbroker.message import WRITTEN, Entry, Message, index_of
 from amqbroker.store.blocks import BlockReader, guess_header_crc
-from amqbroker.store.fresh import Fresh, without
+from amqbroker.store.file_index import FileIndex, without
 from amqbroker.store.mark import MARK_NAME, read_mark
 from amqbroker.store.ranges import Ranges
 from amqbroker.store.records import (
@@ -157,7 +157,7 @@ class _Queue:
 
     def __init__(self) -> None:
         self.entries: dict[int, Entry] = {}
-        self.fresh: Fresh | None = None
+        self.fresh: FileIndex | None = None
         self.next_index: i64 = 0
         self.next_segment: i64 = 1
         self.segments = RecoveredSegments()
@@ -355,7 +355,7 @@ class Recovery(RecordVisitor):
         elif queue.segments.has(index):
             return
         if queue.fresh is None:
-            queue.fresh = Fresh()
+            queue.fresh = FileIndex()
             self._fresh.append(queue)
         queue.fresh.add(index, record_at)
         if record_at != message_at:

@@ -7,16 +7,16 @@ from typing import Final
 from mypy_extensions import i64
 
 from amqbroker.message import IN_SEGMENT, REPLACED, WRITTEN, Entry
+from amqbroker.store.in_flight import InFlightBatch, Rewritten
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.records import BlockWriter
-from amqbroker.store.taken import Rewritten, Taken
 
 # What is written once more in one batch, and in one that makes room.
 REWRITE_BYTES: Final = 4 * 1024 * 1024
 RELIEF_BYTES: Final = 256 * 1024
 
 
-def encode(writer: BlockWriter, entries: list[Entry], number: i64, taken: Taken) -> None:
+def encode(writer: BlockWriter, entries: list[Entry], number: i64, taken: InFlightBatch) -> None:
     """Write entries to journal file `number`, as many as one batch takes. They leave the list."""
     size: i64 = 0
     done = 0
@@ -29,7 +29,9 @@ def encode(writer: BlockWriter, entries: list[Entry], number: i64, taken: Taken)
     del entries[:done]
 
 
-def encode_kept(writer: BlockWriter, entries: list[Entry], number: i64, taken: Taken) -> None:
+def encode_kept(
+    writer: BlockWriter, entries: list[Entry], number: i64, taken: InFlightBatch
+) -> None:
     """Entries that stay on disk for want of room keep the files behind them, too: a few of them are
     cheaper once more."""
     kept = [entry for entry in entries if entry.file != IN_SEGMENT and entry.file != number]
@@ -38,14 +40,14 @@ def encode_kept(writer: BlockWriter, entries: list[Entry], number: i64, taken: T
             _write(writer, entry, number, taken)
 
 
-def _write(writer: BlockWriter, entry: Entry, number: i64, taken: Taken) -> i64:
+def _write(writer: BlockWriter, entry: Entry, number: i64, taken: InFlightBatch) -> i64:
     taken.rewritten.append(Rewritten(entry, entry.file))
     entry.file = number
     writer.message(entry)
     return entry.message.cost
 
 
-def count(taken: Taken, logs: dict[int, QueueLog]) -> None:
+def count(taken: InFlightBatch, logs: dict[int, QueueLog]) -> None:
     """The batch is taken: these live in the new file."""
     for each in taken.rewritten:
         log = logs.get(each.entry.queue_id)
@@ -53,7 +55,7 @@ def count(taken: Taken, logs: dict[int, QueueLog]) -> None:
             log.move(each.file, each.entry.file)
 
 
-def put_back(taken: Taken, logs: dict[int, QueueLog], number: i64) -> list[Entry]:
+def put_back(taken: InFlightBatch, logs: dict[int, QueueLog], number: i64) -> list[Entry]:
     """The batch is not there: these live in their old files, and not in file `number`. Those that
     are to be written once more all the same."""
     again: list[Entry] = []

@@ -38,7 +38,7 @@ MARK_S: Final = 0.1
 
 
 class Files(Protocol):
-    """The journal's files (folder.py)."""
+    """The journal's files (directory.py)."""
 
     def write(self, batch: Batch, marks: bool) -> None:
         """Write a batch. Raises DiskError."""

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from amqbroker.config import Config, Listener, User, load
 from amqbroker.core.broker import Broker as Core
 from amqbroker.server.listeners import Address, Listeners
+from amqbroker.testing.broker_thread import BrokerThread, Clocks, temporary_folder
 from amqbroker.testing.inspection import Inspection, default_vhost
-from amqbroker.testing.life import Clocks, Life, temporary_folder
 from amqbroker.testing.quiescence import wait_for_input
 
 # Unless a test asks for the HTTP API.
@@ -42,7 +42,7 @@ class Broker(Inspection):
         self.http_port = 0
         # The same with the addresses that it had last, for the next start.
         self._next_config = config
-        self._life: Life | None = None
+        self._life: BrokerThread | None = None
         self._is_killed = False
 
     @property
@@ -136,15 +136,15 @@ class Broker(Inspection):
 
     # Its lives.
 
-    def _serving(self) -> list[Life]:
+    def _serving(self) -> list[BrokerThread]:
         return [self._running()]
 
-    def _running(self) -> Life:
+    def _running(self) -> BrokerThread:
         assert self._life is not None, "only a broker that `broker()` started can do this"
         return self._life
 
     def _begin(self, outside: Clocks) -> None:
-        self._life = Life(self._next_config, outside)
+        self._life = BrokerThread(self._next_config, outside)
         self._is_killed = False
         listeners = self._life.wait()
         self._next_config = _with_addresses(self.config, listeners)

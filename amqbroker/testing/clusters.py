@@ -14,11 +14,11 @@ from amqbroker.cluster.membership.coordinator import Coordinator
 from amqbroker.cluster.membership.in_memory import CoordinatorInMemory, Shelf
 from amqbroker.config import Cluster as ClusterConfig
 from amqbroker.config import Config
-from amqbroker.server.peers import PeerAccess, Peers
+from amqbroker.server.cluster.peers import PeerAccess, Peers
 from amqbroker.server.runner import Runner
+from amqbroker.testing.broker_thread import STOP_TIMEOUT_S, BrokerThread, Clocks, temporary_folder
 from amqbroker.testing.brokers import Broker, configured
 from amqbroker.testing.inspection import Inspection
-from amqbroker.testing.life import STOP_TIMEOUT_S, Clocks, Life, temporary_folder
 
 # How long the nodes may take to become one cluster.
 MEET_S: Final = 20.0
@@ -77,7 +77,7 @@ class _Outside(Clocks):
 
 
 @final
-class _Node(Life):
+class _Node(BrokerThread):
     """A node from its start to its end."""
 
     def __init__(self, config: Config, outside: _Outside) -> None:
@@ -196,8 +196,8 @@ class Cluster(Inspection):
         self._is_whole = True
         self._meet()
 
-    def _serving(self) -> list[Life]:
-        lives: list[Life] = [life for life in self._lives.values() if life.can_answer()]
+    def _serving(self) -> list[BrokerThread]:
+        lives: list[BrokerThread] = [life for life in self._lives.values() if life.can_answer()]
         if not lives:
             raise RuntimeError("no node can answer: all are stopped, paused or cut off")
         return lives

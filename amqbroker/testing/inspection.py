@@ -6,15 +6,15 @@ from base64 import b64decode
 from dataclasses import dataclass
 from typing import Any, Final, final
 
+from amqbroker.admin.commands.diagnostics import BLOCKED_GROUPS
+from amqbroker.admin.commands.queues import MESSAGES_MAX
+from amqbroker.admin.control import Rows
+from amqbroker.admin.dispatch import NodeAwayError
 from amqbroker.config import Config
 from amqbroker.config.model import DEFAULT_VHOST
 from amqbroker.management.state_columns import AGES, BYTES, COUNTS
 from amqbroker.queues.state_names import BLOCKED, READY, STATES
-from amqbroker.server.attention import BLOCKED_GROUPS
-from amqbroker.server.control import Rows
-from amqbroker.server.everywhere import NodeAwayError
-from amqbroker.server.operations import MESSAGES_MAX
-from amqbroker.testing.life import Life
+from amqbroker.testing.broker_thread import BrokerThread
 from amqbroker.testing.quiescence import wait_for_input
 
 BODY_BYTES_MAX: Final = 1 << 40
@@ -87,7 +87,7 @@ class Inspection:
         key, count = BLOCKED_GROUPS
         return {row[key]: row[count] for row in rows}
 
-    def _serving(self) -> list[Life]:
+    def _serving(self) -> list[BrokerThread]:
         """The nodes that can answer; the first is asked."""
         raise NotImplementedError
 

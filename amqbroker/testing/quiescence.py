@@ -12,19 +12,19 @@ import time
 from functools import partial
 from typing import Final
 
-from amqbroker.cluster.others import OtherNodes
+from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.core.broker import Broker
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.read_ahead import has_deferred
-from amqbroker.testing.life import Life
+from amqbroker.testing.broker_thread import BrokerThread
 
 # Longer than a failover. A broker under constant load is never idle.
 WAIT_S_MAX: Final = 5.0
 LOOK_S: Final = 0.001
 
 
-def wait_for_input(lives: list[Life]) -> None:
+def wait_for_input(lives: list[BrokerThread]) -> None:
     """Return when these nodes are idle, or after WAIT_S_MAX. Input that an alarm or a publish limit
     holds back is not waited for."""
     # Tests may freeze `time.monotonic`.
@@ -36,13 +36,13 @@ def wait_for_input(lives: list[Life]) -> None:
         lives[0].run(partial(asyncio.sleep, LOOK_S))
 
 
-def _is_busy(life: Life) -> bool:
+def _is_busy(life: BrokerThread) -> bool:
     runner = life.runner
     broker = runner.node.broker
     if runner.node.has_work() or any(_is_unread(each) for each in life.links_to_nodes()):
         return True
     others = broker.others
-    if isinstance(others, OtherNodes) and _waits_for_nodes(broker, others):
+    if isinstance(others, ClusterGateway) and _waits_for_nodes(broker, others):
         return True
     for client in broker.own_clients():
         if client.reading_blocked or client.is_over_limit or client.is_closing():
@@ -55,7 +55,7 @@ def _is_busy(life: Life) -> bool:
     return bool(broker.turn.uncommitted)
 
 
-def _waits_for_nodes(broker: Broker, others: OtherNodes) -> bool:
+def _waits_for_nodes(broker: Broker, others: ClusterGateway) -> bool:
     """Whether publishes are on their way to other nodes, or a queue is between two leaders."""
     if others.forwarding.answered_up_to() >= 0:
         return True

@@ -1,8 +1,8 @@
 """The statuses with which the API answers commands that were refused."""
 
+from amqbroker.admin.control import CommandError
 from amqbroker.api.api import refusal
 from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, led_elsewhere
-from amqbroker.server.control import CommandError
 
 
 def test_a_request_that_a_change_of_leader_interrupts_can_be_repeated():

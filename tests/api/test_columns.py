@@ -3,7 +3,7 @@
 import pytest
 
 from amqbroker.api.columns import with_columns
-from amqbroker.api.words import Request
+from amqbroker.api.http import Request
 from amqbroker.auth.users import User
 
 ITEM = {

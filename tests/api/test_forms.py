@@ -3,7 +3,7 @@
 import pytest
 
 from amqbroker.api.forms import file_in
-from amqbroker.api.words import ApiError
+from amqbroker.api.http import ApiError
 
 KIND = 'multipart/form-data; boundary="--x"'
 FORM = (

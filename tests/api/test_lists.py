@@ -5,9 +5,9 @@ import json
 
 import pytest
 
+from amqbroker.api.http import ApiError, Request, encoded
 from amqbroker.api.lists import SORTED_AT_ONCE, listed
-from amqbroker.api.pace import Pace
-from amqbroker.api.words import ApiError, Request, encoded
+from amqbroker.api.pacing import Pace
 from amqbroker.auth.users import User
 
 ITEMS = [

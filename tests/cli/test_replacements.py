@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from amqbroker.cli.ctl import ctl
+from amqbroker.cli.ctl.group import ctl
 from amqbroker.cli.rabbitmq.tool import rabbitmqctl
 from amqbroker.cli.replacements import ELSEWHERE
 from amqbroker.config import environment_variables

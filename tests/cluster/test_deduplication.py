@@ -8,12 +8,12 @@ from amqbroker.cluster.replication.catch_up import CatchUp, IdFeed
 from amqbroker.cluster.replication.mirror import _is_settling
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.copies import attach
+from amqbroker.queues.replica import attach
 from amqbroker.store.journal import RELIEF
+from tests.admin.test_confirms import Command
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
 from tests.interpreted import needs_interpreted
-from tests.server.test_answered import Command
 
 ONCE = {"x-queue-type": "quorum", "x-message-deduplication": True}
 

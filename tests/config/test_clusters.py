@@ -9,7 +9,7 @@ import pytest
 from amqbroker.config import ConfigError, load
 from amqbroker.config.changes import NEEDS_RESTART, changed_settings, taken_over
 from amqbroker.config.clusters import address_of
-from amqbroker.config.shown import shown
+from amqbroker.config.display import shown
 
 SECRET = "a secret of many words"
 GOOD = {

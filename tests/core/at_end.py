@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from amqbroker.core.broker import Broker
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, HELD_ELSEWHERE, VOLATILE
+from amqbroker.queues.page_in import has_absent
 from amqbroker.queues.placement import ELSEWHERE
-from amqbroker.queues.reloading import has_absent
 from tests.semantics.transports import NodeBroker
 
 

@@ -10,8 +10,8 @@ from pamqp.common import FieldTable
 
 from amqbroker.auth.users import UserStore
 from amqbroker.config import Config, Store
+from amqbroker.core.apply_config import apply_config
 from amqbroker.core.broker import Broker
-from amqbroker.core.configured import apply_config
 from amqbroker.core.recovery import restore
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table

@@ -4,9 +4,9 @@ import pytest
 from pamqp.commands import Basic
 
 from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_delay_queues import delayed
 from tests.cluster.test_mirrored import declared
 from tests.cluster.test_sessions import channel
-from tests.cluster.test_waiting import delayed
 
 
 @pytest.fixture

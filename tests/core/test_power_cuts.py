@@ -17,10 +17,10 @@ from pamqp.commands import Basic, Queue
 
 from amqbroker.errors import DiskError
 from amqbroker.queues.memory import EAGER_BYTES, ReadRequest
-from amqbroker.store.folder import JournalFiles, open_folder
-from amqbroker.store.holding import HoldingDisk
+from amqbroker.store.directory import JournalFiles, open_folder
 from amqbroker.store.journal import Batch, Journal
 from amqbroker.store.old_files import SPARSE_SHARE
+from amqbroker.store.pinned_disk import PinnedDisk
 from amqbroker.store.recovery import Recovered
 from tests.core.house import PERSISTENT, House, core, items
 from tests.semantics.peer import Channel
@@ -39,13 +39,13 @@ class FolderDisk:
 
     def __init__(self, journal_bytes: int) -> None:
         self.disk = FakeDisk()
-        self.holding = HoldingDisk(self.disk)
+        self.holding = PinnedDisk(self.disk)
         self._journal_bytes = journal_bytes
         self._files: JournalFiles | None = None
 
     def open(self) -> tuple[Journal, Recovered]:
         """Start on what the disk has."""
-        self.holding = HoldingDisk(self.disk)
+        self.holding = PinnedDisk(self.disk)
         recovered, journal, self._files = open_folder(self.holding, SEED, self._journal_bytes)
         assert recovered.problems == []
         return journal, recovered

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from amqbroker.management.definitions_import import DefinitionsImport
+from amqbroker.management.definitions.importer import DefinitionsImport
 from tests.core.house import House, core
 
 

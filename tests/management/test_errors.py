@@ -7,9 +7,9 @@ import json
 import anyio
 import pytest
 
+from amqbroker.admin.control import Arguments, CommandError, Commands, Result, error_response
 from amqbroker.errors import precondition_failed
 from amqbroker.management.errors import NOT_FOUND, ManagementError, refusal
-from amqbroker.server.control import Arguments, CommandError, Commands, Result, error_response
 
 
 def test_a_refusal_is_the_answer_to_the_command() -> None:

@@ -6,8 +6,8 @@ import re
 import pytest
 from pamqp import commands
 
-from amqbroker.management.definitions_file import items
-from amqbroker.management.definitions_import import DefinitionsImport
+from amqbroker.management.definitions.export import items
+from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.policies import set_policy
 from amqbroker.management.queue_settings import change_queue, pause_queue

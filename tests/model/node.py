@@ -4,16 +4,16 @@ import asyncio
 import json
 import re
 
+from amqbroker.admin.commands.access import AccessCommands
+from amqbroker.admin.commands.definitions import Definitions
+from amqbroker.admin.commands.diagnostics import DiagnosticCommands
+from amqbroker.admin.commands.moves import MoveCommands
+from amqbroker.admin.commands.queues import QueueCommands
+from amqbroker.admin.control import Commands, Rows
 from amqbroker.api import queues as api_queues
 from amqbroker.api.api import Api
+from amqbroker.api.http import Request, encoded
 from amqbroker.api.metrics import Metrics
-from amqbroker.api.words import Request, encoded
-from amqbroker.server.attention import Attention
-from amqbroker.server.control import Commands, Rows
-from amqbroker.server.definitions import Definitions
-from amqbroker.server.moving import Moving
-from amqbroker.server.operations import Operations
-from amqbroker.server.rule_operations import RuleOperations
 from amqbroker.server.runner import until_durable
 from tests.core.house import House
 from tests.model.rules import TICK_MS
@@ -40,7 +40,7 @@ class Node:
         self._turns = 0
         self.between_turns = lambda: None  # a check while a command is under way
         self._commands = Commands()
-        for part in (Operations, RuleOperations, Definitions, Moving, Attention):
+        for part in (QueueCommands, AccessCommands, Definitions, MoveCommands, DiagnosticCommands):
             part(self, self._commands)
         self._api = Api(self, self._commands)
 

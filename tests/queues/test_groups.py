@@ -14,8 +14,8 @@ from amqbroker.queues.limits import have_room
 from amqbroker.queues.policies import ALL, Policy
 from amqbroker.queues.queue import DELIVERIES_A_TURN
 from amqbroker.queues.rules import Rules
-from amqbroker.sessions.moves import Move
-from amqbroker.sessions.selection import Selection
+from amqbroker.transfer.moves import Move
+from amqbroker.transfer.selection import Selection
 from amqbroker.wire.properties import encode_header
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_mirrored import declared

@@ -10,7 +10,7 @@ from amqbroker.message import Message
 from amqbroker.queues.message_ids import NUMBER_TYPES, other_widths
 from amqbroker.wire.properties import with_first_entries
 from tests.core.conftest import ch, house
-from tests.queues.test_seen import HEADER, declare, ids_of, publish
+from tests.queues.test_deduplication import HEADER, declare, ids_of, publish
 
 __all__ = ["ch", "house"]
 

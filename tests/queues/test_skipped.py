@@ -11,7 +11,7 @@ from tests.management.test_peeking import bodies as peeked
 from tests.management.test_peeking import look
 from tests.queues.test_groups import bodies
 from tests.queues.test_paging_model import SmallHouse
-from tests.sessions.test_moves import begin
+from tests.transfer.test_moves import begin
 
 COUNT = RESTORED_AT_ONCE + 6
 ALL = [b"%02d" % number for number in range(COUNT + 2)]

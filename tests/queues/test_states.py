@@ -21,7 +21,7 @@ from tests.queues.test_groups import declare, publish
 from tests.queues.test_paging_model import SmallHouse
 from tests.queues.test_retries import policy
 from tests.queues.test_walk import finish
-from tests.sessions.test_moves import begin
+from tests.transfer.test_moves import begin
 
 BODY = b"the message"
 TTL_S, DELAY_S = 100, 1000

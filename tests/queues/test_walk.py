@@ -13,7 +13,7 @@ from tests.core.at_end import check_accounts
 from tests.core.house import House, core
 from tests.queues.test_groups import GROUPS, bodies, declare, publish
 from tests.queues.test_paging_model import LateHouse, SmallHouse
-from tests.sessions.test_moves import begin, carry_out
+from tests.transfer.test_moves import begin, carry_out
 
 DELAYS = {"delayed_retry_type": "all", "delayed_retry_min": 10_000}
 

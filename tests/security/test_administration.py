@@ -17,13 +17,13 @@ from pamqp.commands import Connection, Queue
 
 from amqbroker.config import ConfigError, load
 from amqbroker.management import users, vhosts
-from amqbroker.management.definitions_import import DefinitionsImport
+from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.errors import ManagementError
 from amqbroker.server import logs
+from tests.admin.commands.test_queues import ask, error_of
 from tests.core.house import House, core
 from tests.semantics.peer import PROTOCOL_HEADER, Peer
 from tests.server.process import broker_process
-from tests.server.test_operations import ask, error_of
 
 SALT = "c29tZXNhbHRzb21lc2FsdA"
 DIGEST = "A" * 43

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from pamqp import commands, frame
 
-from amqbroker.server.closing import RESETS
+from amqbroker.server.linger import RESETS
 from tests.semantics import wire
 from tests.semantics.peer import PROTOCOL_HEADER
 from tests.semantics.transports import SocketTransport

@@ -9,8 +9,9 @@ import sys
 import pika
 import pytest
 
+from amqbroker.admin import address
 from amqbroker.cli.client import ControlClient
-from amqbroker.server import control_address, measuring
+from amqbroker.server import monitor
 from amqbroker.server.startup import raise_file_limit
 from amqbroker.store.open_file import sync_data
 from amqbroker.testing import broker
@@ -42,8 +43,8 @@ def drive(monkeypatch, tmp_path):
     monkeypatch.delattr(os, "fdatasync")
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", F_FULLFSYNC, raising=False)
     monkeypatch.setattr(fcntl, "fcntl", made.fcntl)
-    monkeypatch.setattr(control_address, "DESCRIPTORS", tmp_path / "no proc")
-    monkeypatch.setattr(measuring, "STATM", tmp_path / "no proc")
+    monkeypatch.setattr(address, "DESCRIPTORS", tmp_path / "no proc")
+    monkeypatch.setattr(monitor, "STATM", tmp_path / "no proc")
     return made
 
 
@@ -74,7 +75,7 @@ def test_only_an_unsupported_full_sync_falls_back_to_fsync(drive, tmp_path):
 @pytest.mark.usefixtures("drive")
 def test_memory_is_read_without_proc():
     pytest.importorskip("psutil")
-    assert measuring.resident_bytes() > 0
+    assert monitor.resident_bytes() > 0
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic, Queue, Tx
 
-from amqbroker.sessions.held import HeldPublish
+from amqbroker.sessions.transaction_buffer import HeldPublish
 from tests.core.house import PENDING_BYTES_MAX, PERSISTENT, House, core, make_message
 from tests.semantics.peer import Channel
 

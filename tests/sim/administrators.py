@@ -12,9 +12,9 @@ from contextlib import suppress
 from pamqp import commands
 from pamqp.commands import Basic
 
-from amqbroker.server.control import CommandError, Commands
-from amqbroker.server.moving import Moving
-from amqbroker.server.operations import Operations
+from amqbroker.admin.commands.moves import MoveCommands
+from amqbroker.admin.commands.queues import QueueCommands
+from amqbroker.admin.control import CommandError, Commands
 from amqbroker.server.runner import until_durable
 from tests.semantics.peer import Message, Peer
 from tests.sim.parts import Part, log_in
@@ -57,8 +57,8 @@ class Hand:
 def commands_of(node):
     """A node's hand, and the commands that it knows."""
     hand, known = Hand(node), Commands()
-    Operations(hand, known)
-    Moving(hand, known)
+    QueueCommands(hand, known)
+    MoveCommands(hand, known)
     return hand, known
 
 

@@ -13,7 +13,7 @@ from amqbroker.cluster.links import link
 from amqbroker.cluster.membership import election, in_sync
 from amqbroker.cluster.replication import leader, mirror, placement, publish_numbers
 from amqbroker.core.broker import QueueExpiry
-from amqbroker.queues import copies, groups, limits, seen
+from amqbroker.queues import deduplication, groups, limits, replica
 from amqbroker.queues.placement import ELSEWHERE, LEADER, Placement
 from amqbroker.sessions import transactions
 from tests.sim import members, messages, mixed
@@ -76,7 +76,7 @@ def _leader_twice(patch):
             return
         queue.role = LEADER
         for line in queue.lines():
-            copies.attach(line, None).begin([])
+            replica.attach(line, None).begin([])
         self._led.lead(queue, placement)
 
     patch(failover.Failover, "restored", lead_on)
@@ -149,7 +149,7 @@ def _stale_stream(patch):
 
 
 def _index_reuse(patch):
-    patch(copies.Copy, "begin_term", lambda self, term: None)
+    patch(replica.Replica, "begin_term", lambda self, term: None)
 
 
 def _disk_by_name(patch):
@@ -179,7 +179,7 @@ def _keep_numbers(patch):
 
 
 def _unmarked(patch):
-    stand_up = copies.Copy.stand_up
+    stand_up = replica.Replica.stand_up
 
     def forget(self, term, held):
         found = stand_up(self, term, held)
@@ -187,7 +187,7 @@ def _unmarked(patch):
             entry.redelivered = False
         return found
 
-    patch(copies.Copy, "stand_up", forget)
+    patch(replica.Replica, "stand_up", forget)
 
 
 def _terms_again(patch):
@@ -233,7 +233,7 @@ def _confirm_few_copies(patch):
 
 
 def _return_unmarked(patch):
-    patch(broker.BrokerSurroundings, "was_left_out", lambda self: None)
+    patch(broker.BrokerHost, "was_left_out", lambda self: None)
 
 
 def _promise_uncommitted(patch):
@@ -285,19 +285,19 @@ def _hand_over_early(patch):
 
 def _keep_ids(patch):
     """An id outlives the message that came to one node only."""
-    patch(seen.SeenIds, "drop_old", seen.SeenIds.keep_old)
-    patch(seen.SeenIds, "unknown_among", lambda self, priority, ranges: [])
+    patch(deduplication.SeenIds, "drop_old", deduplication.SeenIds.keep_old)
+    patch(deduplication.SeenIds, "unknown_among", lambda self, priority, ranges: [])
 
 
 def _lead_without_ids(patch):
     """A mirror has messages without their ids."""
-    note = seen.SeenIds.note
+    note = deduplication.SeenIds.note
 
     def note_own(self, message, priority, index):
         if self._queue.role != ELSEWHERE:
             note(self, message, priority, index)
 
-    patch(seen.SeenIds, "note", note_own)
+    patch(deduplication.SeenIds, "note", note_own)
 
 
 def _two_of_a_key(patch):

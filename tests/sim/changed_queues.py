@@ -6,8 +6,8 @@ Messages go on as in any other run.
 
 from contextlib import suppress
 
+from amqbroker.admin.control import CommandError
 from amqbroker.management.queue_settings import change_queue
-from amqbroker.server.control import CommandError
 from tests.semantics.peer import Peer
 from tests.sim import messages
 from tests.sim.administrators import GoneError, commands_of

@@ -6,8 +6,8 @@ fail in all ways.
 import random
 
 from amqbroker.cluster.cluster import Cluster, remembered
+from amqbroker.cluster.definitions.host import ClusterHost
 from amqbroker.cluster.definitions.log import Change, DefinitionLog, Definitions
-from amqbroker.cluster.definitions.surroundings import Surroundings
 from amqbroker.cluster.membership.election import SILENT_S, Election
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member
@@ -43,7 +43,7 @@ class Dictionary(Definitions):
         return self.journal.define(name.encode(), value)
 
 
-class Around(Surroundings):
+class Around(ClusterHost):
     """What a node would do."""
 
     def __init__(self, world, node):

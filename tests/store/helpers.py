@@ -5,7 +5,7 @@ from __future__ import annotations
 import anyio
 
 from amqbroker.message import Entry, Message
-from amqbroker.store.folder import JournalFiles, open_folder
+from amqbroker.store.directory import JournalFiles, open_folder
 from amqbroker.store.journal import JOURNAL_FILE_BYTES, Batch, Journal
 from amqbroker.store.recovery import Recovered
 from amqbroker.store.writer import JournalWriter

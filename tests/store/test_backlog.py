@@ -7,9 +7,9 @@ import pytest
 from amqbroker.errors import DiskFullError
 from amqbroker.message import PENDING, SETTLED, VOLATILE, WRITTEN, Entry
 from amqbroker.store.backlog import Backlog
-from amqbroker.store.folder import DAMAGED_SUFFIX, open_folder
-from amqbroker.store.holding import HoldingDisk
+from amqbroker.store.directory import DAMAGED_SUFFIX, open_folder
 from amqbroker.store.inspect import inspect_folder
+from amqbroker.store.pinned_disk import PinnedDisk
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.records import FILE_HEADER_BYTES, SEGMENT, SNAPSHOT_NAME
 from amqbroker.store.segment import Segment
@@ -644,7 +644,7 @@ def test_a_crash_after_a_refused_batch_does_not_bring_back_what_it_said(
     """The batch began a journal file, whose deletion the crash undoes, and moved a message to a
     segment, which was cut again."""
     disk = FakeDisk()
-    holding = HoldingDisk(disk)
+    holding = PinnedDisk(disk)
     store = SegmentStore(disk)
     _, store.journal, store.files = open_folder(holding, SEED, 100)
     store.logs = {queue_id: store.journal.open_queue(queue_id) for queue_id in (1, 2)}

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from amqbroker.message import IN_SEGMENT, WRITTEN, Entry
-from amqbroker.store.folder import read_folder
+from amqbroker.store.directory import read_folder
 from amqbroker.store.inspect import FolderReport, StoredMessage, inspect_folder, stored_messages
 from amqbroker.store.mark import MARK_NAME
 from amqbroker.store.records import (

@@ -1,4 +1,4 @@
-"""The bytes of the mark. What a start makes of it is in test_folder.py."""
+"""The bytes of the mark. What a start makes of it is in test_directory.py."""
 
 from __future__ import annotations
 

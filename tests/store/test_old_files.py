@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from amqbroker.message import MESSAGE_OVERHEAD_BYTES
+from amqbroker.store.in_flight import JournalFile
 from amqbroker.store.old_files import FILES_MAX, SPARSE_SHARE, OldFiles
-from amqbroker.store.taken import JournalFile
 
 FILE_BYTES = 1_000_000
 FEW = FILE_BYTES // SPARSE_SHARE // MESSAGE_OVERHEAD_BYTES

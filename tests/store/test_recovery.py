@@ -6,7 +6,7 @@ import pytest
 
 from amqbroker.errors import DiskError
 from amqbroker.message import WRITTEN, Entry
-from amqbroker.store.folder import read_folder
+from amqbroker.store.directory import read_folder
 from amqbroker.store.inspect import inspect_folder
 from amqbroker.store.mark import MARK_NAME
 from amqbroker.store.records import (

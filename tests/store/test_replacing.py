@@ -13,7 +13,7 @@ from amqbroker.store.replacing import in_segments, ranges_of
 from tests.store.fake_disk import FakeDisk
 from tests.store.helpers import Store, bodies, make_message, take
 from tests.store.test_backlog import SegmentStore
-from tests.store.test_taken import PLENTY, leave_room, refuse
+from tests.store.test_in_flight import PLENTY, leave_room, refuse
 
 
 def replace(store: Store, *entries: Entry) -> None:

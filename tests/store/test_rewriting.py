@@ -1,11 +1,11 @@
-"""Entries that are written once more. tests/core/test_emptying.py shows which, and when."""
+"""Entries that are written once more. tests/core/test_compaction.py shows which, and when."""
 
 from __future__ import annotations
 
 from amqbroker.message import IN_SEGMENT, PENDING, SETTLED, WRITTEN, Entry
 from amqbroker.store import rewriting
+from amqbroker.store.in_flight import InFlightBatch
 from amqbroker.store.records import BlockWriter
-from amqbroker.store.taken import Taken
 from tests.store.fake_disk import FakeDisk
 from tests.store.helpers import Store, make_message
 
@@ -18,7 +18,7 @@ def entry(index: int, file: int, state: int = WRITTEN, size: int = 1) -> Entry:
 
 
 def test_what_is_elsewhere_by_now_is_left_out() -> None:
-    taken, writer = Taken(False, 0, 0, 0), BlockWriter(0)
+    taken, writer = InFlightBatch(False, 0, 0, 0), BlockWriter(0)
     writer.begin(0)
     entries = [
         entry(0, 1),
@@ -35,7 +35,7 @@ def test_what_is_elsewhere_by_now_is_left_out() -> None:
 
 
 def test_one_batch_writes_a_few_mebibytes() -> None:
-    taken, writer = Taken(False, 0, 0, 0), BlockWriter(0)
+    taken, writer = InFlightBatch(False, 0, 0, 0), BlockWriter(0)
     writer.begin(0)
     entries = [entry(index, 1, size=1024 * 1024) for index in range(6)]
     rewriting.encode(writer, entries, 2, taken)

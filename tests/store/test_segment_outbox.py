@@ -4,7 +4,7 @@ more."""
 from __future__ import annotations
 
 from amqbroker.store.batch import Batch
-from amqbroker.store.holding import HoldingDisk
+from amqbroker.store.pinned_disk import PinnedDisk
 from amqbroker.store.segment_outbox import GOING_BYTES, GOING_IDLE_BYTES
 from amqbroker.store.segments import segment_name
 from tests.store.fake_disk import FakeDisk
@@ -62,7 +62,7 @@ def test_a_file_that_was_cut_is_not_missed_after_a_crash() -> None:
 
 def test_a_file_that_is_copied_is_not_cut() -> None:
     disk = FakeDisk()
-    holding = HoldingDisk(disk)
+    holding = PinnedDisk(disk)
     disk.create("file").write([b"1234"])
     holding.hold()
     holding.shorten("file", 2)

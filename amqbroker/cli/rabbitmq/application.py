@@ -6,8 +6,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from amqbroker.cli import ctl_node
 from amqbroker.cli.client import EXIT_DATA, BrokerError, ask
+from amqbroker.cli.ctl import node
 from amqbroker.cli.rabbitmq.command import Call, Command, ToolError, arguments
 
 Words = tuple[str, ...]
@@ -34,11 +34,11 @@ def _limit(
 
 
 def _stop(_call: Call) -> None:
-    ctl_node.stop_app()
+    node.stop_app()
 
 
 def _start(_call: Call) -> None:
-    ctl_node.start_app()
+    node.start_app()
 
 
 APPLICATION: Final = (
@@ -47,7 +47,7 @@ APPLICATION: Final = (
         "Block publishers above this share of the machine's memory, or `absolute` and a size.",
         "Setting memory threshold on {node} to",
         ("", " bytes"),
-        ctl_node.memory_limit,
+        node.memory_limit,
     ),
     _limit(
         "set_disk_free_limit",
@@ -55,7 +55,7 @@ APPLICATION: Final = (
         "the machine's memory.",
         "Setting disk free limit on {node} to",
         (" bytes", " times the total RAM"),
-        ctl_node.disk_limit,
+        node.disk_limit,
     ),
     Command(
         "stop_app",

@@ -12,7 +12,7 @@ import click
 
 from amqbroker.cli.client import EXIT_DATA, EXIT_SOFTWARE, BrokerError, ask, ask_rows
 from amqbroker.cli.common import standard_input
-from amqbroker.cli.ctl_definitions import export_definitions, import_definitions
+from amqbroker.cli.ctl.definitions import export_definitions, import_definitions
 from amqbroker.cli.rabbitmq.command import (
     Banner,
     Call,

@@ -7,7 +7,7 @@ from typing import Final
 import click
 
 from amqbroker.cli.client import EXIT_UNAVAILABLE, ask, timeout_or
-from amqbroker.cli.endangered import CLASSIC, QUORUM, endangered, is_only_node, wait_for_copies
+from amqbroker.cli.critical_queues import CLASSIC, QUORUM, endangered, is_only_node, wait_for_copies
 from amqbroker.cli.health import ask_healthy, is_reachable
 from amqbroker.cli.rabbitmq.command import Call, Command, Run, ToolError, arguments
 from amqbroker.cli.rabbitmq.nodes import (

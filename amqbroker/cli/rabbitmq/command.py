@@ -28,7 +28,7 @@ from amqbroker.cli.rabbitmq.output import (
     json_text,
     rows_text,
 )
-from amqbroker.hidden import text_without_secrets
+from amqbroker.redaction import text_without_secrets
 
 # Of these, only the result is printed.
 FOR_PROGRAMS: Final = (JSON, CSV)

@@ -7,7 +7,7 @@ from typing import Any, Final
 import click
 
 from amqbroker.cli.client import BrokerError, ask, ask_rows, timeout_or
-from amqbroker.cli.ctl_lists import ask_queues
+from amqbroker.cli.ctl.lists import ask_queues
 from amqbroker.cli.rabbitmq.command import Call, Command, Output, arguments
 from amqbroker.cli.rabbitmq.output import Document, Rows, json_text
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 import click
 
 from amqbroker.cli.client import EXIT_TIMEOUT, ask, ask_rows, data_dir, greeting, timeout_or
-from amqbroker.cli.ctl_health import LOOK_S, WAIT_S, shutdown, wait_for_startup
+from amqbroker.cli.ctl.health import LOOK_S, WAIT_S, shutdown, wait_for_startup
 from amqbroker.cli.health import ask_healthy
 from amqbroker.cli.rabbitmq.command import Banner, Call, Command, ToolError, arguments
 from amqbroker.cli.rabbitmq.output import Document, Rows

@@ -19,7 +19,7 @@ from amqbroker.cli.client import (
     broker_options,
     text_of,
 )
-from amqbroker.cli.ctl import ctl, show_help
+from amqbroker.cli.ctl.group import ctl, show_help
 from amqbroker.cli.rabbitmq.application import APPLICATION
 from amqbroker.cli.rabbitmq.changes import CHANGES
 from amqbroker.cli.rabbitmq.checks import CHECKS
@@ -29,7 +29,7 @@ from amqbroker.cli.rabbitmq.lists import LISTS
 from amqbroker.cli.rabbitmq.nodes import NODE_COMMANDS
 from amqbroker.cli.rabbitmq.plugins import PLUGIN_COMMANDS
 from amqbroker.cli.replacements import ELSEWHERE
-from amqbroker.hidden import text_without_secrets
+from amqbroker.redaction import text_without_secrets
 
 # By the code of a broker's error; any other is EXIT_UNAVAILABLE.
 EXIT_CODES: Final = {

@@ -18,13 +18,13 @@ from amqbroker.cluster.links.packing import Packer, PacketError, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.config.model import MESSAGE_SIZE_BYTES_CAP
 from amqbroker.core.broker import Broker
-from amqbroker.core.others import Committer, Question
+from amqbroker.core.cluster_api import Committer, Question
 from amqbroker.message import Message
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.commit_checks import has_room, spare
-from amqbroker.sessions.held import ACCEPTED, NO_ROOM, TAKEN_BACK, UNDECIDED
+from amqbroker.sessions.transaction_buffer import ACCEPTED, NO_ROOM, TAKEN_BACK, UNDECIDED
 
 
 @final

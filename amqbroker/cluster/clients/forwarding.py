@@ -25,7 +25,7 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.leader import LedQueue, LedQueues, Publishers
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers, source_of
 from amqbroker.core.broker import Broker
-from amqbroker.core.others import Publisher
+from amqbroker.core.cluster_api import Publisher
 from amqbroker.message import Message
 from amqbroker.queues.dead_letters import has_bcc
 from amqbroker.queues.limits import REFUSED

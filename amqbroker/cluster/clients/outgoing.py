@@ -30,7 +30,7 @@ from mypy_extensions import i64
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packing import PacketError, read_message, write_message
-from amqbroker.core.others import Publisher
+from amqbroker.core.cluster_api import Publisher
 from amqbroker.message import MOVED, Message
 from amqbroker.queues.queue import Queue
 

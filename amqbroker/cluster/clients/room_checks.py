@@ -16,14 +16,14 @@ from amqbroker.cluster.clients.commit_checks import CommitChecks
 from amqbroker.cluster.clients.forwarding import NOBODY, Forwarding
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
-from amqbroker.core.others import Committer, Question
+from amqbroker.core.cluster_api import Committer, Question
 from amqbroker.message import Message
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules import NO_LIMIT, REJECT_PUBLISH
 from amqbroker.releases import release_of
 from amqbroker.sessions.commit_checks import CHECKS_SINCE
-from amqbroker.sessions.held import ACCEPTED, NO_ROOM
+from amqbroker.sessions.transaction_buffer import ACCEPTED, NO_ROOM
 
 # An answer that no letter has used for so long is forgotten.
 UNUSED_S: Final = 2.0

@@ -12,6 +12,7 @@ from typing import final
 
 from mypy_extensions import i64
 
+from amqbroker.cluster.definitions.host import ClusterHost
 from amqbroker.cluster.definitions.log import (
     NONE,
     Change,
@@ -20,7 +21,6 @@ from amqbroker.cluster.definitions.log import (
     Version,
     read_version,
 )
-from amqbroker.cluster.definitions.surroundings import Surroundings
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packing import Packer, Unpacker
@@ -85,7 +85,7 @@ class Commits:
     """One node's part: as the controller, or as a member that follows it."""
 
     def __init__(
-        self, nodes: Nodes, log: DefinitionLog, journal: Journal, surroundings: Surroundings
+        self, nodes: Nodes, log: DefinitionLog, journal: Journal, surroundings: ClusterHost
     ) -> None:
         self._nodes = nodes
         self._journal = journal

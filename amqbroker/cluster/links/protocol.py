@@ -72,7 +72,7 @@ NUMBERS: Final = 44  # queue, whether the mirror is complete, {source, number of
 APPEND: Final = 45  # a message (replication/append.py)
 SETTLED: Final = 46  # queue, priority, {range of indexes}
 COUNT: Final = 47  # queue, priority, index, deliveries
-IDS: Final = 53  # queue, records of ids that it remembers (queues/seen.py)
+IDS: Final = 53  # queue, records of ids that it remembers (queues/deduplication.py)
 WITHDRAWN: Final = 54  # queue, priority, {range of indexes}: the leader knows no ids of these, and
 #                        SETTLED follows. Older nodes leave it out
 FED: Final = 48  # queue, priority, index: older messages are still to come, in order; 0 for none

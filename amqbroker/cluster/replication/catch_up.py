@@ -19,11 +19,11 @@ from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packing import Packer, packed, packed_ranges
 from amqbroker.cluster.replication.append import FED, begin_append, end_append
 from amqbroker.message import TERM_BITS, Message
-from amqbroker.queues.copies import Copy, attach
 from amqbroker.queues.line import Line
 from amqbroker.queues.memory import READ_BYTES, Reader, ReadRequest
+from amqbroker.queues.replica import Replica, attach
 from amqbroker.store.backlog import Backlog, SegmentPiece
-from amqbroker.store.counts import Counts
+from amqbroker.store.delivery_counts import DeliveryCounts
 from amqbroker.store.ranges import Ranges, difference, split
 from amqbroker.store.records import FILE_HEADER_BYTES
 from amqbroker.store.segments import KEPT, SegmentReader
@@ -107,8 +107,8 @@ class Feed(Reader):
 
 @final
 class IdFeed(Feed):
-    """Sends the ids that a queue remembers (queues/seen.py). The mirror has all messages by then:
-    an id without its message would turn away the publisher who sends that again."""
+    """Sends the ids that a queue remembers (queues/deduplication.py). The mirror has all messages
+    by then: an id without its message would turn away the publisher who sends that again."""
 
     __slots__ = ("_records",)
 
@@ -138,7 +138,7 @@ class Missing:
 
     __slots__ = ("copy", "ranges", "returned")
 
-    def __init__(self, copy: Copy, ranges: list[tuple[int, int]], returned: list[int]) -> None:
+    def __init__(self, copy: Replica, ranges: list[tuple[int, int]], returned: list[int]) -> None:
         self.copy = copy
         self.ranges = ranges
         self.returned = returned
@@ -150,7 +150,7 @@ class CountFeed(Feed):
 
     __slots__ = ("_copy", "_indexes")
 
-    def __init__(self, mirror: Receiver, copy: Copy, indexes: list[int]) -> None:
+    def __init__(self, mirror: Receiver, copy: Replica, indexes: list[int]) -> None:
         super().__init__(mirror)
         self._copy = copy
         self._indexes = deque(indexes)
@@ -182,7 +182,7 @@ class CatchUp(Feed):
         "_sent",
     )
 
-    def __init__(self, mirror: Receiver, copy: Copy, missing: list[tuple[int, int]]) -> None:
+    def __init__(self, mirror: Receiver, copy: Replica, missing: list[tuple[int, int]]) -> None:
         super().__init__(mirror)
         self._copy = copy
         self._missing = Ranges()
@@ -287,7 +287,7 @@ class CatchUp(Feed):
         elif reader.wanted > len(data) and reader.offset == request.offset:
             self._ask(segment, min(reader.wanted, segment.readable - self._offset))
 
-    def _send_block(self, segment: Segment, reader: SegmentReader, counts: Counts) -> None:
+    def _send_block(self, segment: Segment, reader: SegmentReader, counts: DeliveryCounts) -> None:
         """Send the messages of a block in the order of indexes, with those of the journal between
         them."""
         while (message := reader.next_record()) is not None:

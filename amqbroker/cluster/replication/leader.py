@@ -30,13 +30,13 @@ from amqbroker.cluster.replication.policies import is_async, needed_in_sync
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.core.broker import Broker
 from amqbroker.message import Message
-from amqbroker.queues.copier import Copier
-from amqbroker.queues.copies import attach
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.expiry import deadline_of
 from amqbroker.queues.line import Line
 from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replica import attach
+from amqbroker.queues.replicator import Replicator
 from amqbroker.queues.rules import NO_LIMIT
 from amqbroker.queues.watermark import update_watermark
 from amqbroker.store.ranges import difference
@@ -95,7 +95,7 @@ class Mirror(Receiver):
 
 
 @final
-class LedQueue(Copier):
+class LedQueue(Replicator):
     """One queue that this node leads. The queue tells it of all changes, and the mirrors hear of
     them."""
 

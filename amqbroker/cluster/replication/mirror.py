@@ -18,12 +18,12 @@ from amqbroker.cluster.replication.leader import LedQueues
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.core.broker import Broker
-from amqbroker.queues.copies import NO_INDEX, Copy, attach
+from amqbroker.queues.deduplication import SeenIds
 from amqbroker.queues.holes import HoleReader
 from amqbroker.queues.line import Line
 from amqbroker.queues.placement import ELSEWHERE, Placement
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.seen import SeenIds
+from amqbroker.queues.replica import NO_INDEX, Replica, attach
 
 # A question that came too early is kept for so long. Leaders ask again sooner.
 EARLY_S: Final = 10.0
@@ -176,7 +176,7 @@ class MirroredQueues:
 
     # The changes that a leader sends.
 
-    def _copy(self, node: str, queue_id: i64, priority: i64) -> Copy | None:
+    def _copy(self, node: str, queue_id: i64, priority: i64) -> Replica | None:
         """The copy that this leader speaks of; None if this node does not follow it."""
         queue = self._broker.queues_by_id.get(queue_id)
         if queue is None or self._follows.get(queue_id) != node:

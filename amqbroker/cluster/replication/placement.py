@@ -31,7 +31,7 @@ from amqbroker.cluster.replication.policies import Copies, copies_of, first_lead
 from amqbroker.cluster.replication.replacements import Replacements, only_on
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
-from amqbroker.core.waiting import make_shared
+from amqbroker.core.delay_queues import make_shared
 from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.settings import Settings

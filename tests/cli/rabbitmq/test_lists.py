@@ -6,7 +6,7 @@ import json
 
 from amqbroker.cli.rabbitmq.lists import NOT_COUNTED
 from amqbroker.management import listing
-from amqbroker.management.listing_rules import RULE_KINDS
+from amqbroker.management.access_listing import RULE_KINDS
 from amqbroker.testing import Broker
 from tests.cli.rabbitmq.commands import invoke
 

@@ -15,7 +15,7 @@ from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packets import Packet, PacketReader
 from amqbroker.cluster.links.packing import PacketError
 from amqbroker.message import Message
-from amqbroker.sessions.answers import ChannelPublisher
+from amqbroker.sessions.remote_confirms import ChannelPublisher
 from tests.core.house import House
 
 

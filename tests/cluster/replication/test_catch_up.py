@@ -9,9 +9,9 @@ from amqbroker.cluster.links.packets import PacketReader
 from amqbroker.cluster.replication.append import Append
 from amqbroker.cluster.replication.catch_up import STEP_BYTES, UNDER_WAY_BYTES, IdFeed, Missing
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.copies import attach
 from amqbroker.queues.memory import READ_BYTES
 from amqbroker.queues.paging import READ_ATTEMPTS_MAX
+from amqbroker.queues.replica import attach
 from tests.cluster import at_rest
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_mirrored import declared, in_sync, small_memory

@@ -3,9 +3,9 @@
 import pytest
 from pamqp.commands import Basic
 
+from amqbroker.admin.commands.cluster import refusal_warning
 from amqbroker.cluster.replication.placement import REPLACE_S
 from amqbroker.management.policies import set_policy
-from amqbroker.server.cluster_operations import refusal_warning
 from tests.cluster.nodes import ClusterNode, MemoryCluster
 from tests.cluster.test_mirrored import QUORUM, bodies, declared, in_sync
 from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue

@@ -2,7 +2,7 @@
 
 import pytest
 
-from amqbroker.cluster.replication.endangered import endangered_queues
+from amqbroker.cluster.replication.critical_queues import endangered_queues
 from amqbroker.management.policies import set_policy
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_sessions import broker, channel

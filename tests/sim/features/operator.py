@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from amqbroker.server.control import CommandError
+from amqbroker.admin.control import CommandError
 from tests.sim.administrators import GoneError, commands_of
 from tests.sim.features.queues import DEAD, GROUP, MOVED
 

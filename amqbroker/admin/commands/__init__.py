@@ -1,0 +1,1 @@
+"""The control commands, one module for each subject."""

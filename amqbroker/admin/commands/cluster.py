@@ -1,0 +1,229 @@
+"""Commands of the control socket about the cluster itself: who is in it, and who is to leave."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from typing import Final, final
+
+from amqbroker.admin.control import (
+    ANY,
+    BAD_ARGUMENT,
+    FLAG,
+    REFUSED,
+    Arguments,
+    CommandError,
+    Commands,
+    Parameter,
+    Result,
+)
+from amqbroker.cluster.cluster import Cluster
+from amqbroker.cluster.gateway import ClusterGateway
+from amqbroker.cluster.replication.critical_queues import (
+    endangered_queues,
+    has_one_copy,
+    refusing_alone,
+)
+from amqbroker.core.apply_definitions import follow
+from amqbroker.core.broker import Broker
+from amqbroker.queues.arguments import queue_type
+from amqbroker.queues.queue import Queue
+from amqbroker.server.cluster.coordination import Coordination
+from amqbroker.server.runner import Runner
+
+READY: Final = "ready"
+JOINING: Final = "joining"
+DRAINING: Final = "draining"
+CUT_OFF: Final = "cut off"
+# So many queues an error names.
+NAMES_SHOWN: Final = 5
+
+
+@final
+class ClusterCommands:
+    """The commands of administrators that are about a cluster."""
+
+    def __init__(
+        self,
+        runner: Runner,
+        commands: Commands,
+        cluster: Cluster,
+        others: ClusterGateway,
+        coordination: Coordination,
+    ) -> None:
+        self._runner = runner
+        self._cluster = cluster
+        self._others = others
+        self._coordination = coordination
+        commands.add("cluster_status", self.status)
+        commands.add("apply_configuration", self.apply_configuration, Parameter("changes", ANY))
+        commands.add(
+            "forget_cluster_node", self.forget, Parameter("node"), Parameter("force", FLAG, False)
+        )
+        commands.add("endangered_queues", self.endangered)
+        commands.add("rebalance", self.rebalance)
+        commands.add("let_lead", self.let_lead, Parameter("node"), Parameter("force", FLAG, False))
+
+    async def apply_configuration(self, arguments: Arguments) -> Result:
+        """Apply the users and virtual hosts of one node's configuration file to the whole
+        cluster."""
+        changes = arguments["changes"]
+        assert isinstance(changes, list), changes
+
+        def apply(broker: Broker) -> int:
+            for key, value in changes:
+                follow(broker, b64decode(key), b64decode(value), is_transient=False)
+            return int(broker.journal.position)
+
+        if changes:
+            await self._runner.wait_durable(self._runner.administer(apply))
+        return {"changed": len(changes)}
+
+    def state(self) -> str:
+        """Whether load balancers may send clients here."""
+        if self._others.is_draining:
+            return DRAINING
+        if not self._cluster.nodes.is_ready:
+            return JOINING
+        return CUT_OFF if self._others.is_cut_off() else READY
+
+    async def status(self, _arguments: Arguments) -> Result:
+        """The members as this node knows them."""
+        register = self._cluster.election.register
+        members: list[Result] = []
+        for member in [] if register is None else register.known():
+            status = self._others.statuses.of(member.id)
+            members.append(
+                {
+                    "name": member.name,
+                    "id": member.id,
+                    "address": member.address,
+                    "running": self._others.is_up(member.id),
+                    "controller": register is not None and member.id == register.controller,
+                    "draining": status.is_draining,
+                    "leads": status.leads,
+                    "lacking": status.lacking,
+                    "memory_alarm": status.memory_is_low,
+                    "disk_alarm": status.disk_is_short,
+                    "disk_hangs": status.disk_hangs,
+                }
+            )
+        return {
+            "cluster": self._cluster.election.cluster_id,
+            "node": self._cluster.election.me.name,
+            "state": self.state(),
+            "epoch": self._cluster.election.epoch(),
+            "coordinator_answers": self._coordinator_answers(),
+            "members": members,
+        }
+
+    def _coordinator_answers(self) -> bool:
+        return self._coordination.answers() and not self._cluster.election.is_stuck
+
+    async def endangered(self, _arguments: Arguments) -> Result:
+        """The durable queues that need this node. While ZooKeeper does not answer these are all
+        that it has: no other node can become their leader."""
+        answers = self._coordinator_answers()
+        queues = endangered_queues(self._runner.node.broker, self._others.nodes, can_change=answers)
+        return {
+            "coordinator_answers": answers,
+            "queues": [
+                {
+                    "name": queue.name,
+                    "vhost": "" if queue.vhost is None else queue.vhost.name,
+                    "type": queue_type(queue.arguments),
+                    "only_copy": has_one_copy(queue),
+                }
+                for queue in queues
+            ],
+        }
+
+    async def rebalance(self, _arguments: Arguments) -> Result:
+        """Let each node lead about as many mirrored queues, and a node that is drained none."""
+        return {"moved": self._runner.administer(lambda _: self._others.handovers.rebalance())}
+
+    async def let_lead(self, arguments: Arguments) -> Result:
+        """Let a node lead the mirrored queues for which no node is there that has all messages."""
+        name = arguments.text("node")
+        member = self._others.nodes.member_named(name, is_running=True)
+        if member == "" or not self._others.is_up(member):
+            raise CommandError(BAD_ARGUMENT, f"node '{name}' does not run in this cluster")
+
+        def let_lead(_broker: Broker) -> tuple[int, int]:
+            placements = self._others.placements
+            waiting = placements.without_leader(member)
+            if waiting and not arguments.flag("force"):
+                what = (
+                    f"{len(waiting)} queues wait for nodes that are away, and node '{name}' may "
+                    f"lack their last messages: {_shown(waiting)}. These are lost if it leads. If "
+                    "the others cannot return, say --force"
+                )
+                raise CommandError(REFUSED, what)
+            for queue in waiting:
+                placements.force(queue, member)
+            return len(waiting), int(_broker.journal.covers())
+
+        queues, position = self._runner.administer(let_lead)
+        await self._runner.wait_durable(position)
+        return {"queues": queues}
+
+    async def forget(self, arguments: Arguments) -> Result:
+        """Take a node that is gone for good out of the cluster, with the queues that only it
+        had."""
+        name = arguments.text("node")
+        member = self._others.nodes.member_named(name, is_running=False)
+        if member == "":
+            raise CommandError(BAD_ARGUMENT, f"there is no node '{name}' in the cluster")
+        if self._others.is_up(member):
+            raise CommandError(REFUSED, f"node '{name}' is running: stop it first")
+
+        def forget(broker: Broker) -> tuple[int, int]:
+            lost = self._others.placements.lost_with(member)
+            if lost and not arguments.flag("force"):
+                what = (
+                    f"{len(lost)} queues are on node '{name}' alone, and would be deleted with all "
+                    f"their messages: {_shown(lost)}. If that is what you want, say --force"
+                )
+                raise CommandError(REFUSED, what)
+            position = 0
+            for queue in lost:
+                assert queue.vhost is not None
+                _, deleted = broker.delete_queue(broker.vhosts[queue.vhost.name], queue)
+                position = max(position, deleted)
+            self._others.nodes.forget(member)
+            return len(lost), position
+
+        queues, position = self._runner.administer(forget)
+        await self._runner.wait_durable(position)
+        return {"queues": queues}
+
+
+def refusal_warning(broker: Broker, node: str) -> str:
+    """Tell an operator which queues refuse publishes if this node goes on alone, and how to change
+    that. Empty if none does."""
+    refusing = refusing_alone(broker, node)
+    queues = [queue for queue in refusing if not queue.delays]
+    exchanges = {queue.rules.dead_letter_exchange or "" for queue in refusing if queue.delays}
+    which: list[str] = []
+    if queues:
+        which.append(f"{len(queues)} queues ({_shown(queues)})")
+    if exchanges:
+        which.append(f"{len(exchanges)} delayed-message exchanges ({_first(list(exchanges))})")
+    if not which:
+        return ""
+    return (
+        f"While this node is alone, {' and '.join(which)} refuse publishes, because a confirm "
+        "needs more than one copy. To change that, start another node, remove the absent nodes "
+        "with `amqbroker ctl forget_cluster_node NODE`, or give the queues a policy with "
+        '`"min-in-sync": 1`. A `min-in-sync` that a policy sets still applies after nodes are '
+        "removed"
+    )
+
+
+def _shown(queues: list[Queue]) -> str:
+    """The first names of these."""
+    return _first([queue.name for queue in queues])
+
+
+def _first(names: list[str]) -> str:
+    shown = ", ".join(sorted(names)[:NAMES_SHOWN])
+    return f"{shown}, ..." if len(names) > NAMES_SHOWN else shown

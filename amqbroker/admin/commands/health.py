@@ -1,0 +1,61 @@
+"""Liveness and readiness of a node, for orchestrators and load balancers.
+
+A node is live unless only a restart can repair it. It is ready when it should get clients. After a
+start it is also not ready until its replicas have caught up, so that a rolling update does not go
+on to stop the only node that has the messages of a queue.
+"""
+
+from __future__ import annotations
+
+from typing import Final, final
+
+from amqbroker.admin.commands.node import NodeCommands
+from amqbroker.admin.control import Arguments, Result
+from amqbroker.cluster.gateway import ClusterGateway
+from amqbroker.cluster.replication.lagging import queues_behind
+from amqbroker.node import Node
+from amqbroker.server.listeners import Listeners
+
+STARTING: Final = "the node is starting"
+
+
+@final
+class Health:
+    """The command `health`."""
+
+    def __init__(self, node: Node, listeners: Listeners, admin: NodeCommands) -> None:
+        self._node = node
+        self._listeners = listeners
+        self._admin = admin
+        # A replica that falls behind later does not take a serving node out of the load balancer.
+        self._has_caught_up = False
+        admin.commands.add("health", self.health)
+
+    async def health(self, _arguments: Arguments) -> Result:
+        """Report whether the node is live and ready, and if not, why."""
+        failure = self._admin.failure()
+        reason = failure or self._why_not_serving() or self._why_behind()
+        return {"live": not failure, "ready": not reason, "reason": reason}
+
+    def _why_not_serving(self) -> str:
+        others = self._node.broker.others
+        if not self._node.serves:
+            return STARTING if others is None else f"{STARTING}: it has not joined its cluster yet"
+        if self._admin.under_maintenance:
+            return "the node is draining"
+        if self._listeners.are_suspended:
+            return "the node's listeners are suspended"
+        if others is not None and others.is_cut_off():
+            return "the node is cut off from its cluster"
+        return ""
+
+    def _why_behind(self) -> str:
+        broker = self._node.broker
+        if self._has_caught_up or not isinstance(broker.others, ClusterGateway):
+            return ""
+        behind = queues_behind(broker, broker.others.nodes)
+        if behind:
+            # No names: anybody may ask.
+            return f"the node is catching up: {len(behind):,} of its replicas are not in sync"
+        self._has_caught_up = True
+        return ""

@@ -1,0 +1,168 @@
+"""Messages for programs that have no AMQP connection: they wait for some, and settle them later.
+
+`lease_messages` answers as soon as there is a message. Each has a token, by which
+`settle_messages` acknowledges it, rejects it or puts it back. What is not settled in time goes back
+to its queue.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterator
+from typing import Final, final
+
+import anyio
+
+from amqbroker.admin.commands.queues import BODY_BYTES, DISK_TIMEOUT_S
+from amqbroker.admin.control import (
+    BAD_ARGUMENT,
+    FAILED,
+    NUMBER,
+    TEXTS,
+    Arguments,
+    CommandError,
+    Commands,
+    Parameter,
+    Result,
+    Rows,
+)
+from amqbroker.core.broker import Broker
+from amqbroker.errors import AmqpError
+from amqbroker.management import actions
+from amqbroker.management.errors import REFUSED, refusal
+from amqbroker.management.lookup import find_vhost
+from amqbroker.queues.queue import Queue
+from amqbroker.server.runner import Runner
+from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
+from amqbroker.transfer.leases import Lease, Leases, Lent
+
+COUNT_MAX: Final = 1000
+# Less than nodes of a cluster wait for each other's answers.
+WAIT_S_MAX: Final = 300
+RETURN_S_MAX: Final = 86_400
+NAME_LENGTH_MAX: Final = 64
+# Of one node: commands that wait for messages, and messages that are out.
+WAITING_MAX: Final = 1024
+LENT_MAX: Final = 100_000
+
+OUTCOMES: Final = {"ack": ACK, "requeue": REQUEUE, "reject": REJECT}
+# Between the name of a lease and the number of a message.
+DOT: Final = "."
+
+
+@final
+class LeaseCommands:
+    """The commands of one broker."""
+
+    def __init__(self, runner: Runner, commands: Commands) -> None:
+        self._runner = runner
+        self._leases = Leases(runner.node.broker)
+        queue = (Parameter("vhost"), Parameter("name"))
+        commands.add(
+            "lease_messages",
+            self.lease,
+            *queue,
+            Parameter("count", NUMBER, 1),
+            Parameter("wait_s", NUMBER, 0),
+            Parameter("return_after_s", NUMBER),
+            Parameter("body_bytes_max", NUMBER, BODY_BYTES),
+            Parameter("lease", default=""),
+        )
+        tokens = (Parameter("tokens", TEXTS), Parameter("outcome"))
+        commands.add("settle_messages", self.settle, *queue, *tokens)
+
+    async def lease(self, arguments: Arguments) -> Rows:
+        """Take messages, or wait for the first one."""
+        count = _number(arguments, "count", 1, COUNT_MAX)
+        wait_s = _number(arguments, "wait_s", 0, WAIT_S_MAX)
+        return_s = _number(arguments, "return_after_s", 1, RETURN_S_MAX)
+        name = arguments.text("lease") or secrets.token_urlsafe(16)
+        if DOT in name or len(name) > NAME_LENGTH_MAX or self._leases.knows(name):
+            what = f"a lease has a new name without dots, of at most {NAME_LENGTH_MAX} characters"
+            raise CommandError(BAD_ARGUMENT, what)
+        self._check_limits(wait_s)
+        heard = anyio.Event()
+        lease = self._open(arguments, name, count, heard)
+        is_begun = False
+        try:
+            with anyio.move_on_after(wait_s):
+                await heard.wait()
+            with anyio.fail_after(DISK_TIMEOUT_S):
+                while lease.must_come():
+                    await self._runner.wait_turn()
+            taken = self._runner.administer(lambda _broker: lease.begin(return_s))
+            is_begun = True
+        except TimeoutError:
+            raise CommandError(FAILED, "the messages did not come from disk in time") from None
+        finally:
+            if not is_begun:
+                self._runner.administer(lambda _: lease.end(REQUEUE))
+        if not taken and lease.queue.deleted:
+            _queue(self._runner.node.broker, arguments)
+        return _rows(name, taken, max(0, arguments.number("body_bytes_max")))
+
+    def _check_limits(self, wait_s: int) -> None:
+        if wait_s and self._leases.waiting >= WAITING_MAX:
+            raise CommandError(REFUSED, f"{WAITING_MAX:,} requests wait for messages already")
+        if self._leases.lent >= LENT_MAX:
+            what = f"{LENT_MAX:,} leased messages are not settled yet: settle some first"
+            raise CommandError(REFUSED, what)
+
+    def _open(self, arguments: Arguments, name: str, count: int, heard: anyio.Event) -> Lease:
+        def begin(broker: Broker) -> Lease:
+            queue = _queue(broker, arguments)
+            vhost = find_vhost(broker, arguments.text("vhost"))
+            try:
+                return self._leases.open(name, vhost, queue, count, heard.set)
+            except AmqpError as error:
+                raise refusal(error) from None
+
+        return self._runner.administer(begin)
+
+    async def settle(self, arguments: Arguments) -> Result:
+        """Acknowledge, requeue or reject messages by their tokens."""
+        outcome = OUTCOMES.get(arguments.text("outcome"))
+        if outcome is None:
+            raise CommandError(BAD_ARGUMENT, f"outcome is one of {', '.join(OUTCOMES)}")
+        tokens = arguments.texts("tokens")
+        if not 1 <= len(tokens) <= COUNT_MAX:
+            raise CommandError(BAD_ARGUMENT, f"tokens are a list of 1 to {COUNT_MAX:,} strings")
+
+        def settle(broker: Broker) -> list[str]:
+            queue = _queue(broker, arguments)
+            return [token for token in tokens if not self._settle(queue, token, outcome)]
+
+        unknown = self._runner.administer(settle)
+        return {"settled": len(tokens) - len(unknown), "unknown": unknown}
+
+    def _settle(self, queue: Queue, token: str, outcome: int) -> bool:
+        name, dot, digits = token.partition(DOT)
+        if not dot:
+            return self._leases.settle(queue, name, 0, outcome)
+        if not (digits.isascii() and digits.isdigit() and len(digits) < 9 and int(digits) > 0):
+            return False
+        return self._leases.settle(queue, name, int(digits), outcome)
+
+
+def _queue(broker: Broker, arguments: Arguments) -> Queue:
+    return actions.find_queue(broker, arguments.text("vhost"), arguments.text("name"))
+
+
+def _number(arguments: Arguments, name: str, smallest: int, largest: int) -> int:
+    number = arguments.number(name)
+    if not smallest <= number <= largest:
+        raise CommandError(
+            BAD_ARGUMENT, f"{name} is a number from {smallest} to {largest:,}, not {number}"
+        )
+    return number
+
+
+def _rows(name: str, taken: list[Lent], body_bytes_max: int) -> Rows:
+    def rows() -> Iterator[list[object]]:
+        for lent in taken:
+            shown = actions.shown_message(
+                lent.message, lent.redelivered, lent.deliveries, body_bytes_max
+            )
+            yield [*shown, f"{name}{DOT}{lent.number}"]
+
+    return Rows([*actions.MESSAGE_COLUMNS, "token"], rows())

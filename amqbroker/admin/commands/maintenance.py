@@ -1,0 +1,147 @@
+"""Maintenance: a broker that lets no client in, before it is stopped or while it is looked after.
+
+`drain` and `revive` are RabbitMQ's `rabbitmq-upgrade` commands, `suspend_listeners` and
+`resume_listeners` those of `rabbitmqctl`. A restart ends all of it.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final, final
+
+import anyio
+
+from amqbroker.admin.commands.node import NodeCommands
+from amqbroker.admin.control import FAILED, Arguments, CommandError, Result
+from amqbroker.cluster.gateway import ClusterGateway
+from amqbroker.cluster.replication.critical_queues import endangered_queues
+from amqbroker.management import actions
+from amqbroker.server.listeners import Listeners, StartError
+from amqbroker.server.runner import Runner
+from amqbroker.sessions.read_ahead import flush_all
+
+# What clients are told, in RabbitMQ's words.
+REASON: Final = "Node was put into maintenance mode"
+
+# How long a drain waits for other nodes to lead the queues of this one, and how often it looks.
+HAND_OVER_S: Final = 30.0
+LOOK_S: Final = 0.1
+# How long it waits before that for replicas that are catching up.
+CATCH_UP_S: Final = 240.0
+CATCH_UP_LOOK_S: Final = 0.25
+
+logger = logging.getLogger("amqbroker")
+
+
+@final
+class Maintenance:
+    """The commands that prepare one broker for maintenance."""
+
+    def __init__(self, runner: Runner, listeners: Listeners, admin: NodeCommands) -> None:
+        self._runner = runner
+        self._listeners = listeners
+        self._admin = admin
+        self._commands = admin.commands
+        commands = admin.commands
+        commands.add("drain", self.drain)
+        commands.add("revive", self.revive)
+        if runner.node.cluster is None:
+            # That of a cluster is in cluster.py.
+            commands.add("cluster_status", self.cluster_status)
+        commands.add("suspend_listeners", self.suspend_listeners)
+        commands.add("resume_listeners", self.resume_listeners)
+
+    async def suspend_listeners(self, _arguments: Arguments) -> Result:
+        """No client can connect from now on; those that are connected stay."""
+        if not self._listeners.are_suspended:
+            self._listeners.suspend()
+            logger.warning("no client can connect until `amqbroker ctl resume_listeners` or revive")
+        return {}
+
+    async def resume_listeners(self, _arguments: Arguments) -> Result:
+        """Clients can connect again."""
+        if self._listeners.are_suspended:
+            try:
+                await self._listeners.resume()
+            except StartError as error:
+                raise CommandError(FAILED, str(error)) from None
+            logger.info("clients can connect again")
+        return {}
+
+    async def drain(self, arguments: Arguments) -> Result:
+        """No client can connect, and none stays connected."""
+        await self.suspend_listeners(arguments)
+        self._mark(is_draining=True)
+        await self._let_replicas_catch_up()
+        if not self._admin.under_maintenance:
+            raise CommandError(FAILED, "revive has ended the drain")
+        await self._let_others_lead()
+        self._runner.administer(flush_all)
+        closed = self._runner.administer(lambda broker: actions.close_connections(broker, REASON))
+        return {"connections": closed}
+
+    async def _let_replicas_catch_up(self) -> None:
+        """Wait while a queue needs this node only because another replica is still behind."""
+        if not self._count_catching_up():
+            return
+        logger.info("the drain waits for replicas on other nodes to catch up")
+        with anyio.move_on_after(CATCH_UP_S):
+            while self._admin.under_maintenance:
+                await anyio.sleep(CATCH_UP_LOOK_S)
+                if not self._count_catching_up():
+                    break
+            return
+        logger.warning(
+            "the drain goes on after %g s, although %d queues still need this node: "
+            "`amqbroker ctl check_if_node_is_quorum_critical` and "
+            "check_if_node_is_mirror_sync_critical name them",
+            CATCH_UP_S,
+            self._count_catching_up(),
+        )
+
+    def _count_catching_up(self) -> int:
+        """Count the queues that need this node and have a running replica that is not in sync."""
+        broker = self._runner.node.broker
+        if not isinstance(broker.others, ClusterGateway):
+            return 0
+        nodes = broker.others.nodes
+        return sum(
+            any(nodes.is_up(node) and node not in placement.in_sync for node in placement.copies)
+            for queue in endangered_queues(broker, nodes, can_change=True)
+            if (placement := queue.placement) is not None
+        )
+
+    async def _let_others_lead(self) -> None:
+        """Let other nodes lead the mirrored queues of this one before its clients go."""
+        others = self._runner.node.broker.others
+        if not isinstance(others, ClusterGateway) or not others.led.queues:
+            return
+        with anyio.move_on_after(HAND_OVER_S):
+            while others.led.could_be_led_by_others():
+                await self._commands.run("rebalance", {})
+                await anyio.sleep(LOOK_S)
+
+    async def revive(self, arguments: Arguments) -> Result:
+        """The end of drain."""
+        await self.resume_listeners(arguments)
+        self._mark(is_draining=False)
+        return {}
+
+    async def cluster_status(self, _arguments: Arguments) -> Result:
+        """Report a broker without a cluster, in the form of a cluster's report."""
+        config = self._runner.node.broker.config
+        return {
+            "cluster": config.server_properties.cluster_name,
+            "node": "",
+            "state": "draining" if self._admin.under_maintenance else "ready",
+            "epoch": 0,
+            "coordinator_answers": True,
+            "members": [],
+        }
+
+    def _mark(self, *, is_draining: bool) -> None:
+        """Say so; in a cluster new queues go to other nodes."""
+        self._admin.under_maintenance = is_draining
+        others = self._runner.node.broker.others
+        if isinstance(others, ClusterGateway):
+            others.is_draining = is_draining

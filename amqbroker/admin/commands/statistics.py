@@ -1,0 +1,185 @@
+"""Figures for people and programs that watch the broker: kept every few seconds, and told by
+`list_nodes` and `queue_samples`."""
+
+from __future__ import annotations
+
+import os
+import resource
+import time
+from typing import Final, final
+
+import anyio
+import anyio.lowlevel
+
+from amqbroker import __version__
+from amqbroker.admin.commands.node import NodeCommands
+from amqbroker.admin.control import NUMBER, TEXTS, Arguments, Parameter, Result, Rows
+from amqbroker.core.broker import Broker
+from amqbroker.management.actions import find_queue
+from amqbroker.management.state_columns import TOTALS
+from amqbroker.management.statistics import LENGTHS, PLACES, UNACKED, samples, totals_of
+from amqbroker.queues.discard import REASONS
+from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.server.runner import Runner
+from amqbroker.sessions.sampling import LONG, MINUTES, Sampling
+from amqbroker.traffic import CHURN, SAMPLE_S, History
+
+# The columns of `list_nodes`: a row for each node.
+NODE_COLUMNS: Final = ("name", "facts")
+SERIES: Final = {**{name: (place,) for name, place in PLACES.items()}, **LENGTHS}
+# The node's own history has more, behind the figures of traffic and the two lengths.
+MORE: Final = (*CHURN, *[f"dead_letter_{reason}" for reason in REASONS])
+NODE_SERIES: Final = {
+    **SERIES,
+    **{name: (place,) for place, name in enumerate(MORE, UNACKED + 1)},
+}
+# A timer may be a little early. Then the next moment would have come already, with nothing new.
+LATE_S: Final = 0.01
+# How many queues are counted before clients have their turn.
+AT_ONCE: Final = 1000
+
+
+@final
+class Statistics:
+    """The figures of one broker for administrators."""
+
+    def __init__(self, runner: Runner, admin: NodeCommands) -> None:
+        self._runner = runner
+        self._admin = admin
+        count = Parameter("samples", NUMBER, 0)
+        # Virtual hosts whose samples are wanted, too.
+        vhosts = Parameter("vhosts", TEXTS, [])
+        minutes = Parameter("minutes", NUMBER, 0)
+        admin.commands.add("list_nodes", self.list_nodes, count, vhosts, minutes)
+        vhost, name = Parameter("vhost"), Parameter("name")
+        admin.commands.add("queue_samples", self.queue_samples, vhost, name, count)
+
+    async def run(self) -> None:
+        """Keep the figures of every moment."""
+        while True:
+            sampling = Sampling(self._runner.node.broker)
+            while sampling.go_on():
+                await anyio.lowlevel.checkpoint()
+            await anyio.sleep(SAMPLE_S - time.time() % SAMPLE_S + LATE_S)
+
+    async def list_nodes(self, arguments: Arguments) -> Rows:
+        """List the state, the figures and the samples of this node."""
+        broker = self._runner.node.broker
+        status = await self._admin.status(Arguments())
+        await anyio.lowlevel.checkpoint()
+        objects = await _objects(broker)
+        await anyio.lowlevel.checkpoint()
+        files = _open_files()
+        count, sampled = arguments.number("samples"), set(arguments.texts("vhosts"))
+        minutes = arguments.number("minutes")
+        facts: Result = {
+            "version": __version__,
+            "os_pid": str(os.getpid()),
+            "uptime_s": status["uptime_s"],
+            "processors": os.cpu_count() or 1,
+            "memory_bytes": status["memory_resident_bytes"] or status["memory_accounted_bytes"],
+            "memory_limit_bytes": status["memory_limit_bytes"],
+            "memory_parts": status["memory"],
+            "memory_alarm": bool(broker.alarms.memory_is_low),
+            "disk_free_bytes": status["disk_free_bytes"],
+            "disk_free_limit_bytes": status["disk_free_limit_bytes"],
+            "disk_alarm": bool(broker.alarms.disk_is_short()),
+            "fault": status["fault"],
+            "files_open": files,
+            "files_max": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+            "under_maintenance": status["under_maintenance"],
+            "listeners": status["listeners"],
+            "data_dir": status["data_dir"],
+            **objects,
+            **{name: status[name] for name in TOTALS},
+            **await self._cluster(),
+            "vhost_totals": {
+                name: totals_of(vhost.queues.values()) for name, vhost in broker.vhosts.items()
+            },
+            "logins": {name: list(counts) for name, counts in broker.churn.logins.items()},
+            "churn": dict(zip(CHURN, broker.churn.figures(), strict=True)),
+            "series": _series(broker.history, broker, count, NODE_SERIES),
+            "minutes": _minutes(broker, minutes) if minutes else {},
+            "vhosts": {
+                name: _series(vhost.traffic.history, broker, count if name in sampled else 0)
+                for name, vhost in broker.vhosts.items()
+            },
+        }
+        return Rows(list(NODE_COLUMNS), iter([[broker.name, facts]]))
+
+    async def _cluster(self) -> Result:
+        """The parts of its cluster that this node cannot reach."""
+        status = await self._admin.commands.run_here("cluster_status", {})
+        assert isinstance(status, dict), status
+        members = status["members"]
+        assert isinstance(members, list), members
+        return {
+            "zookeeper_unreachable": not status["coordinator_answers"],
+            "nodes_unreachable": sum(not member["running"] for member in members),
+        }
+
+    async def queue_samples(self, arguments: Arguments) -> Result:
+        """How a queue was at the last moments."""
+        broker = self._runner.node.broker
+        queue = find_queue(broker, arguments.text("vhost"), arguments.text("name"))
+        return _series(queue.traffic.history, broker, arguments.number("samples"))
+
+
+def _series(
+    history: History, broker: Broker, count: int, known: dict[str, tuple[int, ...]] = SERIES
+) -> Result:
+    """Each figure at the last `count` moments and at one before, the newest first, with the time of
+    that in milliseconds."""
+    moment = int(broker.turn.moment)
+    found: Result = {"at_ms": moment * SAMPLE_S * 1000}
+    count = max(2, min(count + 1, LONG))
+    for name, places in known.items():
+        found[name] = samples(history, moment, places, count)
+    return found
+
+
+def _minutes(broker: Broker, count: int) -> Result:
+    """The figures of the node at the last `count` minutes and at one before, as `_series`."""
+    minute = int(broker.turn.minute)
+    found: Result = {"at_ms": minute * 60_000}
+    for name, places in SERIES.items():
+        found[name] = samples(broker.turn.minutes, minute, places, min(count + 1, MINUTES))
+    return found
+
+
+async def _objects(broker: Broker) -> Result:
+    """How many there are. Exchanges and queues are the same on all nodes of a cluster."""
+    led = consumers = ready = unacked = behind = 0
+    queues = [queue for vhost in broker.vhosts.values() for queue in vhost.queues.values()]
+    for place, queue in enumerate(queues, 1):
+        if queue.role != ELSEWHERE:
+            led += 1
+            consumers += len(queue.consumers.all)
+            ready += queue.ready_count()
+            unacked += queue.unacked_count
+            placement = queue.placement
+            if placement is not None:
+                behind += len(placement.copies) - len(placement.in_sync)
+        if place % AT_ONCE == 0:
+            await anyio.lowlevel.checkpoint()
+    channels = [each for client in broker.own_clients() for each in client.channels.values()]
+    return {
+        "connections": broker.open_connections,
+        "channels": len(channels),
+        "publishers": sum(1 for channel in channels if channel.traffic.published > 0),
+        "consumers": consumers,
+        "exchanges": sum(len(vhost.exchanges) for vhost in broker.vhosts.values()),
+        "queues": len(queues),
+        "queues_led": led,
+        "copies_behind": behind,
+        "messages_ready": int(ready),
+        "messages_unacknowledged": int(unacked),
+    }
+
+
+def _open_files() -> int:
+    """How many files the process has open; 0 where the system does not tell."""
+    try:
+        return len(os.listdir("/dev/fd"))
+    except OSError:
+        return 0

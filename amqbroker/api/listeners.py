@@ -1,0 +1,144 @@
+"""The addresses of the HTTP API, its page and the metrics.
+
+Nothing of HTTP is imported before somebody connects, so that a start takes no longer for it. What
+cannot be had is a warning: the broker serves AMQP without it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+from importlib import import_module
+from typing import TYPE_CHECKING, Final, final
+
+import anyio.to_thread
+
+from amqbroker.admin.control import Commands
+from amqbroker.config import Config, Listener
+from amqbroker.server.connection import address_of
+from amqbroker.server.listeners import reason_of
+from amqbroker.server.runner import Runner
+from amqbroker.server.tls import TlsError, make_context
+
+if TYPE_CHECKING:
+    from amqbroker.api.server import HttpServer
+
+BACKLOG: Final = 128
+HTTP: Final = "http"
+HTTPS: Final = "https"
+METRICS: Final = "http/prometheus"
+
+logger = logging.getLogger("amqbroker")
+
+
+@final
+class Place:
+    """A listening socket, and what is served there."""
+
+    def __init__(self, bound: socket.socket, protocol: str, tls: ssl.SSLContext | None) -> None:
+        self.socket = bound
+        self.protocol = protocol
+        self.tls = tls
+        self.host, self.port = address_of(bound.getsockname())
+        self.server: asyncio.Server | None = None
+
+    @property
+    def url(self) -> str:
+        """The address for a browser."""
+        scheme = HTTPS if self.tls is not None else HTTP
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{scheme}://{host}:{self.port}/"
+
+
+@final
+class HttpListeners:
+    """The listeners for HTTP of one broker."""
+
+    def __init__(self, runner: Runner, commands: Commands) -> None:
+        self._runner = runner
+        self._commands = commands
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._http: HttpServer | None = None
+        self.places: list[Place] = []
+
+    async def open(self, config: Config) -> list[dict[str, object]]:
+        """Listen on the configured addresses, as far as they can be had; these are returned."""
+        management = config.management
+        tls: ssl.SSLContext | None = None
+        if management.tls_listeners:
+            try:
+                tls = make_context(config.tls)
+            except TlsError as error:
+                logger.warning("HTTP API with TLS is not available: %s", error)
+        for plain in management.listeners:
+            await self._listen(plain, HTTP, None)
+        for secure in management.tls_listeners if tls is not None else ():
+            await self._listen(secure, HTTPS, tls)
+        for metrics in management.metrics_listeners:
+            await self._listen(metrics, METRICS, None)
+        return [
+            {"host": each.host, "port": each.port, "protocol": each.protocol}
+            for each in self.places
+        ]
+
+    async def _listen(self, listener: Listener, protocol: str, tls: ssl.SSLContext | None) -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            found = await loop.getaddrinfo(
+                listener.host, listener.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+            )
+            for family, _, _, _, address in dict.fromkeys(found):
+                bound = socket.create_server(address, family=family, backlog=BACKLOG)
+                bound.setblocking(False)
+                place = Place(bound, protocol, tls)
+                self.places.append(place)
+                loop.add_reader(bound.fileno(), self._knock, place)
+        except OSError as error:
+            what = "metrics are" if protocol == METRICS else "HTTP API is"
+            reason = reason_of(error).partition(": is another broker")[0]
+            logger.warning("%s not available on %s: %s", what, listener, reason)
+
+    def report(self) -> None:
+        """One line says where the page is."""
+        pages = [place.url for place in self.places if place.protocol != METRICS]
+        if pages:
+            logger.info("web page and HTTP API on %s", ", ".join(pages))
+
+    def _knock(self, place: Place) -> None:
+        """The first one has come: from now on somebody opens."""
+        loop = asyncio.get_running_loop()
+        loop.remove_reader(place.socket.fileno())
+        task = loop.create_task(self._serve(place))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _serve(self, place: Place) -> None:
+        if self._http is None:
+            module = await anyio.to_thread.run_sync(import_module, "amqbroker.api.server")
+        # Another first one may have come meanwhile.
+        if self._http is None:
+            self._http = module.HttpServer(self._runner, self._commands)
+        assert self._http is not None
+        place.server = await asyncio.get_running_loop().create_server(
+            self._http.protocol_for(place.protocol == METRICS),
+            sock=place.socket,
+            ssl=place.tls,
+            backlog=BACKLOG,
+        )
+
+    async def close(self) -> None:
+        """Nobody is answered any more."""
+        places, self.places = self.places, []
+        for task in list(self._tasks):
+            task.cancel()
+        for place in places:
+            if place.server is not None:
+                place.server.close()
+            else:
+                if place.socket.fileno() >= 0:
+                    asyncio.get_running_loop().remove_reader(place.socket.fileno())
+                place.socket.close()
+        if self._http is not None:
+            await self._http.close()

@@ -1,0 +1,35 @@
+"""A configuration as plain values, for people to look at: without what nobody may see."""
+
+from __future__ import annotations
+
+import msgspec
+
+from amqbroker.config.model import Amount, Config, Listener
+from amqbroker.redaction import without_secrets
+
+
+def shown(config: Config) -> dict[str, object]:
+    """All settings as the file has them; passwords and their hashes are hidden."""
+    tree = msgspec.to_builtins(config)
+    assert isinstance(tree, dict), tree
+    for name in ("listeners", "tls_listeners"):
+        tree[name] = [_address(listener) for listener in getattr(config, name)]
+    for name in ("listeners", "tls_listeners", "metrics_listeners"):
+        tree["management"][name] = [str(each) for each in getattr(config.management, name)]
+    tree["cluster"]["bind"] = str(config.cluster.bind)
+    tree["cluster"]["zookeeper"]["hosts"] = [str(host) for host in config.cluster.zookeeper.hosts]
+    tree["memory"]["high_watermark"] = _amount(config.memory.high_watermark)
+    tree["disk"]["free_limit"] = _amount(config.disk.free_limit)
+    hidden = without_secrets(tree)
+    assert isinstance(hidden, dict)
+    return hidden
+
+
+def _address(listener: Listener) -> object:
+    if not listener.mechanisms:
+        return str(listener)
+    return {"address": str(listener), "mechanisms": list(listener.mechanisms)}
+
+
+def _amount(amount: Amount) -> int | float:
+    return amount.bytes if amount.share is None else amount.share

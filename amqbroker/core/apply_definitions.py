@@ -1,0 +1,203 @@
+"""Definitions that another node has decided, made true here while the broker runs.
+
+They come as keys and values (definitions.py). What holds already is left alone, so that one change
+may come twice; what depends on something that goes, such as the bindings of a queue, goes with it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from amqbroker.auth.users import User
+from amqbroker.core import definitions, delay_queues, policy_changes
+from amqbroker.core.broker import Broker
+from amqbroker.core.definitions import KeyReader
+from amqbroker.core.read_definitions import read_policy, read_queue, read_user, read_vhost
+from amqbroker.core.settings_changes import apply_settings
+from amqbroker.core.vhost import WAITING_PREFIX, VirtualHost
+from amqbroker.exchanges.base import Table
+from amqbroker.exchanges.registry import make_exchange
+from amqbroker.queues.placement import read_placement
+from amqbroker.queues.settings import read_settings
+from amqbroker.wire.tables import decode_table
+
+# What must be there before something else, first.
+ORDER: Final = (
+    definitions.VHOST_KIND,
+    definitions.USER_KIND,
+    definitions.EXCHANGE_KIND,
+    definitions.QUEUE_KIND,
+    definitions.BINDING_KIND,
+    definitions.POLICY_KIND,
+    definitions.OPERATOR_POLICY_KIND,
+    definitions.PARAMETER_KIND,
+    definitions.GLOBAL_PARAMETER_KIND,
+)
+
+
+def is_shared(key: bytes) -> bool:
+    """Whether all nodes have this definition: not what a node remembers of itself, nor a queue that
+    it made for its own delayed messages."""
+    if key[:1] != definitions.QUEUE_KIND:
+        return key[:1] != definitions.NODE_KIND
+    reader = KeyReader(key)
+    reader.name()
+    return delay_queues.is_shared(reader.name())
+
+
+def follow(broker: Broker, key: bytes, value: bytes | None, is_transient: bool) -> None:
+    """One definition is made, replaced or taken back."""
+    reader = KeyReader(key)
+    table: Table | None = None
+    if value is not None and reader.kind != definitions.BINDING_KIND:
+        table = dict(decode_table(value, 0))
+    if reader.kind == definitions.USER_KIND:
+        _follow_user(broker, reader.name(), table)
+    elif reader.kind == definitions.VHOST_KIND:
+        _follow_vhost(broker, reader.name(), table)
+    elif reader.kind == definitions.GLOBAL_PARAMETER_KIND:
+        name = reader.name()
+        broker.global_parameters.pop(name, None)
+        if table is not None:
+            broker.global_parameters[name] = str(table["json"])
+    else:
+        vhost = broker.vhosts.get(reader.name())
+        if vhost is None:
+            return
+        if reader.kind == definitions.BINDING_KIND:
+            _follow_binding(vhost, reader, value is not None)
+            return
+        name = reader.name()
+        if reader.kind == definitions.EXCHANGE_KIND:
+            _follow_exchange(vhost, name, table, is_transient)
+            return
+        if reader.kind == definitions.QUEUE_KIND:
+            _follow_queue(broker, vhost, name, table, is_transient)
+            return
+        if reader.kind == definitions.PARAMETER_KIND:
+            component, name = name, reader.name()
+            vhost.parameters.pop((component, name), None)
+            if table is not None:
+                vhost.parameters[(component, name)] = str(table["json"])
+        else:
+            _follow_policy(broker, vhost, name, table, reader.kind)
+            return
+    # These have nobody who writes them down.
+    if value is None:
+        broker.journal.undefine(key)
+    else:
+        broker.journal.define(key, value)
+
+
+def _follow_user(broker: Broker, name: str, table: Table | None) -> None:
+    """Connections hold on to the user whom they logged in as: that one changes."""
+    user = broker.users.get(name)
+    if table is None:
+        if user is not None:
+            broker.users.remove(name)
+            for client in list(broker.clients.values()):
+                if client.user is user:
+                    client.force_close(f"user '{name}' is deleted")
+        return
+    made: User = read_user(broker, name, table)
+    if user is None:
+        broker.users.put(made)
+    else:
+        user.become(made)
+    for vhost in broker.vhosts.values():
+        vhost.permissions_changed()
+
+
+def _follow_vhost(broker: Broker, name: str, table: Table | None) -> None:
+    vhost = broker.vhosts.get(name)
+    if table is not None:
+        if vhost is None:
+            vhost = VirtualHost(name, broker.journal, broker.events)
+            broker.vhosts[name] = vhost
+        read_vhost(broker, vhost, table)
+        return
+    if vhost is None:
+        return
+    for client in list(broker.clients.values()):
+        if client.vhost is vhost:
+            client.force_close(f"vhost '{name}' is deleted")
+    for queue in list(vhost.queues.values()):
+        broker.drop_queue(vhost, queue)
+    for exchange in list(vhost.exchanges.values()):
+        vhost.remove_exchange(exchange)
+    del broker.vhosts[name]
+
+
+def _follow_exchange(
+    vhost: VirtualHost, name: str, table: Table | None, is_transient: bool
+) -> None:
+    exchange = vhost.exchanges.get(name)
+    if table is None:
+        if exchange is not None:
+            vhost.remove_exchange(exchange)
+        return
+    if exchange is not None:
+        if definitions.exchange_value(exchange) == definitions.encode(table):
+            return
+        vhost.remove_exchange(exchange)
+    arguments = table["arguments"]
+    assert isinstance(arguments, dict), name
+    vhost.add_exchange(
+        make_exchange(
+            name,
+            str(table["type"]),
+            not is_transient,
+            table["auto_delete"] is True,
+            table["internal"] is True,
+            arguments,
+        )
+    )
+
+
+def _follow_queue(
+    broker: Broker, vhost: VirtualHost, name: str, table: Table | None, is_transient: bool
+) -> None:
+    is_waiting = name.startswith(WAITING_PREFIX)
+    queue = vhost.waiting_named(name) if is_waiting else vhost.queues.get(name)
+    if table is None:
+        if queue is not None:
+            broker.drop_queue(vhost, queue)
+        return
+    if queue is not None:
+        if queue.id == table["id"]:
+            apply_settings(broker, queue, read_settings(table))
+            leader = str(table.get("leader", ""))
+            if broker.others is not None:
+                placement = read_placement(leader, table.get("mirrors"))
+                broker.others.place_queue(queue, leader, placement)
+            return
+        broker.drop_queue(vhost, queue)
+    queue = read_queue(broker, name, table, not is_transient)
+    if is_waiting:
+        queue.delays = True
+        delay_queues.add_shared(broker, vhost, queue)
+    else:
+        broker.add_queue(vhost, queue)
+
+
+def _follow_binding(vhost: VirtualHost, reader: KeyReader, is_there: bool) -> None:
+    name, binding = definitions.read_binding(reader)
+    source = vhost.exchanges.get(name)
+    if source is None:
+        return
+    if not is_there:
+        vhost.unbind(source, binding)
+    elif vhost.has(binding.destination):
+        vhost.bind(source, binding)
+
+
+def _follow_policy(
+    broker: Broker, vhost: VirtualHost, name: str, table: Table | None, kind: bytes
+) -> None:
+    is_operator = kind == definitions.OPERATOR_POLICY_KIND
+    if table is not None:
+        policy_changes.set_policy(broker, vhost, read_policy(broker, name, table), is_operator)
+        return
+    policies = vhost.operator_policies if is_operator else vhost.policies
+    if name in policies.by_name:
+        policy_changes.clear_policy(broker, vhost, name, is_operator)

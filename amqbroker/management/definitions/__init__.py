@@ -1,0 +1,1 @@
+"""Export and import of definitions in RabbitMQ's JSON format."""

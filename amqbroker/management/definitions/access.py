@@ -1,0 +1,325 @@
+"""Virtual hosts, users, permissions, parameters and policies of an imported document.
+
+What is there is brought to what the document says. A pattern that cannot be read keeps nothing else
+from being imported: a permission allows nothing then, and a policy is left out.
+
+Source: RabbitMQ's `rabbit_definitions`, `add_vhost`, `add_permission`, `add_parameter` and
+`add_policy`, and `rabbit_auth_backend_internal:put_user`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final, final
+
+from amqbroker.auth.passwords import RABBIT_PREFIX, hashing_algorithm, rabbit_hash
+from amqbroker.config.hashes import check_hash, is_argon2
+from amqbroker.core import policy_changes
+from amqbroker.core.broker import Broker
+from amqbroker.core.names import queue_resource
+from amqbroker.core.older_nodes import first_refused
+from amqbroker.management import parameters, users, vhosts
+from amqbroker.management.definitions.export import OPERATOR_POLICY, OWN_HASH, VHOST_LIMITS
+from amqbroker.management.definitions.losses import DECIDING
+from amqbroker.management.definitions.plan import Plan
+from amqbroker.management.definitions.reader import Item, Reader
+from amqbroker.management.errors import ManagementError
+from amqbroker.management.limits import check_nodes, checked_limits
+from amqbroker.management.lookup import check_tags, find_vhost
+from amqbroker.management.policy_settings import (
+    INTEGER_MAX,
+    OPERATOR_SETTINGS,
+    SETTINGS,
+    definition_error,
+    has_effect,
+)
+from amqbroker.patterns import Pattern, PatternError
+from amqbroker.queues.arguments import CLASSIC
+from amqbroker.queues.policies import ALL, APPLY_TO, MIRRORING, Policy
+from amqbroker.spelling import did_you_mean
+
+NO_QUEUE_TYPE: Final = "undefined"
+SALT_SIZE: Final = 4
+
+
+@final
+class Rules:
+    """The checks of these sections."""
+
+    def __init__(self, plan: Plan) -> None:
+        self._plan = plan
+        self._broker = plan.broker
+        # Virtual hosts that get limits.
+        self.limited: dict[str, bool] = {}
+        # Policies without something that decides about messages, by virtual host and whether they
+        # are an operator's: what they lack, by name.
+        self._lacking: dict[tuple[str, bool], dict[str, str]] = {}
+
+    def check_vhost(self, reader: Reader) -> None:
+        """A virtual host."""
+        plan, name = self._plan, reader.text("name")
+        metadata = reader.table("metadata", {})
+        for key in ("description", "tags", "default_queue_type"):
+            if key not in reader.item and key in metadata:
+                reader.item[key] = metadata[key]
+        description, tags = reader.text("description", ""), reader.words("tags")
+        kind = reader.text("default_queue_type", NO_QUEUE_TYPE)
+        if kind not in (*vhosts.QUEUE_TYPES, NO_QUEUE_TYPE):
+            plan.note(
+                reader, f"default queue type '{kind}' is not known here; classic in its place"
+            )
+            kind = CLASSIC
+        limits = reader.pairs("limits")
+        _check(reader, "description", vhosts.check_description, description)
+        _check(reader, "tags", check_tags, tags)
+        _check(reader, "limits", checked_limits, "limits", limits, vhosts.LIMITS)
+        _check(reader, "limits", check_nodes, self._broker, limits)
+        note = vhosts.note(self._broker, name)
+        if note:
+            plan.note(reader, note)
+        planned = plan.vhost(name) or plan.add_vhost(name)
+        # A virtual host that is there keeps the type that the document says nothing about.
+        asked = None if kind == NO_QUEUE_TYPE else kind
+        planned.default_queue_type = asked or planned.default_queue_type
+        plan.will(reader, partial(vhosts.add_vhost, self._broker, name, description, tags, asked))
+        if limits:
+            self.limited[name] = True
+            plan.will(reader, partial(vhosts.set_vhost_limits, self._broker, name, limits))
+
+    # Users.
+
+    def check_user(self, reader: Reader) -> None:
+        """A user."""
+        name = reader.text("name")
+        stored = self._password_hash(reader)
+        tags = reader.words("tags")
+        limits = reader.pairs("limits")
+        _check(reader, "tags", check_tags, tags)
+        _check(reader, "limits", checked_limits, "limits", limits, users.LIMITS)
+        _check(reader, "limits", check_nodes, self._broker, limits)
+        self._plan.users[name] = True
+        note = users.note(self._broker, name)
+        if note:
+            self._plan.note(reader, note)
+        self._plan.will(reader, partial(_put_user, self._broker, name, stored, tags, limits))
+
+    def _password_hash(self, reader: Reader) -> str | None:
+        """The hash as it is stored; None if no password lets the user in."""
+        if OWN_HASH in reader.item:
+            stored = reader.text(OWN_HASH)
+            if not is_argon2(stored):
+                reader.wrong(OWN_HASH, "no hash that starts with $argon2id$")
+                return None
+            return self._checked_hash(reader, OWN_HASH, stored)
+        password = reader.text("password", "")
+        if password and reader.item.get("password_hash"):
+            reader.wrong("password", "there is a password_hash as well")
+        if password:
+            # It stood in a file to be read: there is nothing to hide by a slow hash.
+            return rabbit_hash(password.encode(), self._broker.random.randbytes(SALT_SIZE))
+        stored = reader.text("password_hash", "")
+        if not stored:
+            return None
+        return self._checked_hash(reader, "password_hash", stored)
+
+    def _checked_hash(self, reader: Reader, key: str, stored: str) -> str | None:
+        try:
+            check_hash(stored)
+        except ValueError as error:
+            reader.wrong(key, str(error))
+            return None
+        algorithm = reader.text("hashing_algorithm", "")
+        found = hashing_algorithm(stored)
+        if key != OWN_HASH and algorithm and algorithm != found:
+            known = algorithm.startswith(RABBIT_PREFIX)
+            what = f"the hash is of {found}" if known else "no hashing algorithm that is known here"
+            reader.wrong("hashing_algorithm", f"{what}, not {algorithm}" if known else what)
+        return stored
+
+    def check_permissions(self, reader: Reader) -> None:
+        """Check the permissions of a user in a virtual host."""
+        user, vhost = self._user(reader), self._plan.vhost_of(reader)
+        patterns = [
+            self._pattern(reader, key, user, vhost) for key in ("configure", "write", "read")
+        ]
+        self._plan.will(
+            reader, partial(users.set_permissions, self._broker, vhost, user, *patterns)
+        )
+
+    def check_topic_permissions(self, reader: Reader) -> None:
+        """Check the permissions of a user for the topics of an exchange."""
+        user, vhost = self._user(reader), self._plan.vhost_of(reader)
+        exchange = reader.text("exchange")
+        patterns = [self._pattern(reader, key, user, vhost) for key in ("write", "read")]
+        self._plan.will(
+            reader,
+            partial(users.set_topic_permissions, self._broker, vhost, user, exchange, *patterns),
+        )
+
+    def _user(self, reader: Reader) -> str:
+        name = reader.text("user")
+        if name not in self._plan.users and (name or reader.item.get("user") == ""):
+            reader.wrong("user", f"there is no user '{name}'")
+        return name
+
+    def _pattern(self, reader: Reader, key: str, user: str, vhost: str) -> str:
+        """The empty pattern, which allows nothing, in place of one that cannot be read."""
+        text = reader.text(key)
+        try:
+            Pattern(text)
+        except PatternError as error:
+            self._plan.note(reader, f"{key} allows nothing: not a regular expression: {error}")
+            topics = (
+                f" on topics of '{reader.text('exchange')}'" if "exchange" in reader.item else ""
+            )
+            resource = f"user '{user}' in vhost '{vhost}'"
+            self._plan.losses.add(resource, f"{key}{topics} allows nothing")
+            return ""
+        return text
+
+    # Parameters and policies.
+
+    def check_parameter(self, reader: Reader) -> None:
+        """A parameter, which may be an operator policy or limits."""
+        plan = self._plan
+        vhost, component = plan.vhost_of(reader), reader.text("component")
+        name = reader.text("name")
+        if component == OPERATOR_POLICY:
+            inner = Reader(reader.item.get("value"), f"{reader.path}.value", plan.problems)
+            if inner.is_table:
+                inner.item["name"] = name
+                self._check_rule(inner, reader, vhost, True)
+        elif component == VHOST_LIMITS:
+            limits = reader.pairs("value")
+            self.limited[vhost] = True
+            _check(reader, "value", checked_limits, "value", limits, vhosts.LIMITS)
+            _check(reader, "value", check_nodes, self._broker, limits)
+            plan.will(reader, partial(vhosts.set_vhost_limits, self._broker, vhost, limits))
+        elif component in parameters.COMPONENTS:
+            value = reader.value("value")
+            _check(reader, "value", parameters.encoded, value)
+            plan.note(reader, f"{component} '{name}' is kept and has no effect")
+            setter = parameters.set_parameter
+            plan.will(reader, partial(setter, self._broker, vhost, component, name, value))
+        else:
+            plan.note(reader, f"component '{component}' is not known; '{name}' is left out")
+
+    def check_global_parameter(self, reader: Reader) -> None:
+        """A global parameter."""
+        name, value = reader.text("name"), reader.value("value")
+        _check(reader, "value", parameters.encoded, value)
+        setter = parameters.set_global_parameter
+        self._plan.will(reader, partial(setter, self._broker, name, value))
+
+    def check_policy(self, reader: Reader) -> None:
+        """A policy."""
+        self._check_rule(reader, reader, self._plan.vhost_of(reader), False)
+
+    def _check_rule(self, reader: Reader, whole: Reader, vhost: str, operator: bool) -> None:
+        name, pattern = reader.text("name"), reader.text("pattern")
+        definition = dict(reader.pairs("definition"))
+        priority = reader.number("priority", 0)
+        if abs(priority) > INTEGER_MAX:
+            reader.wrong("priority", "a number of 64 bits is needed")
+        apply_to = reader.text("apply-to", ALL)
+        if apply_to not in APPLY_TO:
+            reader.wrong("apply-to", f"one of {', '.join(APPLY_TO)} is needed")
+        lacking = self._check_definition(reader, name, definition, operator)
+        try:
+            Pattern(pattern)
+        except PatternError as error:
+            what = f"policy '{name}' is left out: not a regular expression: {error}"
+            self._plan.note(reader, what)
+            lacking = [key for key in definition if key in DECIDING]
+            if lacking:
+                resource = f"policy '{name}' in vhost '{vhost}'"
+                self._plan.losses.add(resource, f"it is left out, with {', '.join(lacking)}")
+            return
+        policy = Policy(name, pattern, apply_to, priority, definition)
+        planned = self._plan.vhost(vhost)
+        if planned is not None:
+            (planned.operator_policies if operator else planned.policies).put(policy)
+        self._lacking.setdefault((vhost, operator), {})[name] = ", ".join(lacking)
+        self._plan.will(whole, partial(_put_policy, self._broker, vhost, policy, operator))
+
+    def _check_definition(
+        self, reader: Reader, name: str, definition: Item, operator: bool
+    ) -> list[str]:
+        """Note what has no effect; of that, what decides about messages.
+
+        What is not known stays in the definition: without it another policy might hold.
+        """
+        lacking: list[str] = []
+        known: Item = {}
+        in_cluster = self._broker.config.cluster.name != ""
+        for key, value in list(definition.items()):
+            if key in (OPERATOR_SETTINGS if operator else (*SETTINGS, *MIRRORING)):
+                known[key] = value
+                if not has_effect(key, in_cluster=in_cluster):
+                    self._plan.note(reader, f"{key} of policy '{name}' has no effect")
+                continue
+            if key in SETTINGS:
+                self._plan.note(reader, f"{key} is not for operator policies; left out")
+                del definition[key]
+            else:
+                hint = did_you_mean(key, (*SETTINGS, *MIRRORING))
+                what = f"{key} of policy '{name}' is not known; it has no effect{hint}"
+                self._plan.note(reader, what)
+            # The second one is the name of RabbitMQ's plug-in for this setting.
+            if key in DECIDING or key == "x-message-deduplication":
+                lacking.append(key)
+        error = definition_error(known, operator) if known or not definition else None
+        if error is not None:
+            reader.wrong("definition", error.plain)
+        refused, reason = first_refused(self._broker.others, known)
+        if reason:
+            reader.wrong(f"definition.{refused}", reason)
+        return lacking
+
+    def find_losses(self) -> Iterator[None]:
+        """Find the queues that get a policy without a setting that decides about messages."""
+        for (vhost, operator), policies in self._lacking.items():
+            planned = self._plan.vhost(vhost)
+            if planned is None or not any(policies.values()):
+                continue
+            ranked = planned.operator_policies if operator else planned.policies
+            unmet = {name: lacking for name, lacking in policies.items() if lacking}
+            for queue, kind in self._plan.queues_of(vhost):
+                policy = ranked.for_queue(queue, kind)
+                lacking = "" if policy is None else policies.get(policy.name, "")
+                if policy is not None and lacking:
+                    unmet.pop(policy.name, None)
+                    reason = f"{lacking} of policy '{policy.name}' has no effect"
+                    self._plan.losses.add(queue_resource(queue, vhost), reason)
+                yield None
+            for name, lacking in unmet.items():
+                resource = f"queues to come that policy '{name}' in vhost '{vhost}' is for"
+                self._plan.losses.add(resource, f"{lacking} has no effect")
+
+
+def _check(reader: Reader, key: str, check: Callable[..., object], *values: object) -> None:
+    """Report a value as a mistake of the document if the broker would refuse it."""
+    try:
+        check(*values)
+    except ManagementError as error:
+        reader.wrong(key, error.plain)
+
+
+def _put_policy(broker: Broker, vhost: str, policy: Policy, operator: bool) -> int:
+    return int(policy_changes.set_policy(broker, find_vhost(broker, vhost), policy, operator))
+
+
+def _put_user(broker: Broker, name: str, stored: str | None, tags: list[str], limits: Item) -> int:
+    """Add a user, or make the one of this name what it should be."""
+    if broker.users.get(name) is None:
+        position = users.add_user(broker, name, stored, tags)
+    else:
+        if stored is None:
+            users.clear_password(broker, name)
+        else:
+            users.change_password(broker, name, stored)
+        position = users.set_user_tags(broker, name, tags)
+    if limits:
+        position = users.set_user_limits(broker, name, limits)
+    return position

@@ -1,0 +1,166 @@
+"""Import of definitions: RabbitMQ's, or ours, which have its form.
+
+The whole document is checked before anything is changed, with the path of each mistake in the JSON
+(`queues[3].arguments.x-max-length`). What this broker cannot honour is no mistake: it is left out,
+or kept without effect, and named.
+
+Check and import are iterators, so that whoever runs them can do so a piece at a time:
+
+    work = DefinitionsImport(broker, document)
+    for _ in work.check(): ...
+    if not work.problems:
+        for position in work.apply(): ...
+
+Source: RabbitMQ's `rabbit_definitions:apply_defs`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final, final
+
+from amqbroker.core.broker import Broker
+from amqbroker.errors import AmqpError
+from amqbroker.management.definitions.access import Rules
+from amqbroker.management.definitions.export import EARLIER_ARGUMENTS, OWN_HASH, PRODUCT, SECTIONS
+from amqbroker.management.definitions.plan import Plan
+from amqbroker.management.definitions.reader import Item, Reader
+from amqbroker.management.definitions.topology import Topology
+from amqbroker.management.errors import ManagementError
+
+PASSED_OVER: Final = (
+    "rabbit_version",
+    "rabbitmq_version",
+    "product_name",
+    "product_version",
+    "rabbitmq_definition_format",
+    "original_vhost_name",
+    "original_cluster_name",
+    "explanation",
+    "metadata",
+)
+# By which keys the entries of a section are told apart, and what else they may have.
+NAMED_BY: Final[dict[str, tuple[str, ...]]] = {
+    "vhosts": ("name",),
+    "users": ("name",),
+    "permissions": ("user", "vhost"),
+    "topic_permissions": ("user", "vhost", "exchange"),
+    "parameters": ("vhost", "component", "name"),
+    "global_parameters": ("name",),
+    "policies": ("vhost", "name"),
+    "exchanges": ("vhost", "name"),
+    "queues": ("vhost", "name"),
+    "bindings": ("vhost", "source", "destination", "destination_type", "routing_key", "arguments"),
+}
+MORE_KEYS: Final[dict[str, tuple[str, ...]]] = {
+    "vhosts": ("description", "tags", "default_queue_type", "limits", "metadata"),
+    "users": ("password", "password_hash", "hashing_algorithm", "tags", "limits", OWN_HASH),
+    "permissions": ("configure", "write", "read"),
+    "topic_permissions": ("write", "read"),
+    "parameters": ("value",),
+    "global_parameters": ("value",),
+    "policies": ("pattern", "apply-to", "priority", "definition"),
+    "exchanges": ("type", "durable", "auto_delete", "internal", "arguments"),
+    "queues": ("type", "durable", "auto_delete", "arguments", EARLIER_ARGUMENTS),
+    "bindings": (),
+}
+# What is there stays as it is, and so does what comes first.
+STAY: Final = ("exchanges", "queues", "bindings")
+
+
+@final
+class DefinitionsImport:
+    """One import. `problems` are paths with what is wrong, `notes` name what is not honoured, and
+    `losses` the queues which keep or refuse other messages by that."""
+
+    def __init__(self, broker: Broker, document: object, vhost: str = "") -> None:
+        """`vhost` is that of everything which names none."""
+        plan = self._plan = Plan(broker, vhost)
+        self.problems = plan.problems
+        self.notes = plan.notes
+        self.losses: list[str] = []
+        self.counts: dict[str, int] = {}
+        self.failures: list[str] = []
+        self._document = document
+        # Every entry by its section and what names it, with its path.
+        self._entries: dict[tuple[str, ...], tuple[str, Item]] = {}
+        self._rules = rules = Rules(plan)
+        self._topology = topology = Topology(plan)
+        self._checks: dict[str, Callable[[Reader], None]] = {
+            "vhosts": rules.check_vhost,
+            "users": rules.check_user,
+            "permissions": rules.check_permissions,
+            "topic_permissions": rules.check_topic_permissions,
+            "parameters": rules.check_parameter,
+            "global_parameters": rules.check_global_parameter,
+            "policies": rules.check_policy,
+            "exchanges": topology.check_exchange,
+            "queues": topology.check_queue,
+            "bindings": topology.check_binding,
+        }
+
+    def check(self) -> Iterator[None]:
+        """Look at every entry; fills `problems`, `notes` and `losses`."""
+        document = self._document
+        if not isinstance(document, dict):
+            self.problems.append("definitions are a JSON object with lists such as queues")
+            return
+        has_version = "rabbit_version" in document or "rabbitmq_version" in document
+        self._plan.is_from_rabbitmq = has_version and document.get("product_name") != PRODUCT
+        for name in document:
+            if name not in SECTIONS and name not in PASSED_OVER:
+                self.notes.append(f"{name}: no such definitions are known; left out")
+        for section in SECTIONS:
+            entries = document.get(section, [])
+            if not isinstance(entries, list):
+                self.problems.append(f"{section}: a list is needed")
+                continue
+            for place, entry in enumerate(entries):
+                reader = Reader(entry, f"{section}[{place}]", self.problems)
+                if reader.is_table:
+                    self._note_unknown(section, reader)
+                    if not self._is_passed_over(section, reader):
+                        self._checks[section](reader)
+                yield None
+        self._topology.add_partitions()
+        self._topology.check_room(self._rules.limited)
+        yield from self._rules.find_losses()
+        self.losses = self._plan.losses.lines()
+
+    def _note_unknown(self, section: str, reader: Reader) -> None:
+        """A key that is not known is one that has no effect, or one that is spelt wrong."""
+        known = NAMED_BY[section] + MORE_KEYS[section]
+        for key in reader.item:
+            if key not in known:
+                self._plan.note(reader, f"{key} is not known; left out")
+
+    def _is_passed_over(self, section: str, reader: Reader) -> bool:
+        """Whether an entry of this name came before, and counts."""
+        values = [reader.item.get(key, self._plan.default_vhost) for key in NAMED_BY[section]]
+        path, first = self._entries.setdefault(
+            (section, *map(repr, values)), (reader.path, reader.item)
+        )
+        if path == reader.path:
+            return False
+        stays = section in STAY
+        if first != reader.item:
+            which = "the first" if stays else "the last"
+            self._plan.note(reader, f"has the name of {path}, and differs; {which} counts")
+        return stays
+
+    def apply(self) -> Iterator[int]:
+        """Make every change; the journal positions to wait for. What fails all the same, as the
+        broker changed meanwhile, is in `failures`."""
+        assert not self.problems, self.problems
+        for path, step in self._plan.steps:
+            position = 0
+            try:
+                position = step()
+            except ManagementError as error:
+                self.failures.append(f"{path}: {error.plain}")
+            except AmqpError as error:
+                self.failures.append(f"{path}: {error.plain}")
+            else:
+                section = path.partition("[")[0]
+                self.counts[section] = self.counts.get(section, 0) + 1
+            yield position

@@ -1,0 +1,278 @@
+"""Exchanges, queues and bindings of an imported document: looked at, and made.
+
+Those that are there stay as they are.
+
+Source: RabbitMQ's `rabbit_definitions`, `add_exchange`, `add_queue` and `add_binding`.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final, final
+
+from amqbroker.auth.users import NO_LIMIT
+from amqbroker.core import delay_queues
+from amqbroker.core.broker import Broker
+from amqbroker.core.names import exchange_resource, queue_resource
+from amqbroker.core.new_queues import add_queue_type
+from amqbroker.core.older_nodes import check_arguments
+from amqbroker.core.partitions import PARTITION_OF, make_partitions, partition_names
+from amqbroker.core.settings_changes import change_settings
+from amqbroker.errors import AmqpError
+from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
+from amqbroker.exchanges.registry import DEFAULT_EXCHANGE, EXCHANGE_TYPES, make_exchange
+from amqbroker.management.definitions.export import EARLIER_ARGUMENTS, PREDECLARED_NAMES
+from amqbroker.management.definitions.losses import DECIDING, differences, ids_stay_longer
+from amqbroker.management.definitions.plan import RESERVED, Plan
+from amqbroker.management.definitions.reader import Reader
+from amqbroker.queues.arguments import (
+    CLASSIC,
+    CLASSIC_ARGUMENTS,
+    KNOWN_ARGUMENTS,
+    LIKENESS,
+    QUORUM,
+    QUORUM_ARGUMENTS,
+    check_queue_arguments,
+    queue_type,
+    reason_against,
+    refused_value,
+    same_value,
+)
+from amqbroker.queues.settings import Settings
+from amqbroker.spelling import did_you_mean
+
+QUEUE_TYPES: Final = (CLASSIC, QUORUM)
+LEADER_LOCATOR: Final = "x-queue-leader-locator"
+
+
+@final
+class Topology:
+    """The checks of these three sections."""
+
+    def __init__(self, plan: Plan) -> None:
+        self._plan = plan
+        self._broker = plan.broker
+        self._partitioned: list[tuple[str, Exchange]] = []
+        # How many queues come, by virtual host.
+        self._added: dict[str, int] = {}
+
+    def check_exchange(self, reader: Reader) -> None:
+        """An exchange."""
+        plan = self._plan
+        vhost, name, kind = plan.vhost_of(reader), reader.text("name", ""), reader.text("type")
+        durable, auto_delete = reader.flag("durable", True), reader.flag("auto_delete", False)
+        internal, arguments = reader.flag("internal", False), reader.field_table("arguments")
+        resource = exchange_resource(name, vhost)
+        if name in PREDECLARED_NAMES or self._is_reserved(reader, EXCHANGE, vhost, name):
+            return
+        if kind not in EXCHANGE_TYPES:
+            plan.left_out[(EXCHANGE, vhost, name)] = True
+            what = f"{resource} has the type '{kind}', which is not known"
+            plan.note(reader, f"{what}; left out, with its bindings")
+            return
+        if not isinstance(arguments.get("alternate-exchange", ""), str):
+            reader.wrong("arguments.alternate-exchange", "a text is needed")
+        try:
+            made = make_exchange(name, kind, durable, auto_delete, internal, arguments)
+            check_queue_arguments(resource, made.partition_arguments)
+            check_arguments(self._broker.others, resource, made.partition_arguments)
+        except AmqpError as error:
+            reader.wrong("arguments", error.plain)
+            return
+        planned = plan.vhost(vhost)
+        if planned is None:
+            return
+        there = planned.exchanges.setdefault(name, made)
+        if there is made:
+            plan.will(reader, partial(_add_exchange, self._broker, vhost, made))
+            if made.partitions:
+                self._partitioned.append((vhost, made))
+        elif _facts(there) != _facts(made):
+            plan.note(reader, f"{resource} is there already and differs; it stays as it is")
+            for difference in differences(_facts(there), _facts(made)):
+                plan.losses.add(resource, difference)
+
+    def _is_reserved(self, reader: Reader, kind: int, vhost: str, name: str) -> bool:
+        """Whether only a broker gives this name: whoever wants it makes it anew."""
+        if not name.startswith(RESERVED):
+            return False
+        self._plan.left_out[(kind, vhost, name)] = True
+        self._plan.note(reader, f"names that begin with {RESERVED} are the broker's own; left out")
+        return True
+
+    def check_queue(self, reader: Reader) -> None:
+        """A queue."""
+        plan = self._plan
+        vhost, name = plan.vhost_of(reader), reader.text("name")
+        durable, auto_delete = reader.flag("durable", True), reader.flag("auto_delete", False)
+        arguments = reader.field_table("arguments")
+        planned = plan.vhost(vhost)
+        if "type" in reader.item and "x-queue-type" not in arguments:
+            if reader.text("type") != CLASSIC:
+                arguments["x-queue-type"] = reader.text("type")
+        elif planned is not None:
+            add_queue_type(planned, arguments, durable, False, auto_delete)
+        resource = queue_resource(name, vhost)
+        if self._is_reserved(reader, QUEUE, vhost, name):
+            return
+        kind = queue_type(arguments)
+        if kind not in QUEUE_TYPES:
+            plan.left_out[(QUEUE, vhost, name)] = True
+            what = f"{resource} has the type '{kind}', which is not known"
+            plan.note(reader, f"{what}; left out, with its bindings")
+            plan.losses.add(resource, f"it is left out, as the type '{kind}' is not known")
+            return
+        self._check_arguments(reader, resource, durable, auto_delete, arguments)
+        earlier = self._earlier_arguments(reader)
+        if plan.is_from_rabbitmq and arguments.get("x-message-deduplication") is True:
+            plan.losses.add(resource, ids_stay_longer(arguments))
+        plan.queues[(vhost, name)] = kind
+        found = self._broker.vhosts.get(vhost)
+        there = None if found is None else found.queues.get(name)
+        if there is None:
+            self._added[vhost] = self._added.get(vhost, 0) + 1
+            settings = Settings(arguments, history=tuple(earlier))
+            made = partial(_add_queue, self._broker, vhost, name, durable, auto_delete, settings)
+            plan.will(reader, made)
+        elif (there.durable, there.auto_delete) != (durable, auto_delete) or not same_value(
+            there.arguments, arguments
+        ):
+            plan.note(reader, f"{resource} is there already and differs; it stays as it is")
+            old = {**there.arguments, "type": queue_type(there.arguments), "durable": there.durable}
+            for difference in differences(old, {**arguments, "type": kind, "durable": durable}):
+                plan.losses.add(resource, difference)
+
+    def _earlier_arguments(self, reader: Reader) -> list[Table]:
+        """The arguments with which applications may still declare a queue."""
+        earlier = reader.field_tables(EARLIER_ARGUMENTS)
+        for place, arguments in enumerate(earlier):
+            kind = arguments.get("x-queue-type", CLASSIC)
+            if kind not in QUEUE_TYPES:
+                reader.wrong(f"{EARLIER_ARGUMENTS}[{place}]", refused_value("x-queue-type", kind))
+        return earlier
+
+    def _check_arguments(
+        self, reader: Reader, resource: str, durable: bool, auto_delete: bool, arguments: Table
+    ) -> None:
+        kind = queue_type(arguments)
+        accepted = QUORUM_ARGUMENTS if kind == QUORUM else CLASSIC_ARGUMENTS
+        for key, value in arguments.items():
+            if reason_against(key, value, arguments):
+                reader.wrong("arguments", refused_value(key, value))
+            elif key == LEADER_LOCATOR and key not in accepted:
+                # RabbitMQ 4 knows it for classic queues, too.
+                self._plan.note(reader, f"argument {key} of {resource} is kept and has no effect")
+            elif key in KNOWN_ARGUMENTS and key not in accepted:
+                reader.wrong(f"arguments.{key}", f"not for queues of type {kind}")
+            elif key.startswith("x-") and key not in (PARTITION_OF, *KNOWN_ARGUMENTS):
+                hint = did_you_mean(key, KNOWN_ARGUMENTS, LIKENESS)
+                what = f"argument {key} of {resource} is kept and has no effect{hint}"
+                self._plan.note(reader, what)
+                if key.removeprefix("x-") in DECIDING:
+                    self._plan.losses.add(resource, f"{key} has no effect")
+        try:
+            check_arguments(self._broker.others, resource, arguments)
+        except AmqpError as error:
+            reader.wrong("arguments", error.plain)
+        if not isinstance(arguments.get("x-dead-letter-exchange", ""), str):
+            reader.wrong("arguments.x-dead-letter-exchange", "a text is needed")
+        if kind == QUORUM and (not durable or auto_delete):
+            reader.wrong("", "a quorum queue is durable and not auto_delete")
+
+    def check_binding(self, reader: Reader) -> None:
+        """A binding."""
+        plan = self._plan
+        vhost, source = plan.vhost_of(reader), reader.text("source", "")
+        name, key = reader.text("destination"), reader.text("routing_key", "")
+        kind = {"queue": QUEUE, "exchange": EXCHANGE}.get(reader.text("destination_type"))
+        arguments = reader.field_table("arguments")
+        planned = plan.vhost(vhost)
+        if kind is None:
+            reader.wrong("destination_type", "queue or exchange is needed")
+            return
+        if source == DEFAULT_EXCHANGE or planned is None:
+            return
+        exchange = planned.exchanges.get(source)
+        is_there = plan.has_queue(vhost, name) if kind == QUEUE else name in planned.exchanges
+        resource = queue_resource(name, vhost) if kind == QUEUE else exchange_resource(name, vhost)
+        if exchange is None and is_there and kind == QUEUE:
+            # RabbitMQ exports bindings of internal exchanges, but not those exchanges.
+            plan.losses.add(resource, f"there is no exchange '{source}' to send to it")
+        if (EXCHANGE, vhost, source) in plan.left_out or (kind, vhost, name) in plan.left_out:
+            return
+        if exchange is None or not is_there:
+            lacking = exchange_resource(source, vhost) if exchange is None else resource
+            plan.note(reader, f"there is no {lacking}; left out")
+            return
+        try:
+            exchange.check_binding(key, arguments)
+        except AmqpError as error:
+            reader.wrong("arguments", error.plain)
+        binding = Binding(Destination(kind, name), key, arguments)
+        plan.will(reader, partial(_bind, self._broker, vhost, source, binding))
+
+    def add_partitions(self) -> None:
+        """The queues of partitioned exchanges that the document does not name."""
+        for place, (vhost, exchange) in enumerate(self._partitioned):
+            names = partition_names(exchange)
+            lacking = [name for name in names if not self._plan.has_queue(vhost, name)]
+            if lacking:
+                self._added[vhost] = self._added.get(vhost, 0) + len(lacking)
+                step = partial(_make_partitions, self._broker, vhost, exchange.name)
+                self._plan.steps.append((f"partitions[{place}]", step))
+
+    def check_room(self, limited: dict[str, bool]) -> None:
+        """No more queues than a virtual host may have, but for those that get other limits."""
+        for name, count in self._added.items():
+            vhost = self._broker.vhosts.get(name)
+            if vhost is None or name in limited or vhost.max_queues == NO_LIMIT:
+                continue
+            if len(vhost.queues) + count > vhost.max_queues:
+                self._plan.problems.append(
+                    f"queues: adding {count} to virtual host '{name}', which has "
+                    f"{len(vhost.queues)}, would exceed its limit of {vhost.max_queues}"
+                )
+
+
+def _facts(exchange: Exchange) -> dict[str, object]:
+    """The properties of an exchange, without its name and bindings."""
+    return {
+        **exchange.arguments,
+        "type": exchange.type_name,
+        "durable": exchange.durable,
+        "auto_delete": exchange.auto_delete,
+        "internal": exchange.internal,
+    }
+
+
+def _add_exchange(broker: Broker, vhost: str, exchange: Exchange) -> int:
+    found = broker.vhosts[vhost]
+    if exchange.name in found.exchanges:
+        return 0
+    return max(found.add_exchange(exchange), delay_queues.make_shared(broker, found, exchange))
+
+
+def _make_partitions(broker: Broker, vhost: str, name: str) -> int:
+    found = broker.vhosts[vhost]
+    return make_partitions(broker, found, found.exchange(name))
+
+
+def _add_queue(
+    broker: Broker, vhost: str, name: str, durable: bool, auto_delete: bool, settings: Settings
+) -> int:
+    found = broker.vhosts[vhost]
+    if name in found.queues:
+        return 0
+    queue, position = broker.create_queue(found, name, durable, auto_delete, 0, settings.arguments)
+    if settings.history:
+        position = max(position, change_settings(broker, queue, settings))
+    return position
+
+
+def _bind(broker: Broker, vhost: str, source: str, binding: Binding) -> int:
+    found = broker.vhosts[vhost]
+    if binding.destination.kind == QUEUE:
+        found.queue(binding.destination.name)
+    else:
+        found.exchange(binding.destination.name)
+    return found.bind(found.exchange(source), binding)

@@ -1,0 +1,89 @@
+"""Reads messages that are not ready and whose bodies have left memory, without changing them.
+
+The caller asks for the pieces that lead to one message, reads them, and hands them in:
+
+    while (message := absent.find(line, index)) is None and (piece := absent.next_piece(...)):
+        absent.piece_read(... the bytes of the piece)
+
+The last piece is kept, so messages that are asked for in index order cost one pass over a segment.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.memory import SMALL_READ_BYTES
+from amqbroker.store.backlog import SegmentPiece
+from amqbroker.store.segments import SegmentReader
+
+if TYPE_CHECKING:
+    from amqbroker.message import Message
+    from amqbroker.queues.line import Line
+    from amqbroker.store.segment import Segment
+
+
+@final
+class EvictedMessages:
+    """One reader's position in the segments of a queue. `problems` lists the damage it found."""
+
+    def __init__(self) -> None:
+        self.problems: list[str] = []
+        self._segment: Segment | None = None
+        # The index that is searched for, and whether the search has failed.
+        self._index: i64 = -1
+        self._has_failed = False
+        # The next piece, and the last index before it.
+        self._offset: i64 = 0
+        self._length: i64 = SMALL_READ_BYTES
+        self._last: i64 = -1
+        self._messages: dict[int, Message] = {}
+
+    def find(self, line: Line, index: i64) -> Message | None:
+        """Return a message if the last piece had it."""
+        segment = self._segment
+        if segment is None or segment.queue_id != line.id:
+            return None
+        return self._messages.get(index)
+
+    def next_piece(self, line: Line, index: i64) -> SegmentPiece | None:
+        """Return the next piece on the way to a message; None if the message is gone or cannot be
+        read."""
+        segment = None if line.backlog is None else line.backlog.copy_of(index)
+        if segment is None:
+            return None
+        if segment is self._segment and index == self._index and self._has_failed:
+            return None
+        start = segment.offset_of(index)
+        if segment is not self._segment or self._last >= index or self._offset < start:
+            self._segment = segment
+            self._offset = start
+            self._length = SMALL_READ_BYTES
+            self._last = -1
+            self._messages = {}
+        self._index = index
+        self._has_failed = False
+        length = min(self._length, segment.offset - self._offset)
+        if length <= 0:
+            return None
+        length = line.memory.outbox.read_length(segment.name, self._offset, length)
+        return SegmentPiece(segment.name, self._offset, length, 0)
+
+    def piece_read(self, data: bytes) -> None:
+        """Take the messages out of the piece that was asked for."""
+        segment = self._segment
+        assert segment is not None
+        reader = SegmentReader(data, self._offset, segment.offset, segment.crc)
+        self._messages = {}
+        while reader.next_block():
+            while (message := reader.next_record()) is not None:
+                self._messages[reader.index] = message
+                self._last = reader.index
+        self.problems += [f"{segment.name}, offset {at}: {what}" for at, what in reader.problems]
+        needs_more = reader.wanted > self._length and len(data) > 0
+        is_stuck = reader.offset == self._offset and not needs_more
+        is_passed = self._last >= self._index and self._index not in self._messages
+        self._has_failed = is_stuck or is_passed
+        self._offset = reader.offset
+        self._length = max(reader.wanted, SMALL_READ_BYTES)

@@ -1,0 +1,47 @@
+"""Tells a channel the fate of publishes to nodes that are in trouble."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, final
+
+from mypy_extensions import i64
+
+from amqbroker.core.cluster_api import Publisher
+from amqbroker.errors import precondition_failed
+
+if TYPE_CHECKING:
+    from amqbroker.sessions.channel import Channel
+
+
+@final
+class ChannelPublisher(Publisher):
+    """The publisher of one channel. Once the channel is closed, nobody waits for answers."""
+
+    __slots__ = ("_channel",)
+
+    def __init__(self, channel: Channel) -> None:
+        super().__init__(channel.client.id)
+        self._channel = channel
+
+    def waits(self, sequence: i64) -> None:
+        """Let this publish wait for an answer of its own."""
+        if self._channel.confirms is not None:
+            self._channel.confirms.hold(sequence)
+
+    def taken(self, sequence: i64) -> None:
+        """Confirm a publish that waited."""
+        if self._channel.confirms is not None:
+            self._channel.confirms.release(sequence)
+            self._channel.confirms_changed()
+
+    def refused(self, sequence: i64) -> None:
+        """Nack this publish. A transaction that is being committed fails."""
+        channel = self._channel
+        if sequence != 0:
+            if channel.confirms is not None:
+                channel.confirms.refuse(sequence)
+                channel.confirms_changed()
+        elif channel.committing and channel.client.channels.get(int(channel.number)) is channel:
+            channel.client.close_channel(channel, precondition_failed("partial tx completion"))
+        elif channel.transaction is not None and channel.transaction.has_begun:
+            channel.transaction.refused = True

@@ -1,0 +1,1 @@
+"""Transfers of messages without an AMQP client: moves between queues, and leases."""

@@ -1,0 +1,135 @@
+"""Messages for programs without an AMQP connection, by the control socket."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from amqbroker.admin.commands.leases import COUNT_MAX
+from amqbroker.cli.client import ControlClient
+from amqbroker.testing import cluster
+from tests.admin.commands.test_queues import PERSISTENT, ask, error_of, publish, rows
+from tests.server.process import BrokerProcess, broker_process
+
+QUEUE = {"vhost": "/", "name": "q"}
+
+
+@pytest.fixture
+def process(tmp_path: Path) -> Iterator[BrokerProcess]:
+    with broker_process(tmp_path / "data", memory={"queue_bytes_max": "1MiB"}) as made:
+        made.channel().declare_queue("q", durable=True)
+        yield made
+
+
+def lease(process: BrokerProcess, **more: object) -> list[list[object]]:
+    """Messages, each with its token at its end."""
+    return rows(process, "lease_messages", **QUEUE, **{"return_after_s": 60, **more})
+
+
+def settle(process: BrokerProcess, outcome: str, *tokens: object) -> object:
+    """How many were settled, and which were not out."""
+    return ask(process, "settle_messages", **QUEUE, tokens=list(tokens), outcome=outcome)["result"]
+
+
+def test_messages_are_settled_by_their_tokens(process: BrokerProcess) -> None:
+    for body in (b"1", b"2", b"3"):
+        publish(process, "q", body)
+    first, second, third = (row[-1] for row in lease(process, count=5))
+    assert lease(process) == []
+    assert settle(process, "ack", first, "nonsense") == {"settled": 1, "unknown": ["nonsense"]}
+    assert settle(process, "requeue", second, first) == {"settled": 1, "unknown": [first]}
+    ((*_, body, again),) = lease(process)
+    assert (body, again == second) == ("2", False)
+    # The name of a lease stands for all of its messages.
+    assert settle(process, "ack", str(third).partition(".")[0]) == {"settled": 1, "unknown": []}
+    assert rows(process, "list_queues", columns=["messages"]) == [[1]]
+
+
+def test_a_token_holds_for_its_queue_only(process: BrokerProcess) -> None:
+    process.channel().declare_queue("other")
+    publish(process, "q", b"1")
+    ((*_, token),) = lease(process)
+    elsewhere = {"vhost": "/", "name": "other", "tokens": [token], "outcome": "ack"}
+    assert ask(process, "settle_messages", **elsewhere)["result"] == {
+        "settled": 0,
+        "unknown": [token],
+    }
+    assert settle(process, "ack", token) == {"settled": 1, "unknown": []}
+
+
+def test_messages_on_disk_come_to_who_does_not_wait(process: BrokerProcess) -> None:
+    ch = process.channel()
+    ch.confirm()
+    for number in range(3000):
+        ch.publish(f"{number:06d}".encode() + bytes(2000), key="q", properties=PERSISTENT)
+    ch.expect_confirms(3000)
+    found = 0
+    while taken := lease(process, count=COUNT_MAX, body_bytes_max=6):
+        assert [row[-2] for row in taken] == [f"{found + n:06d}" for n in range(len(taken))]
+        found += len(taken)
+        settle(process, "ack", str(taken[0][-1]).partition(".")[0])
+    assert found == 3000
+
+
+@pytest.mark.parametrize(
+    ("wrong", "text"),
+    [
+        ({"count": 0}, "count is a number from 1 to 1,000, not 0"),
+        ({"wait_s": -1}, "wait_s is a number from 0 to 300, not -1"),
+        ({"return_after_s": 0}, "return_after_s is a number from 1 to 86,400, not 0"),
+        (
+            {"lease": "a.b"},
+            "a lease has a new name without dots, of at most 64 characters",
+        ),
+    ],
+)
+def test_what_cannot_be_is_said(
+    process: BrokerProcess, wrong: dict[str, object], text: str
+) -> None:
+    answer = ask(process, "lease_messages", **QUEUE, **{"return_after_s": 60, **wrong})
+    assert error_of(answer) == ("bad-argument", text)
+
+
+def test_outcomes_and_queues_that_are_not_there(process: BrokerProcess) -> None:
+    answer = ask(process, "settle_messages", **QUEUE, tokens=["a"], outcome="eat")
+    assert error_of(answer) == ("bad-argument", "outcome is one of ack, requeue, reject")
+    answer = ask(process, "settle_messages", **QUEUE, tokens=[], outcome="ack")
+    assert error_of(answer)[0] == "bad-argument"
+    answer = ask(process, "lease_messages", vhost="/", name="none", return_after_s=1, wait_s=300)
+    assert error_of(answer) == ("not-found", "there is no queue 'none' in vhost '/'")
+
+
+def test_any_node_of_a_cluster_lends_and_settles() -> None:
+    with cluster(nodes=2) as nodes:
+        folders = [Path(str(settings["data_dir"])) for settings in nodes._settings]
+
+        def run(node: int, command: str, **more: object) -> list[list[object]]:
+            found: list[list[object]] = []
+            with ControlClient(folders[node], 15) as client:
+                answer = client.ask(command, {**QUEUE, **more}, found.extend)
+            return found or [[answer.get("result", answer.get("error"))]]
+
+        run(0, "declare_queue")
+        for node in (0, 1):
+            message = {"exchange": "", "routing_key": "q", "body_base64": ""}
+            with ControlClient(folders[node], 15) as client:
+                client.ask("publish", {"vhost": "/", **message, "confirm": True})
+            ((*_, token),) = run(node, "lease_messages", return_after_s=60, wait_s=9)
+            settled = run(1 - node, "settle_messages", tokens=[token], outcome="ack")
+            assert settled == [[{"settled": 1, "unknown": []}]]
+            # Whoever waits for a queue of another node can be sent away.
+            with ThreadPoolExecutor() as pool:
+                name = f"wait {node}"
+                waits = pool.submit(
+                    run, node, "lease_messages", return_after_s=60, wait_s=300, lease=name
+                )
+                while run(node, "settle_messages", tokens=[name], outcome="requeue") != [
+                    [{"settled": 1, "unknown": []}]
+                ]:
+                    assert not waits.done()
+                ((nothing,),) = waits.result()
+                assert isinstance(nothing, dict)
+                assert nothing["rows"] == 0

@@ -1,0 +1,83 @@
+"""A broker that lets no client in."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import pika
+import pytest
+
+from amqbroker.cli.client import ControlClient
+from tests.server.certificates import LOOPS, Authority, Running, running
+
+
+@pytest.fixture(params=LOOPS)
+def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Running]:
+    """One that has its data in the folder `data`."""
+    settings = {} if request.param == "uvloop" else {"data_dir": str(tmp_path / "data")}
+    tls = Authority(tmp_path).tls()
+    with running(request.param, tmp_path, tls=tls, **settings) as started:
+        yield started
+
+
+@pytest.fixture
+def control(broker: Running, tmp_path: Path) -> Iterator[ControlClient]:
+    """Its control socket."""
+    with ControlClient(tmp_path / "data", 10) as client:
+        yield client
+
+
+def is_open(port: int) -> bool:
+    try:
+        socket.create_connection(("127.0.0.1", port), timeout=30).close()
+    except ConnectionRefusedError:
+        return False
+    return True
+
+
+def connected(broker: Running) -> pika.BlockingConnection:
+    return pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", broker.port))
+
+
+def test_nobody_stays_while_a_broker_is_drained(broker: Running, control: ControlClient) -> None:
+    ports = (broker.port, broker.tls_port)
+    client = connected(broker)
+    listening = control.ask("status", {})["result"]["listeners"]
+    assert control.ask("drain", {})["result"] == {"connections": 1}
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker) as closed:
+        client.process_data_events(5)
+    assert closed.value.reply_text == "CONNECTION_FORCED - Node was put into maintenance mode"
+    assert [is_open(port) for port in ports] == [False, False]
+    status = control.ask("status", {})["result"]
+    assert (status["under_maintenance"], status["listeners"]) == (True, listening)
+    assert control.ask("drain", {})["result"] == {"connections": 0}
+    for _ in range(2):
+        assert control.ask("revive", {})["result"] == {}
+    assert [is_open(port) for port in ports] == [True, True]
+    assert not control.ask("status", {})["result"]["under_maintenance"]
+    connected(broker).close()
+
+
+def test_a_port_that_was_taken_meanwhile_is_named(broker: Running, control: ControlClient) -> None:
+    control.ask("drain", {})
+    with socket.create_server(("127.0.0.1", broker.port)):
+        error = control.ask("revive", {})["error"]
+        assert error["code"] == "failed"
+        assert error["text"].startswith(f"cannot listen on 127.0.0.1:{broker.port}: ")
+        assert control.ask("status", {})["result"]["under_maintenance"]
+    assert control.ask("revive", {})["result"] == {}
+    assert is_open(broker.port)
+
+
+def test_listeners_are_suspended_alone(broker: Running, control: ControlClient) -> None:
+    with connected(broker) as client:
+        for _ in range(2):
+            assert control.ask("suspend_listeners", {})["result"] == {}
+        assert not is_open(broker.port)
+        client.channel().queue_declare("still here")
+        assert not control.ask("status", {})["result"]["under_maintenance"]
+        for _ in range(2):
+            assert control.ask("resume_listeners", {})["result"] == {}
+        assert is_open(broker.port)

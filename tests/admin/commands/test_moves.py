@@ -1,0 +1,140 @@
+"""Moves of messages at an administrator's word, in a broker process."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from pamqp.commands import Basic
+
+from tests.admin.commands.test_queues import ask, error_of, rows
+from tests.semantics.peer import Channel
+from tests.server.process import BrokerProcess, broker_process, wait_until
+
+DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+SOURCE = {"vhost": "/", "name": "dead"}
+EXPIRED = Basic.Properties(delivery_mode=2, expiration="0")
+FULL = {"x-max-length": 1, "x-overflow": "reject-publish"}
+
+
+@pytest.fixture
+def process(tmp_path: Path) -> Iterator[BrokerProcess]:
+    with broker_process(tmp_path / "data", memory={"queue_bytes_max": "1MiB"}) as made:
+        yield made
+
+
+def fill_with_dead(ch: Channel, count: int, size: int = 1) -> list[bytes]:
+    """Messages that died in `work`."""
+    bodies = [b"%d" % number + b"." * size for number in range(count)]
+    ch.declare_queue("work", durable=True, arguments=DEAD)
+    ch.declare_queue("dead", durable=True)
+    for body in bodies:
+        ch.publish(body, key="work", properties=EXPIRED)
+    wait_until(lambda: ready(ch, "dead") == count, "all messages are dead")
+    return bodies
+
+
+def ready(ch: Channel, queue: str) -> int:
+    return ch.declare_queue(queue, passive=True).message_count or 0
+
+
+def take_all(ch: Channel, queue: str) -> list[bytes]:
+    """The messages of a queue, which are then gone."""
+    count = ready(ch, queue)
+    ch.consume(queue, queue, no_ack=True)
+    return [ch.expect_delivery(tag=queue).body for _ in range(count)]
+
+
+def move(process: BrokerProcess, **arguments: object) -> object:
+    return ask(process, "move_messages", **SOURCE, **{"destination": "", **arguments})["result"]
+
+
+def states(process: BrokerProcess) -> list[object]:
+    return [(row[1], row[3]) for row in rows(process, "list_moves")]
+
+
+def test_dead_letters_return_also_from_disk(process: BrokerProcess) -> None:
+    ch = process.channel()
+    bodies = fill_with_dead(ch, 3000, 1000)
+    assert move(process, count=10) == {"messages": 10, "skipped": 0, "dropped": 0, "warning": ""}
+    assert move(process) == {"messages": 2990, "skipped": 0, "dropped": 0, "warning": ""}
+    assert take_all(ch, "work") == bodies
+    assert rows(process, "list_moves") == [["/", "dead", "", "done", 2990, 0, 0, 0, ""]]
+
+
+def test_a_move_in_the_background_keeps_its_rate_and_is_cancelled(process: BrokerProcess) -> None:
+    ch = process.channel()
+    fill_with_dead(ch, 100)
+    assert move(process, rate=20, wait=False)["messages"] == 0
+    refusal = error_of(ask(process, "move_messages", **SOURCE, destination=""))
+    assert refusal[0] == "refused"
+    assert "already" in str(refusal[1])
+    wait_until(lambda: rows(process, "list_moves")[0][4] >= 4, "some messages are moved")  # type: ignore[operator]
+    result = ask(process, "cancel_move", **SOURCE)["result"]
+    assert isinstance(result, dict)
+    moved = result["messages"]
+    assert 4 <= moved < 50
+    assert states(process) == [("dead", "cancelled")]
+    assert error_of(ask(process, "cancel_move", **SOURCE))[0] == "not-found"
+    assert ready(ch, "dead") == 100 - moved  # type: ignore[operator]
+
+
+def test_a_move_waits_for_room(process: BrokerProcess) -> None:
+    ch = process.channel()
+    fill_with_dead(ch, 3)
+    ch.declare_queue("full", arguments=FULL)
+    refusal = error_of(ask(process, "move_messages", **SOURCE, destination="full"))
+    assert refusal == ("refused", "a queue is full and rejects the message (moved until then: 1)")
+    move(process, destination="full", wait=False)
+    wait_until(lambda: states(process) == [("dead", "waiting")], "the move waits")
+    assert "full" in str(rows(process, "list_moves")[0][8])
+    ch.purge("full")
+    wait_until(lambda: rows(process, "list_moves")[0][4] == 1, "one more is moved")
+    ask(process, "cancel_move", **SOURCE)
+    assert len(ch.get_bodies("dead")) == 1
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "why"),
+    [
+        ({"destination": "dead"}, "bad-argument", "in this queue already"),
+        ({"destination": "nowhere"}, "not-found", "no queue 'nowhere'"),
+        ({"rate": -1}, "bad-argument", "rate is a number from 0 on"),
+        ({"where": {"key": "x"}}, "bad-argument", "cannot be selected by 'key'"),
+        ({"where": {"headers": {"a": 2**70}}}, "bad-argument", "no 64-bit number"),
+        ({"user": "nobody"}, "no-such-user", "nobody"),
+    ],
+)
+def test_moves_that_cannot_be(
+    process: BrokerProcess, arguments: dict[str, object], code: str, why: str
+) -> None:
+    process.channel().declare_queue("dead")
+    given = {**SOURCE, "destination": "", **arguments}
+    refusal = error_of(ask(process, "move_messages", **given))
+    assert refusal[0] == code
+    assert why in str(refusal[1])
+
+
+def test_a_broker_that_is_killed_has_each_message_in_one_of_the_queues(tmp_path: Path) -> None:
+    with broker_process(tmp_path) as process:
+        bodies = fill_with_dead(process.channel(), 5_000)
+        move(process, wait=False)
+        wait_until(lambda: rows(process, "list_moves")[0][4] >= 500, "some are moved")  # type: ignore[operator]
+        process.stop(signal.SIGKILL)
+    with broker_process(tmp_path) as process:
+        ch = process.channel()
+        left, back = take_all(ch, "dead"), take_all(ch, "work")
+        assert {*left, *back} == set(bodies)
+        assert len(back) >= 500
+        # One batch may be in both.
+        assert len(left) + len(back) <= 5_100
+
+
+def test_a_stop_does_not_wait_for_a_slow_move(process: BrokerProcess) -> None:
+    fill_with_dead(process.channel(), 10)
+    move(process, rate=1, wait=False)
+    process.drop_clients()
+    assert process.stop() == 0
+    assert not process.find_log("Error|error|never awaited")

@@ -1,0 +1,59 @@
+"""Figures are kept at moments that are five seconds apart."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from amqbroker.admin.commands import statistics
+from amqbroker.admin.commands.node import NodeCommands
+from amqbroker.traffic import SAMPLE_S
+from tests.core.house import House, core
+
+START_S = 1_800_000_002.5
+MOMENTS = 12
+
+
+class Clock:
+    """The time of day. Its timers are a millisecond early."""
+
+    def __init__(self):
+        self.now = START_S
+        self.sleeps = 0
+
+    def time(self):
+        return self.now
+
+    async def sleep(self, seconds):
+        self.now += max(0.0, seconds - 0.001)
+        self.sleeps += 1
+        if self.sleeps == MOMENTS:
+            raise asyncio.CancelledError
+
+
+class Runner:
+    """All that the statistics know of a runner."""
+
+    def __init__(self, node):
+        self.node = node
+
+
+def test_no_moment_comes_twice(monkeypatch):
+    house, clock, moments = House(), Clock(), []
+    broker = core(house.node)
+    broker.turn.clock = clock.time
+    monkeypatch.setattr(statistics, "time", clock)
+    monkeypatch.setattr(statistics.anyio, "sleep", clock.sleep)
+    kept = statistics.Sampling
+
+    def sampling(broker):
+        found = kept(broker)
+        moments.append((int(broker.turn.moment), clock.now // SAMPLE_S))
+        return found
+
+    monkeypatch.setattr(statistics, "Sampling", sampling)
+    admin = NodeCommands(house.node, None, Path("data"), None, None)
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(statistics.Statistics(Runner(house.node), admin).run())
+    assert len(moments) == MOMENTS
+    assert all(moment == wall for moment, wall in moments)

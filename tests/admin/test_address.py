@@ -1,0 +1,22 @@
+"""The address of the control socket, for folders with short and long paths."""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+
+from amqbroker.admin.address import socket_address
+
+
+def test_a_short_path_is_the_address(tmp_path: Path) -> None:
+    with socket_address(Path("/srv/a")) as address:
+        assert address == "/srv/a/control.sock"
+
+
+def test_a_long_path_has_a_short_address(tmp_path: Path) -> None:
+    folder = tmp_path / ("long" * 30)
+    folder.mkdir()
+    with socket.socket(socket.AF_UNIX) as listening, socket_address(folder) as address:
+        assert len(address) < 107
+        listening.bind(address)
+    assert [file.name for file in folder.iterdir()] == ["control.sock"]

@@ -1,0 +1,145 @@
+"""Administrators publish and move messages to a node that dies: what they are told is true."""
+
+from base64 import b64encode
+
+import pytest
+
+from amqbroker.admin.control import CommandError
+from amqbroker.management.errors import ManagementError
+from amqbroker.management.lookup import find_vhost
+from amqbroker.management.session import Session
+from tests.cluster.test_sessions import broker, channel
+from tests.cluster.test_trouble import cluster, confirming, publish
+from tests.sim.administrators import commands_of
+
+__all__ = ["cluster"]
+
+
+class Command:
+    """A command of the control socket, turn by turn."""
+
+    def __init__(self, cluster, node, command, **arguments):
+        known = commands_of(cluster.nodes[node])[1]
+        self.running = known.run_here(command, {"vhost": "/", **arguments})
+        self.cluster, self.result, self.error = cluster, None, ""
+        self.go_on()
+
+    def go_on(self):
+        try:
+            self.running.send(None)
+        except StopIteration as end:
+            self.result = end.value
+        except CommandError as error:
+            self.error = error.text
+
+    def end(self, seconds=20.0):
+        """What it says within this time; None for nothing."""
+        for _ in range(int(seconds / 0.5)):
+            if self.result is not None or self.error:
+                break
+            self.cluster.advance(0.5)
+            self.go_on()
+        return self.error or self.result
+
+
+def ctl_publish(cluster, node, key, body=b"m"):
+    return Command(
+        cluster,
+        node,
+        "publish",
+        exchange="",
+        routing_key=key,
+        body_base64=b64encode(body).decode(),
+        properties={"delivery_mode": 2},
+        confirm=True,
+    )
+
+
+def test_what_an_administrator_published_to_a_node_that_dies(cluster):
+    cluster.late = {("a", "b")}
+    command = ctl_publish(cluster, "a", "out", b"1")
+    cluster.run()
+    cluster.nodes["b"].stop()
+    cluster.late = set()
+    cluster.advance(10.0)
+    cluster.nodes["b"].start()
+    said, left = command.end(), channel(cluster, "c").get_bodies("out")
+    assert "did not take the message" in said
+    assert left == []
+
+
+def test_messages_are_moved_to_a_node_that_dies(cluster):
+    ch = confirming(cluster)
+    bodies = [b"%d" % number for number in range(5)]
+    for body in bodies:
+        publish(ch, "in", body)
+    ch.expect_confirms(5)
+    cluster.late = {("a", "b")}
+    command = Command(cluster, "a", "move_messages", name="in", destination="out")
+    cluster.run()
+    cluster.nodes["b"].stop()
+    cluster.late = set()
+    cluster.advance(10.0)
+    cluster.nodes["b"].start()
+    said = command.end()
+    cluster.advance(1.0)
+    left = (ch.get_bodies("in"), ch.get_bodies("out"))
+    assert "did not take the message" in said
+    assert left == (bodies, [])
+
+
+def test_messages_are_moved_to_a_node_that_stands_still_for_a_while(cluster):
+    ch = confirming(cluster)
+    publish(ch, "in", b"1")
+    ch.expect_confirms(1)
+    cluster.hung = {"b"}
+    command = Command(cluster, "a", "move_messages", name="in", destination="out")
+    assert command.end(1.5) is None
+    cluster.wake()
+    assert command.end() == {"messages": 1, "skipped": 0, "dropped": 0, "warning": ""}
+    assert (ch.get_bodies("in"), ch.get_bodies("out")) == ([], [b"1"])
+
+
+def test_messages_stay_if_the_queue_that_they_are_moved_to_is_deleted(cluster):
+    ch = confirming(cluster)
+    for _ in range(150):
+        publish(ch, "in")
+    ch.expect_confirms(150)
+    command = Command(cluster, "a", "move_messages", name="in", destination="out")
+    ch.delete_queue("out")
+    assert command.end() == "queue 'out' is deleted (moved until then: 100)"
+    assert len(ch.get_bodies("in")) == 50
+
+
+def test_dead_letters_return_to_queues_of_other_nodes(cluster):
+    ch = confirming(cluster)
+    dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "in"}
+    for node, kind in (("b", "classic"), ("c", "quorum")):
+        own = channel(cluster, node)
+        own.declare_queue(kind, durable=True, arguments={"x-queue-type": kind, **dead})
+        cluster.advance(1.0)
+        for number in range(3):
+            publish(own, kind, b"%s %d" % (kind.encode(), number))
+            own.reject(own.must_get(kind).tag, requeue=False)
+    cluster.advance(1.0)
+    command = Command(cluster, "a", "move_messages", name="in", destination="")
+    assert command.end() == {"messages": 6, "skipped": 0, "dropped": 0, "warning": ""}
+    assert ch.get_bodies("classic") == [b"classic 0", b"classic 1", b"classic 2"]
+    assert ch.get_bodies("quorum") == [b"quorum 0", b"quorum 1", b"quorum 2"]
+
+
+def test_an_administrators_publish_to_a_full_queue_of_another_node(cluster):
+    arguments = {"x-max-length": 1, "x-overflow": "reject-publish"}
+    ch = channel(cluster, "b")
+    ch.declare_queue("full", durable=True, arguments=arguments)
+    assert ctl_publish(cluster, "a", "full", b"1").end() == {"routed": True, "confirmed": True}
+    assert "or it is full" in ctl_publish(cluster, "a", "full", b"2").end()
+    assert ch.get_bodies("full") == [b"1"]
+
+
+def test_a_queue_that_got_another_leader_is_said_to_have_one(cluster):
+    node = broker(cluster, "c")
+    session = Session(node, find_vhost(node, "/"))
+    with pytest.raises(ManagementError, match="another node has the messages of queue 'in' now"):
+        session.get("in")
+    session.close(ack=False)

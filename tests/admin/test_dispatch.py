@@ -1,0 +1,380 @@
+"""Commands go to the node that has what they are about, and come back as one answer."""
+
+import asyncio
+import json
+import time
+
+import pytest
+
+from amqbroker.admin.control import (
+    SLICE_S,
+    TEXTS,
+    Arguments,
+    CommandError,
+    Commands,
+    Parameter,
+    Rows,
+)
+from amqbroker.admin.dispatch import (
+    TAKES_PARTS,
+    UNDER_WAY_BYTES_MAX,
+    CommandDispatcher,
+    divided,
+    without_newest,
+)
+from amqbroker.cluster.links import protocol
+from amqbroker.cluster.links.packing import Packer, Unpacker
+
+
+class OtherNodes:
+    """Two nodes that hand each other what they call, a turn later."""
+
+    def __init__(self, home):
+        self.home = home
+        self.life = 1
+        self.other = None
+        self.controls = False
+        self.is_there = True
+        self.bytes_under_way = 0
+        self._calls = []
+        self.nodes = self
+
+    def is_controller(self):
+        return self.controls
+
+    def controller(self):
+        return self.other.home if self.other.controls else ""
+
+    def name_of(self, node):
+        return f"node-{node}"
+
+    def linked_nodes(self):
+        return [self.other.home]
+
+    def call(self, node, kind, body):
+        if self.is_there:
+            self.other._calls.append(Call(self.home, kind, body))
+        return self.is_there
+
+    def under_way(self, node):
+        return self.bytes_under_way
+
+    def member_named(self, name, *, is_running):
+        return {"node-a": "a", "node-b": "b", "node-c": "c"}.get(name, "")
+
+    def is_up(self, node):
+        return node in "ab"
+
+    def take_calls(self):
+        calls, self._calls = self._calls, []
+        return calls
+
+
+class Call:
+    def __init__(self, node, kind, body):
+        self.node, self.kind, self.body = node, kind, body
+
+
+class Runner:
+    """Turns end by themselves."""
+
+    def __init__(self):
+        self.loop = asyncio.get_running_loop()
+        self.everywhere = []
+
+    def end_turn(self):
+        for each in self.everywhere:
+            self.loop.call_soon(each.flush)
+
+    async def wait_turn(self):
+        await asyncio.sleep(0)
+
+
+def slow_rows(count, made):
+    """Rows that each take a quarter of a slice. They say that they were made."""
+    for number in range(count):
+        end = time.monotonic() + SLICE_S / 4
+        while time.monotonic() < end:
+            pass
+        made.append(number)
+        yield [number, "x" * 100]
+
+
+async def ask(others, runner, name, *further):
+    """What a node gets that asks for a command: each answer as a document, and whether more follow.
+    With no further number it asks as one that takes whole answers only."""
+    answers = []
+    others.call = lambda _node, kind, body: answers.append((kind, Unpacker(body)))
+    packer = Packer()
+    packer.number(7)
+    packer.text(name)
+    packer.blob(b"{}")
+    for number in further:
+        packer.number(number)
+    others._calls.append(Call("x", protocol.CALL, packer.take()))
+    runner.end_turn()
+    found = []
+    while not found or found[-1][1]:
+        await asyncio.sleep(0)
+        for kind, answer in answers[len(found) :]:
+            assert (kind, answer.number()) == (protocol.ANSWER, 7)
+            found.append((json.loads(answer.blob()), answer.has_more()))
+    return found
+
+
+def pair():
+    """Two nodes with the same commands; the second one is the controller."""
+    runner, first, second = Runner(), OtherNodes("a"), OtherNodes("b")
+    first.other, second.other, second.controls = second, first, True
+    done = []
+
+    def commands(name):
+        found = Commands()
+
+        async def add_user(arguments):
+            if arguments.text("name") == "bad":
+                raise CommandError("refused", "no")
+            done.append((name, arguments.text("name")))
+            return {}
+
+        async def list_connections(_arguments):
+            return Rows(["pid"], iter([[name]]))
+
+        async def close_all_connections(_arguments):
+            return {"connections": 2}
+
+        async def status(_arguments):
+            return {"node": name}
+
+        async def list_consumers(_arguments):
+            return Rows(["number", "text"], slow_rows(40 if name == "b" else 9, done))
+
+        async def list_channels(_arguments):
+            def rows():
+                yield from slow_rows(9, [])
+                raise CommandError("failed", "the rest cannot be had")
+
+            return Rows(["number", "text"], rows())
+
+        async def declare_queue(arguments):
+            done.append((name, dict(arguments)))
+            return {}
+
+        found.add("add_user", add_user, Parameter("name"))
+        found.add("declare_queue", declare_queue, Parameter("name"), Parameter("node", default=""))
+        found.add("list_connections", list_connections)
+        found.add("close_all_connections", close_all_connections)
+        found.add("status", status)
+        found.add("stop_app", status)
+        found.add("list_consumers", list_consumers, Parameter("columns", TEXTS, []))
+        found.add("list_channels", list_channels)
+        return found
+
+    own, others = commands("a"), commands("b")
+    runner.everywhere = [
+        CommandDispatcher(runner, own, first),
+        CommandDispatcher(runner, others, second),
+    ]
+    return own, done, first, runner
+
+
+def test_what_changes_definitions_goes_to_the_controller():
+    async def test():
+        commands, done, _, _ = pair()
+        assert await commands.run("add_user", {"name": "ann"}) == {}
+        assert done == [("b", "ann")]
+        with pytest.raises(CommandError, match="no"):
+            await commands.run("add_user", {"name": "bad"})
+
+    asyncio.run(test())
+
+
+def test_what_each_node_has_is_put_together():
+    async def test():
+        commands, _, _, _ = pair()
+        rows = await commands.run("list_connections", {})
+        assert (rows.columns, list(rows.rows)) == (["pid"], [["a"], ["b"]])
+        assert await commands.run("close_all_connections", {}) == {"connections": 4}
+        assert await commands.run("status", {}) == {"node": "a"}
+
+    asyncio.run(test())
+
+
+def test_what_is_about_one_node_goes_to_the_one_that_is_named():
+    async def test():
+        commands, done, _, _ = pair()
+        for name, there in (("node-b", "b"), ("node-a", "a"), ("rabbit@localhost", "a")):
+            assert await commands.run("status", {}, name) == {"node": there}
+        assert await commands.run("add_user", {"name": "ann"}, "node-a") == {}
+        assert done == [("b", "ann")]
+        with pytest.raises(CommandError, match="stop_app works on the machine of its node"):
+            await commands.run("stop_app", {}, "node-b")
+
+    asyncio.run(test())
+
+
+def test_who_asked_a_node_that_goes_away_hears_so():
+    async def test():
+        commands, _, others, runner = pair()
+        others.other.call = lambda *_: True
+        asked = asyncio.ensure_future(commands.run("add_user", {"name": "ann"}))
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        others._calls.append(Call("b", protocol.LOST, b""))
+        runner.end_turn()
+        with pytest.raises(CommandError, match="node node-b went away"):
+            await asked
+        others.is_there = False
+        with pytest.raises(CommandError, match="node node-b is not there"):
+            await commands.run("add_user", {"name": "ann"})
+
+    asyncio.run(test())
+
+
+def test_a_long_list_for_another_node_lets_the_loop_go_on():
+    async def test():
+        commands, done, _, _ = pair()
+        asked = [asyncio.ensure_future(commands.run("list_consumers", {})) for _ in range(3)]
+        most = before = 0
+        while not all(each.done() for each in asked):
+            await asyncio.sleep(0)
+            most, before = max(most, len(done) - before), len(done)
+        # However many ask, each round of the loop makes one slice.
+        assert most <= 4
+        for each in asked:
+            assert [row[0] for row in each.result().rows] == [*range(9), *range(40)]
+
+    asyncio.run(test())
+
+
+def test_no_rows_are_made_while_much_is_on_the_way_to_the_node_that_wants_them():
+    async def test():
+        commands, done, others, _ = pair()
+        others.other.bytes_under_way = UNDER_WAY_BYTES_MAX + 1
+        asked = asyncio.ensure_future(commands.run("list_consumers", {}))
+        for _ in range(100):
+            await asyncio.sleep(0)
+        assert 0 < len(done) <= 4
+        others.other.bytes_under_way = UNDER_WAY_BYTES_MAX
+        assert len(list((await asked).rows)) == 49
+
+    asyncio.run(test())
+
+
+def test_a_list_that_fails_half_way_ends_with_the_error():
+    async def test():
+        _, _, others, runner = pair()
+        *parts, last = await ask(others, runner, "list_channels", TAKES_PARTS)
+        assert all(more for _, more in parts)
+        numbers = [row[0] for rows, _ in parts for row in rows]
+        assert numbers == list(range(len(numbers)))
+        text = "the rest cannot be had"
+        assert last == ({"error": ["failed", text], "plain": text}, False)
+
+    asyncio.run(test())
+
+
+def test_a_node_that_takes_whole_answers_only_gets_one():
+    async def test():
+        _, _, others, runner = pair()
+        ((answer, more),) = await ask(others, runner, "list_consumers")
+        assert not more
+        assert answer["columns"] == ["number", "text"]
+        assert [row[0] for row in answer["rows"]] == list(range(9))
+
+    asyncio.run(test())
+
+
+def test_a_node_that_starts_again_numbers_its_questions_anew():
+    async def test():
+        numbers = []
+        for life in (1, 2):
+            others, commands = OtherNodes("a"), Commands()
+            others.other, others.life = OtherNodes("b"), life
+            others.other.controls = True
+            commands.add("add_user", None, Parameter("name"))
+            CommandDispatcher(Runner(), commands, others)
+            asked = asyncio.ensure_future(commands.run("add_user", {"name": "ann"}))
+            await asyncio.sleep(0)
+            numbers.append(Unpacker(others.other._calls[0].body).number())
+            asked.cancel()
+        # An answer for the life before is no answer to any of them.
+        assert numbers[0] != numbers[1]
+
+    asyncio.run(test())
+
+
+def test_a_queue_is_declared_on_the_node_that_was_asked_or_on_the_one_that_is_named():
+    async def test():
+        commands, done, others, _ = pair()
+        await commands.run("declare_queue", {"name": "q"})
+        await commands.run("declare_queue", {"name": "q", "node": "node-b"})
+        others.controls, others.other.controls = True, False
+        await commands.run("declare_queue", {"name": "q", "node": "rabbit@node-b"})
+        assert [(by, given["node"]) for by, given in done] == [("b", "a"), ("b", "b"), ("a", "b")]
+        for name in ("node-c", "node-d"):
+            with pytest.raises(CommandError, match=f"node '{name}' does not run in this cluster"):
+                await commands.run("declare_queue", {"name": "q", "node": name})
+
+    asyncio.run(test())
+
+
+def test_an_earlier_version_is_not_asked_for_what_it_refuses():
+    async def test():
+        commands, _, others, _ = pair()
+        calls = []
+        others.call = lambda _node, _kind, body: calls.append(Unpacker(body))
+        with pytest.raises(CommandError):
+            await commands.run("declare_queue", {"name": "q"})
+        (call,) = calls
+        call.number()
+        assert (call.text(), json.loads(call.blob())) == ("declare_queue", {"name": "q"})
+
+    asyncio.run(test())
+
+
+def test_consumers_of_an_earlier_version_are_listed_without_the_columns_that_it_refuses():
+    async def test():
+        _, _, others, runner = pair()
+        found, columns = Commands(), ["name", "idle_reason", "messages"]
+
+        async def list_consumers(arguments):
+            return Rows(arguments.texts("columns"), iter([["new", 1, 2]]))
+
+        def call(_node, _kind, body):
+            asked = Unpacker(body)
+            number, _ = asked.number(), asked.text()
+            known = json.loads(asked.blob())["columns"]
+            assert known == ["name", "messages"]
+            answer = Packer()
+            answer.number(number)
+            answer.blob(json.dumps({"columns": known, "rows": [["old", 5]]}).encode())
+            others._calls.append(Call("b", protocol.ANSWER, answer.take()))
+            return True
+
+        others.call = call
+        found.add("list_consumers", list_consumers, Parameter("columns", TEXTS, []))
+        runner.everywhere = [CommandDispatcher(runner, found, others)]
+        answer = await found.run("list_consumers", {"columns": columns})
+        assert answer.columns == columns
+        assert list(answer.rows) == [["new", 1, 2], ["old", None, 5]]
+
+    asyncio.run(test())
+
+
+@pytest.mark.parametrize("more", [{"rate": 1}, {"count": 1}, {"where": {"a": 1}}, {"wait": False}])
+def test_an_earlier_version_refuses_a_move_of_some_messages(more):
+    plain = {"rate": 0, "count": 0, "where": {}, "wait": True, "user": ""}
+    names = {"name": "q", "destination": "r"}
+    assert divided("move_messages", Arguments({**names, **plain})) == (names, plain)
+    older, newer = divided("move_messages", Arguments({**names, **plain, **more}))
+    assert older == {"name": "q"}
+    assert newer == {"destination": "r", **plain, **more}
+
+
+def test_version_0_3_is_not_asked_for_what_it_refuses():
+    columns = ["name", "messages_delayed", "messages_blocked", "oldest_delayed_s"]
+    known, newest = without_newest("list_queues", Arguments({"columns": columns}))
+    assert (known, newest) == ({"columns": ["name", "messages_delayed"]}, {"columns": columns})
+    known, newest = without_newest("peek", Arguments({"name": "q", "state": ""}))
+    assert (known, newest) == ({"name": "q"}, {"state": ""})

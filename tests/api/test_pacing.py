@@ -1,0 +1,42 @@
+"""Long work in slices: others get their turns, and all of it is done."""
+
+import asyncio
+import time
+
+from amqbroker.api.pacing import SLICE_S, Pace
+
+
+def slow(count):
+    """Numbers that each take a quarter of a slice."""
+    for number in range(count):
+        end = time.monotonic() + SLICE_S / 4
+        while time.monotonic() < end:
+            pass
+        yield number
+
+
+def test_the_loop_has_a_round_between_two_slices_however_many_work():
+    async def run():
+        pace = Pace()
+        rounds = 0
+        works = [asyncio.ensure_future(pace.all(slow(20))) for _ in range(5)]
+        while not all(work.done() for work in works):
+            await asyncio.sleep(0)
+            rounds += 1
+        return rounds, [work.result() for work in works]
+
+    rounds, found = asyncio.run(run())
+    assert found == [list(range(20))] * 5
+    # A slice of one of them each.
+    assert rounds >= 5 * 20 / 4 - 5
+
+
+def test_a_mistake_in_the_work_is_the_callers_and_stops_nobody_else():
+    async def run():
+        pace = Pace()
+        works = [pace.all(1 // number for number in (1, 0)), pace.all(slow(9))]
+        return await asyncio.gather(*works, return_exceptions=True)
+
+    failed, found = asyncio.run(run())
+    assert isinstance(failed, ZeroDivisionError)
+    assert len(found) == 9

@@ -1,0 +1,192 @@
+"""The group `amqbroker ctl` itself."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import click
+import pytest
+from click.testing import CliRunner, Result
+
+from amqbroker import cli
+from amqbroker.cli.ctl.group import ctl
+from amqbroker.testing import Broker
+
+
+def invoke(*args: str) -> Result:
+    return CliRunner().invoke(cli.main, ["ctl", *args], prog_name="amqbroker")
+
+
+@pytest.mark.parametrize(
+    ("args", "text"),
+    [
+        (("list_quues",), "No such command 'list_quues'"),
+        (("force-boot",), "There is no 'force-boot' here: take_over lets a node go on alone."),
+        (("help", "version"), "There is no 'version' here: amqbroker --version tells it."),
+        (("purge_queue",), "Missing argument 'QUEUE'"),
+        (("list_queues", "--formatter", "xml"), "Invalid value for '--formatter'"),
+        (("publish", "q", "m", "--header", "x"), "'x' is not NAME=VALUE"),
+        (("publish", "q", "m", "--header", "x:=y"), "'y' is no JSON"),
+        (("publish", "q", "m", "--header", "x:=" + "[" * 100_000), "is no JSON"),
+        (("ping", "--timeout", "nan"), "nan is no number of seconds"),
+        (("publish", "q", "m", "--file", "f"), "either a body or --file is needed"),
+        (("close_all_connections", "--global", "--user", "u", "why"), "--global does not go with"),
+        (("ping", "--config", "/nonexistent"), "/nonexistent: cannot be read: No such file"),
+    ],
+)
+def test_wrong_use_is_64_and_says_what_is_right(
+    tmp_path: Path, args: tuple[str, ...], text: str
+) -> None:
+    result = invoke(*args)
+    assert result.exit_code == 64
+    assert text in result.stderr.replace("\n", " ")
+
+
+def test_an_unknown_option_is_named() -> None:
+    result = invoke("--colour")
+    assert result.exit_code == 64
+    # What is between the two depends on click's version.
+    assert "No such option" in result.stderr
+    assert "--colour" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("command", "text"),
+    [
+        (("add_user", "ann"), "standard input is closed: give the password as an argument"),
+        (("publish", "q"), "standard input is closed: give a body or --file"),
+        (("import_definitions",), "standard input is closed: name a FILE"),
+    ],
+)
+def test_a_closed_standard_input_is_named(command: tuple[str, ...], text: str) -> None:
+    program = ["sh", "-c", 'exec "$@" <&-', "sh", sys.executable, "-m", "amqbroker", "ctl"]
+    ended = subprocess.run([*program, *command], capture_output=True, text=True, check=False)
+    assert ended.returncode == 64
+    assert text in ended.stderr
+
+
+def test_hyphens_do_as_well(tmp_path: Path) -> None:
+    assert "list_queues" in invoke("list_queues", "--help").output
+    assert invoke("list-queues", "--help").exit_code == 0
+    result = invoke("list-queues", "--data-dir", str(tmp_path))
+    assert result.stderr == (
+        f"amqbroker: no broker runs on the data folder {tmp_path}; "
+        "--data-dir or --config names another one\n"
+    )
+
+
+def test_help_has_a_command_too() -> None:
+    assert invoke("help", "list_queues").output == invoke("list_queues", "--help").output
+    assert invoke("help").output == invoke("--help").output
+    assert invoke("help", "nonsense").exit_code == 64
+    assert invoke("--data-dir", "x", "-q", "help", "ping").output == invoke("ping", "--help").output
+
+
+@pytest.mark.parametrize("command", ["status", "backup"])
+def test_what_is_there_without_ctl_has_the_same_exit_codes(command: str) -> None:
+    for args in (("--nonsense",), ("--config", "/nonexistent", *["copy"][: command == "backup"])):
+        assert CliRunner().invoke(cli.main, [command, *args]).exit_code == 64
+
+
+@pytest.mark.parametrize(
+    "args",
+    [
+        ("add_user", "ann", "s3cret", "with", "s3cret"),
+        ("set_parameter", "shovel", "s", '{"src-uri": "amqp://ann:s3cret@host"'),
+        ("set_policy", "p", ".*", '"amqp://ann:s3cret@host"'),
+        ("publish", "q", "m", "--header", 'a:={"password": "s3cret"'),
+    ],
+)
+def test_no_error_shows_a_password(args: tuple[str, ...]) -> None:
+    result = invoke(*args)
+    assert result.exit_code == 64
+    assert "s3cret" not in result.output
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        "tls_listeners: ['127.0.0.1:5671']\ntls: {certificate: gone.pem, key: gone.pem}",
+        "limits: {frame_max: many}",
+        "users: [",
+    ],
+)
+def test_a_mistake_in_the_configuration_hides_no_broker(tmp_path: Path, mistake: str) -> None:
+    file = tmp_path / "amqbroker.yaml"
+    file.write_text(f"data_dir: {tmp_path}\n{mistake}\n")
+    result = invoke("--config", str(file), "ping")
+    assert (result.exit_code, result.stderr[:40]) == (
+        69,
+        "amqbroker: no broker runs on the data fo",
+    )
+
+
+def test_every_command_takes_the_options_of_all() -> None:
+    """As rabbitmqctl's do."""
+    for name, command in ctl.commands.items():
+        options = {each for parameter in command.params for each in parameter.opts}
+        assert {"--formatter", "--silent", "--quiet", "--timeout", "--data-dir"} <= options, name
+
+
+def test_a_node_and_a_virtual_host_may_stand_anywhere(running: Broker) -> None:
+    of_folder = ("--data-dir", running.config.data_dir, "-q")
+    assert invoke(*of_folder, "add_vhost", "app").exit_code == 0
+    assert invoke(*of_folder, "set_permissions", "-p", "app", "guest", "a", "b", "c").exit_code == 0
+    listed = "user    configure    write    read\n------  -----------  -------  ------\nguest   "
+    for args in (
+        ("-n", "rabbit", "-p", "app", "list_permissions"),
+        ("--vhost", "app", "list_permissions", "--node", "rabbit@host", "-l"),
+        ("-p", "/", "list_permissions", "-n", "rabbit", "-p", "app"),
+    ):
+        assert invoke(*of_folder, *args).stdout == f"{listed}a            b        c\n"
+    for args in (("-p", "app", "ping"), ("list_user_permissions", "guest", "-p", "app")):
+        assert invoke(*of_folder, *args).exit_code == 0
+
+
+def test_every_command_says_what_it_does() -> None:
+    for name, command in ctl.commands.items():
+        assert command.help, name
+        assert "-" not in name
+
+
+def test_no_argument_has_the_name_of_an_option() -> None:
+    """One of them would get the value of the other."""
+    for name, command in ctl.commands.items():
+        names = [parameter.name for parameter in command.params]
+        assert len(set(names)) == len(names), name
+
+
+ROOT = Path(__file__).parents[3]
+# What rabbitmqctl has not.
+OWN = (
+    *("backup", "cancel_move", "change_queue", "get", "let_lead", "list_blocked_groups"),
+    *("list_moves", "move_messages", "pause_queue", "peek", "publish", "reload", "renew_cluster"),
+    *("resume_queue", "retry_now", "take_over"),
+)
+
+
+def rows() -> list[str]:
+    """The rows of docs/CTL.md as they should be, in order of their names."""
+    found = []
+    for name, command in ctl.commands.items():
+        words = [f"`{name}`"]
+        words += [
+            parameter.make_metavar(click.Context(command))
+            for parameter in command.params
+            if isinstance(parameter, click.Argument)
+        ]
+        effect = command.get_short_help_str(300).replace("|", "\\|")
+        effect = effect.replace(", in columns of your choice.", ".")  # [COLUMN]... says so
+        found.append(f"| {' '.join(words)} | {effect} |")
+    return sorted(found)
+
+
+def test_the_page_has_every_command() -> None:
+    page = (ROOT / "docs" / "CTL.md").read_text(encoding="utf-8")
+    found = [line for line in page.splitlines() if line.startswith("| `")]
+    assert sorted(found) == rows(), "\n".join(rows())
+    _, _, after = page.partition("RabbitMQ does not have ")
+    assert tuple(re.findall(r"`(\w+)`", after.partition(".")[0])) == OWN

@@ -1,0 +1,35 @@
+"""Queues for which a node must not stop."""
+
+import pytest
+
+from amqbroker.cluster.replication.critical_queues import endangered_queues
+from amqbroker.management.policies import set_policy
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_mirrored import QUORUM
+from tests.cluster.test_sessions import broker, channel
+
+
+def endangered(cluster, *, can_change):
+    """The queues that need `b`."""
+    found = broker(cluster, "b")
+    queues = endangered_queues(found, found.others.nodes, can_change=can_change)
+    return sorted(each.name for each in queues)
+
+
+@pytest.mark.parametrize("dead", ["", "a"])
+def test_those_with_too_few_other_copies(dead):
+    cluster = MemoryCluster()
+    set_policy(cluster.administered, "/", "two", "^two", {"ha-mode": "exactly", "ha-params": 2})
+    ch = channel(cluster, "b")
+    for name in ("one", "two"):
+        ch.declare_queue(name, durable=True)
+    ch.declare_queue("transient")
+    ch.declare_queue("exclusive", durable=True, exclusive=True)
+    channel(cluster, "a").declare_queue("elsewhere", durable=True)
+    ch.declare_queue("quorum", durable=True, arguments=QUORUM)
+    cluster.advance(2.0)
+    if dead:
+        cluster.nodes[dead].stop()
+        cluster.advance(2.0)
+    assert endangered(cluster, can_change=False) == ["one", "quorum", "two"]
+    assert endangered(cluster, can_change=True) == (["one", "quorum", "two"] if dead else ["one"])

@@ -1,0 +1,103 @@
+"""Decisions of the controller apply on all other nodes, and those that it takes back on none."""
+
+import pytest
+from pamqp.commands import Basic, Connection, Queue
+
+from amqbroker.core.apply_definitions import is_shared
+from amqbroker.management import policies, users, vhosts
+from tests.cluster.nodes import MemoryCluster
+from tests.management.conftest import hash_of
+from tests.semantics.peer import Peer
+
+
+@pytest.fixture
+def cluster():
+    return MemoryCluster()
+
+
+def brokers(cluster):
+    return [node.node.broker for node in cluster.up()]
+
+
+def test_a_deleted_user_can_log_in_nowhere(cluster):
+    users.add_user(cluster.administered, "ann", hash_of("ann-pw"))
+    users.set_permissions(cluster.administered, "/", "ann", ".*", ".*", ".*")
+    cluster.advance(1.0)
+    peers = [Peer(node.transport()) for node in cluster.up()]
+    for peer in peers:
+        peer.handshake("ann", "ann-pw")
+    users.delete_user(cluster.administered, "ann")
+    cluster.advance(1.0)
+    for peer in peers:
+        assert peer.expect(Connection.Close).reply_code == 320
+    assert [broker.users.get("ann") for broker in brokers(cluster)] == [None] * 3
+
+
+@pytest.mark.parametrize("kind", ["policy", "operator_policy"])
+def test_a_policy_that_is_cleared_holds_nowhere(cluster, kind):
+    peer = Peer(cluster.nodes["b"].transport())
+    peer.handshake()
+    peer.open_channel().declare_queue("q", durable=True)
+    getattr(policies, f"set_{kind}")(cluster.administered, "/", "p", ".*", {"max-length": 3})
+    cluster.advance(1.0)
+
+    def limits():
+        return [broker.vhosts["/"].queues["q"].rules.max_length for broker in brokers(cluster)]
+
+    assert limits() == [3, 3, 3]
+    getattr(policies, f"clear_{kind}")(cluster.administered, "/", "p")
+    cluster.advance(1.0)
+    assert len(set(limits())) == 1
+    assert 3 not in limits()
+
+
+@pytest.mark.parametrize("is_away", [False, True])
+def test_a_deleted_virtual_host_is_gone_from_all_nodes_with_all_that_it_had(cluster, is_away):
+    vhosts.add_vhost(cluster.administered, "v")
+    policies.set_policy(cluster.administered, "v", "p", ".*", {"max-length": 3})
+    cluster.advance(1.0)
+    assert all("v" in broker.vhosts for broker in brokers(cluster))
+    if is_away:
+        cluster.nodes["c"].stop()
+        cluster.advance(1.0)
+    vhosts.delete_vhost(cluster.administered, "v")
+    cluster.advance(1.0)
+    if is_away:
+        cluster.nodes["c"].start()
+        cluster.advance(3.0)
+    assert not any("v" in broker.vhosts for broker in brokers(cluster))
+    first, *others = [
+        {key for key in broker.journal.definitions if is_shared(key)} for broker in brokers(cluster)
+    ]
+    assert others == [first, first]
+
+
+def test_what_a_client_asks_in_the_turn_in_which_another_node_takes_over_comes_to_nothing(cluster):
+    peer = Peer(cluster.nodes["a"].transport())
+    peer.handshake()
+    peer.open_channel().declare_queue("before", durable=True)
+    cluster.hung = {"a"}
+    cluster.until(lambda: cluster.register.controller != "a")
+    peer.send(1, Queue.Declare(queue="late", durable=True))
+    cluster.wake()
+    assert "late" in cluster.nodes["a"].node.broker.vhosts["/"].queues
+    cluster.advance(5.0)
+    assert peer.expect(Connection.Close).reply_code == 320
+    assert [list(each.vhosts["/"].queues) for each in brokers(cluster)] == [["before"]] * 3
+
+
+@pytest.mark.parametrize("leader", "abc")
+def test_a_new_queue_deduplicates_by_an_earlier_policy_whichever_node_leads_it(cluster, leader):
+    cluster.front.node.broker.others.is_draining = False
+    policies.set_policy(cluster.administered, "/", "once", "^q$", {"message-deduplication": True})
+    cluster.advance(1.0)
+    peer = Peer(cluster.nodes[leader].transport())
+    peer.handshake()
+    channel = peer.open_channel()
+    channel.declare_queue("q", durable=True)
+    assert cluster.administered.vhosts["/"].queues["q"].leader == leader
+    properties = Basic.Properties(headers={"x-deduplication-header": "17"})
+    for body in (b"first", b"again"):
+        channel.publish(body, key="q", properties=properties)
+    cluster.advance(1.0)
+    assert channel.get_bodies("q") == [b"first"]

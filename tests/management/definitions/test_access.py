@@ -1,0 +1,85 @@
+"""Virtual hosts, users and policies of an imported document."""
+
+from __future__ import annotations
+
+import msgspec
+
+from amqbroker.auth.permissions import CONFIGURE, QUEUE, READ, WRITE
+from amqbroker.config import Cluster
+from amqbroker.management import vhosts
+from tests.core.house import House, core
+from tests.management.imports import check, done, losses, policy
+
+
+def test_a_virtual_host_that_is_there_keeps_its_type_of_queue() -> None:
+    house = House()
+    vhosts.update_vhost(core(house.node), "/", default_queue_type="quorum")
+    done(house, {"vhosts": [{"name": "/"}]})
+    assert house.vhost().default_queue_type == "quorum"
+    done(house, {"vhosts": [{"name": "/", "metadata": {"default_queue_type": "classic"}}]})
+    assert house.vhost().default_queue_type == "classic"
+
+
+def test_a_policy_of_unknown_settings_holds_in_the_place_of_others() -> None:
+    """As there: what it says has no effect, but what others say must have none either."""
+    house = House()
+    house.channel().declare_queue("q", durable=True)
+    work = done(
+        house,
+        {
+            "policies": [
+                policy("limit", "^q", {"max-length": 1}),
+                policy("federation", "^q", {"federation-upstream-set": "all"}, priority=1),
+            ]
+        },
+    )
+    assert work.losses == []
+    assert house.queue("q").rules.max_length != 1
+    house.restart(clean=True)
+    assert house.queue("q").rules.max_length != 1
+
+
+def test_a_pattern_that_cannot_be_read_keeps_nothing_else_out() -> None:
+    house = House()
+    topics = {"user": "u", "vhost": "/", "exchange": "amq.topic", "write": "[", "read": ".*"}
+    work = done(
+        house,
+        {
+            "users": [{"name": "u"}],
+            "permissions": [
+                {"user": "u", "vhost": "/", "configure": ".*", "write": "(", "read": "^(?i)A"}
+            ],
+            "topic_permissions": [topics],
+            "policies": [
+                policy("bad", "*", {"max-length": 5}),
+                policy("good", "^q", {"expires": 9}),
+            ],
+        },
+    )
+    assert [note.partition(":")[0] for note in work.notes] == [
+        *("permissions[0]", "topic_permissions[0]", "policies[0]")
+    ]
+    assert work.notes[0] == (
+        "permissions[0]: write allows nothing: not a regular expression: missing closing "
+        "parenthesis at character 1"
+    )
+    user = core(house.node).users.users["u"]
+    assert [user.may(right, QUEUE, "a", "/") for right in (CONFIGURE, WRITE, READ)] == [
+        *(True, False, True)
+    ]
+    assert not user.topic_permissions["/"]["amq.topic"].allow(WRITE, "a")
+    assert list(house.vhost().policies.by_name) == ["good"]
+    assert losses(work) == [
+        "user 'u' in vhost '/': write allows nothing; write on topics of 'amq.topic' allows "
+        "nothing",
+        "policy 'bad' in vhost '/': it is left out, with max-length",
+    ]
+
+
+def test_settings_of_mirrored_queues_have_an_effect_in_a_cluster() -> None:
+    house = House()
+    document = {"policies": [policy("p", "", {"ha-mode": "all", "ha-sync-mode": "automatic"})]}
+    broker = core(house.node)
+    assert len(check(house, document).notes) == 2
+    broker.config = msgspec.structs.replace(broker.config, cluster=Cluster(name="east"))
+    assert check(house, document).notes == ["policies[0]: ha-sync-mode of policy 'p' has no effect"]

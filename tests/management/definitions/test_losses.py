@@ -1,0 +1,87 @@
+"""Warnings of an import about queues that would keep other messages."""
+
+from __future__ import annotations
+
+from tests.core.house import House
+from tests.management.imports import done, losses
+
+# Operator policies only set limits: the exchange for dead letters is left out.
+LOSING = {"dead-letter-exchange": "d", "max-length": 9}
+
+
+def operator_policy(
+    name: str, pattern: str, definition: dict[str, object], priority: int = 0
+) -> dict[str, object]:
+    """An operator policy, as RabbitMQ exports it."""
+    value = {"pattern": pattern, "definition": dict(definition), "priority": priority}
+    return {"vhost": "/", "component": "operator_policy", "name": name, "value": value}
+
+
+def test_queues_that_keep_other_messages_are_named() -> None:
+    house = House()
+    ch = house.channel()
+    ch.declare_queue("there", durable=True, arguments={"x-max-length": 5, "x-expires": 9000})
+    ch.declare_queue("alike", durable=True, auto_delete=True)
+    ch.declare_exchange("x", "fanout", durable=True)
+    work = done(
+        house,
+        {
+            "queues": [
+                {"name": "there", "vhost": "/", "arguments": {"x-max-length": 3}},
+                {"name": "alike", "vhost": "/"},
+                {"name": "o", "vhost": "/"},
+                {"name": "p", "vhost": "/"},
+            ],
+            "exchanges": [{"name": "x", "vhost": "/", "type": "topic"}],
+            "parameters": [
+                operator_policy("losing", "^[po]", LOSING),
+                operator_policy("above", "^o", {"max-length": 9}, priority=1),
+                operator_policy("later", "^later", LOSING),
+            ],
+        },
+    )
+    assert losses(work) == [
+        "exchange 'x' in vhost '/': type stays fanout and is not topic",
+        "queue 'there' in vhost '/': x-expires stays 9000 and is not unset; x-max-length stays 5 "
+        "and is not 3",
+        "queue 'p' in vhost '/': dead-letter-exchange of policy 'losing' has no effect",
+        "queues to come that policy 'later' in vhost '/' is for: dead-letter-exchange has no "
+        "effect",
+    ]
+    assert house.queue("o").rules.max_length == 9
+
+
+def test_an_existing_policy_decides_before_an_imported_one() -> None:
+    house = House()
+    house.channel().declare_queue("q", durable=True)
+    own = operator_policy("own", "^q", {"max-length": 9}, priority=1)
+    done(house, {"parameters": [own]})
+    work = done(house, {"parameters": [operator_policy("losing", "^q", LOSING)]})
+    assert losses(work) == [
+        "queues to come that policy 'losing' in vhost '/' is for: dead-letter-exchange has no "
+        "effect"
+    ]
+
+
+def test_queues_of_the_deduplication_plug_in_are_named() -> None:
+    """An export of this broker means what it says."""
+    queues = [
+        {"name": name, "vhost": "/", "arguments": {"x-message-deduplication": name == "on"}}
+        for name in ("on", "off")
+    ]
+    document = {"rabbit_version": "3.13.7", "queues": queues}
+    assert losses(done(House(), document)) == [
+        "queue 'on' in vhost '/': RabbitMQ's deduplication plug-in forgets an id when its message "
+        "leaves the queue, but here the id is remembered for 300000 ms (x-cache-ttl), and later "
+        "messages with it are dropped"
+    ]
+    assert losses(done(House(), {**document, "product_name": "amqbroker"})) == []
+
+
+def test_a_policy_of_the_deduplication_plug_in_is_named() -> None:
+    definition = {"x-message-deduplication": True}
+    policy = {"vhost": "/", "name": "p", "pattern": "q", "definition": definition}
+    work = done(House(), {"queues": [{"name": "q", "vhost": "/"}], "policies": [policy]})
+    assert losses(work) == [
+        "queue 'q' in vhost '/': x-message-deduplication of policy 'p' has no effect"
+    ]

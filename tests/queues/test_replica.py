@@ -1,0 +1,269 @@
+"""The copy that a node has of a queue that others lead."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from amqbroker.message import ENTRY_OVERHEAD_BYTES, TERM_BITS
+from amqbroker.queues.replica import Replica
+from amqbroker.sessions.leader_changes import leave
+from tests.core.house import PERSISTENT, core, make_message
+from tests.queues.test_paging_model import SmallHouse
+
+TERM = 1 << TERM_BITS
+QUORUM = {"x-queue-type": "quorum"}
+
+
+class Mirror:
+    """A node with a copy of "q", and what is to be in it: bodies and deliveries by index."""
+
+    def __init__(self) -> None:
+        self.house = SmallHouse()
+        self.house.channel().declare_queue("q", durable=True, arguments=QUORUM)
+        self.expected: dict[int, tuple[bytes, int]] = {}
+        self.follow()
+
+    def follow(self) -> None:
+        """The node leads the queue no more, or has started and leads it not yet."""
+        queue = self.house.queue("q")
+        self.memory = core(self.house.node).memory
+        self.memory.copy_bytes_max = 1000
+        self.line = queue.line
+        self.line.keeps_all = True
+        self.copy = Replica(self.line)
+        assert self.line.log is not None
+        self.line.log.witness = self.copy
+        self.copy.begin([])
+        queue.lie_down()
+        self.copy.lie_down([])
+
+    def put(self, index: int, *, deliveries: int = 0) -> None:
+        """The leader sends a message."""
+        body = b"%d" % index
+        self.copy.put(make_message(body), index, 0, deliveries)
+        self.expected[index] = (body, deliveries)
+
+    def drop(self, first: int, last: int) -> None:
+        """The leader says that these are settled."""
+        self.copy.drop(first, last)
+        for index in range(first, last + 1):
+            self.expected.pop(index, None)
+
+    def count(self, place: int) -> None:
+        """The leader says that one of the messages came back once more."""
+        if self.expected:
+            index = sorted(self.expected)[place % len(self.expected)]
+            body, deliveries = self.expected[index]
+            self.expected[index] = (body, deliveries + 1)
+            self.copy.count(index, deliveries + 1)
+
+    def indexes(self) -> list[int]:
+        """The messages that outlive a restart."""
+        ranges = self.copy.indexes()
+        return [index for first, last in ranges for index in range(first, last + 1)]
+
+    def copied_bytes(self) -> int:
+        """The cost of the messages that are in the journal alone."""
+        in_memory = self.copy.entries.values()
+        return sum(entry.message.cost + ENTRY_OVERHEAD_BYTES for entry in in_memory)
+
+    def restart(self) -> None:
+        """The process dies, some time after the last change."""
+        self.house.advance(1.0)
+        self.house.restart(clean=False)
+        self.follow()
+
+    def lead(self, held: list[int], done: int = 0) -> list[int]:
+        """The node leads the queue, and clients hold these messages; those that it has. The clients
+        are done with the first so many, and give the others back."""
+        found = self.copy.stand_up(1, held)
+        for index, entry in found.items():
+            assert entry.index == index
+        for index in sorted(found)[:done]:
+            self.line.settle(found[index])
+            del self.expected[index]
+        self.line.put_back([entry for index, entry in found.items() if index in self.expected])
+        return sorted(found)
+
+    def messages(self) -> list[tuple[bytes, int]]:
+        """All that a client gets. All but new ones are marked."""
+        ch = self.house.channel()
+        got = []
+        while (message := ch.get("q", no_ack=True)) is not None:
+            assert message.method.redelivered != message.body.startswith(b"new")
+            headers = message.properties.headers or {}
+            got.append((message.body, headers.get("x-delivery-count", 0)))
+        return got
+
+
+STEPS = st.lists(
+    st.tuples(
+        st.sampled_from(["put", "put", "put", "drop", "count", "count", "write", "restart"]),
+        st.integers(0, 30),
+        st.integers(0, 5),
+    ),
+    max_size=40,
+)
+
+
+@given(STEPS, st.lists(st.integers(0, 60), unique=True, max_size=5))
+def test_a_new_leader_has_what_its_copy_was_told(
+    steps: list[tuple[str, int, int]], held: list[int]
+) -> None:
+    mirror = Mirror()
+    index = 0
+    for step, place, more in steps:
+        if step == "put":
+            index += 1 + more // 4
+            mirror.put(index, deliveries=more // 5)
+        elif step == "drop":
+            mirror.drop(place, place + more)
+        elif step == "count":
+            mirror.count(place)
+        elif step == "write":
+            mirror.house.advance(0.1)
+        else:
+            mirror.restart()
+        assert mirror.memory.bytes - mirror.memory.flying_bytes == mirror.copied_bytes()
+        assert mirror.copy.cost == mirror.copied_bytes()
+        assert mirror.indexes() == sorted(mirror.expected)
+    # Two nodes may name the same ones.
+    known = sorted(set(held) & set(mirror.expected))
+    assert mirror.lead(held + held, done=2) == known
+    assert mirror.memory.unloaded == 0
+    new = [b"new %d" % number for number in range(len(held))]
+    mirror.house.channel().fill("q", *new, properties=PERSISTENT)
+    expected = [mirror.expected[each] for each in sorted(mirror.expected)]
+    assert mirror.messages() == expected + [(body, 0) for body in new]
+    mirror.restart()
+    assert mirror.indexes() == []
+
+
+def test_older_messages_come_behind_new_ones_and_find_their_places() -> None:
+    mirror = Mirror()
+    mirror.copy.missing_until = 20
+    for index in range(20):
+        mirror.put(20 + index)
+        mirror.copy.fed_until = index
+        mirror.put(index)
+        if index % 3 == 0:
+            mirror.house.advance(0.1)
+        assert mirror.indexes() == sorted(mirror.expected)
+        assert mirror.copied_bytes() <= mirror.memory.copy_bytes_max
+    assert mirror.lead([]) == []
+    assert mirror.messages() == [mirror.expected[each] for each in range(40)]
+
+
+def test_what_came_behind_a_gap_goes_if_nobody_can_fill_it() -> None:
+    mirror = Mirror()
+    mirror.put(0)
+    mirror.copy.missing_until = 5
+    for index in (5, 6, 7):
+        mirror.put(index)
+    mirror.copy.close_gap()
+    assert mirror.indexes() == [0]
+    mirror.copy.close_gap()
+    mirror.lead([])
+    assert mirror.messages() == [(b"0", 0)]
+    # A publisher hears that its message may be lost if the last leader had it.
+    assert mirror.copy.never_had([(0, 0), (4, 5)]) == [(5, 5)]
+    assert not mirror.copy.never_had([(0, 4)])
+    assert not mirror.copy.never_had([(TERM, TERM)])
+    # That is over with the next leader.
+    mirror.put(TERM)
+    mirror.copy.begin_term(2)
+    assert not mirror.copy.never_had([(TERM, TERM)])
+
+
+def test_a_leader_gives_no_index_of_an_earlier_one() -> None:
+    mirror = Mirror()
+    mirror.put(0)
+    mirror.lead([])
+    mirror.house.channel().publish(b"new", key="q")
+    assert mirror.indexes() == [0, TERM]
+    assert not mirror.copy.never_had([(0, 0)])
+    assert mirror.copy.never_had([(1, 1)])
+
+
+def test_messages_of_two_terms_go_to_disk_together() -> None:
+    mirror = Mirror()
+    mirror.put(0)
+    mirror.put(1)
+    mirror.lead([])
+    for body in (b"new 1", b"new 2"):
+        mirror.house.queue("q").publish(make_message(body), 0)
+    mirror.house.advance(0.1)
+    assert mirror.house.queue("q").line.ready.on_disk == 4
+    assert mirror.messages() == [(b"0", 0), (b"1", 0), (b"new 1", 0), (b"new 2", 0)]
+
+
+@pytest.mark.parametrize("bytes_max", [0, 1 << 30])
+def test_a_leader_that_becomes_a_mirror_keeps_only_its_copy(bytes_max: int) -> None:
+    mirror = Mirror()
+    for index in range(20):
+        mirror.put(index)
+        mirror.house.advance(0.1)
+    mirror.lead([])
+    mirror.memory.bytes_max = bytes_max
+    ch = mirror.house.channel()
+    tags = [ch.must_get("q").tag for _ in range(6)]
+    ch.nack(tags[2])
+    queue = mirror.house.queue("q")
+    held = leave(core(mirror.house.node), queue)
+    assert len(held) == 5
+    queue.lie_down()
+    mirror.copy.lie_down(held)
+    assert (mirror.memory.bytes, mirror.memory.unloaded) == (mirror.copied_bytes(), 0)
+    assert mirror.copy.cost == mirror.copied_bytes()
+    assert mirror.indexes() == list(range(20))
+
+
+def test_a_queue_that_gets_mirrors_has_its_messages_in_the_copy() -> None:
+    mirror = Mirror()
+    mirror.lead([])
+    ch = mirror.house.channel()
+    ch.fill("q", b"1", b"2", b"3", properties=PERSISTENT)
+    tag = ch.must_get("q").tag
+    held = mirror.house.core_channel(ch).held()
+    copy = Replica(mirror.line)
+    assert mirror.line.log is not None
+    mirror.line.log.witness = copy
+    copy.begin(held)
+    mirror.copy = copy
+    assert mirror.indexes() == [TERM, TERM + 1, TERM + 2]
+    ch.ack(tag)
+    assert mirror.indexes() == [TERM + 1, TERM + 2]
+
+
+def test_a_node_that_is_to_have_no_copy_has_nothing_left_of_it() -> None:
+    mirror = Mirror()
+    for index in range(20):
+        mirror.put(index)
+        mirror.house.advance(0.1)
+    assert mirror.house._disk.segments
+    mirror.copy.clear()
+    mirror.house.advance(1.0)
+    assert mirror.house._disk.segments == {}
+    assert mirror.memory.bytes == 0
+    mirror.restart()
+    assert mirror.indexes() == []
+
+
+def test_a_message_that_comes_again_stays_in_the_journal() -> None:
+    mirror = Mirror()
+    for index in range(10):
+        mirror.put(index)
+        assert mirror.copy.cost == mirror.copied_bytes()
+    mirror.copy.store(0)
+    mirror.house.advance(0.1)
+    mirror.drop(1, 1)
+    mirror.house.advance(0.1)
+    mirror.put(1)
+    mirror.copy.store(0)
+    mirror.house.advance(0.1)
+    assert sorted(mirror.copy.entries) == [1]
+    assert mirror.copy.cost == mirror.copied_bytes()
+    mirror.lead([])
+    assert mirror.messages() == [mirror.expected[each] for each in range(10)]

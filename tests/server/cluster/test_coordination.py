@@ -1,0 +1,244 @@
+"""A node and its coordinator: the answers that it believes, and the lines in its log."""
+
+import logging
+from random import Random
+
+import anyio
+import pytest
+
+from amqbroker.cluster.join import Identity
+from amqbroker.cluster.membership.coordinator import CoordinatorError, Found
+from amqbroker.cluster.membership.election import READ_S
+from amqbroker.cluster.membership.in_memory import CoordinatorInMemory, Shelf
+from amqbroker.cluster.membership.register import Member, decode
+from amqbroker.config import Config
+from amqbroker.core import definitions
+from amqbroker.node import Node
+from amqbroker.server.cluster.coordination import PATIENCE_S, Coordination
+from amqbroker.store.journal import Journal
+
+MEMBER = Member("a", "node-a", "a:1", 1)
+
+
+class Runner:
+    """A node with a clock that stands still unless it is moved."""
+
+    def __init__(self, name="a"):
+        self.now = 100.0
+        identity = Identity(Member(name, f"node-{name}", f"{name}:1", 0), 1)
+        self.node = Node(Config(), Journal(), None, Random(1), self.now, None, identity)
+
+    def administer(self, action):
+        return action(self.node.broker)
+
+
+def made(runner, shelf):
+    """Coordination with what this shelf has."""
+    cluster = runner.node.cluster
+    return Coordination(runner, cluster, CoordinatorInMemory(shelf), "east", cluster.register_read)
+
+
+async def ask(each, times=1):
+    """As `run` does, but as often as the test wants."""
+    await each._coordinator.open()
+    return [await each._ask() for _ in range(times)]
+
+
+def run(test):
+    anyio.run(test)
+
+
+@pytest.fixture
+def shelf():
+    return Shelf()
+
+
+def test_the_first_node_writes_the_register_and_a_second_one_finds_it(shelf):
+    async def test():
+        first, second = Runner("a"), Runner("b")
+        await ask(made(first, shelf), 2)
+        assert first.node.cluster.nodes.is_ready
+        await ask(made(second, shelf), 1)
+        assert second.node.cluster.election.controller() == "a"
+        assert second.node.cluster.election.wish is None
+
+    run(test)
+
+
+def test_a_node_asks_when_it_has_a_cause_and_disconnects_at_the_end(shelf):
+    async def test():
+        runner = Runner()
+        each = made(runner, shelf)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(each.run)
+            await anyio.wait_all_tasks_blocked()
+            assert runner.node.cluster.nodes.is_ready
+            register = decode(*shelf.found).next({"a": MEMBER}, "a", 1)
+            shelf.found = Found(register.encode(), register.version)
+            for moved_s, epoch in ((0, 1), (READ_S, 2)):
+                runner.now += moved_s
+                each.look()
+                await anyio.wait_all_tasks_blocked()
+                assert runner.node.cluster.election.epoch() == epoch
+            tasks.cancel_scope.cancel()
+        with pytest.raises(CoordinatorError):
+            await each._coordinator.read()
+
+    run(test)
+
+
+def test_a_coordinator_that_is_away_has_one_line_and_its_return_another(shelf, caplog):
+    async def test():
+        caplog.set_level(logging.INFO)
+        runner = Runner()
+        each = made(runner, shelf)
+        await ask(each, 2)
+        runner.now += PATIENCE_S + 1
+        await ask(each)
+        shelf.is_away = True
+        assert await ask(each) == [False]
+        assert caplog.messages == []
+        runner.now += PATIENCE_S + 1
+        await ask(each, 5)
+        shelf.is_away = False
+        await ask(each, 2)
+
+    run(test)
+    assert caplog.messages == ["the coordinator does not answer", "ZooKeeper answers again"]
+
+
+def test_a_coordinator_that_answers_and_lets_nobody_write_has_one_line(shelf, caplog):
+    async def test():
+        caplog.set_level(logging.INFO)
+        runner = Runner()
+        each = made(runner, shelf)
+        write = each._coordinator.write
+
+        async def refuse(data, version):
+            raise CoordinatorError("no")
+
+        each._coordinator.write = refuse
+        assert await ask(each) == [False]
+        runner.now += PATIENCE_S + 1
+        assert await ask(each, 5) == [False] * 5
+        assert caplog.messages == ["no"]
+        assert not each.answers()
+        each._coordinator.write = write
+        assert await ask(each) == [True]
+        assert each.answers()
+
+    run(test)
+    assert caplog.messages == ["no", "ZooKeeper answers again"]
+
+
+def test_a_coordinator_that_was_emptied_is_not_believed_until_somebody_says_so(shelf, caplog):
+    async def test():
+        runner = Runner()
+        each = made(runner, shelf)
+        await ask(each, 2)
+        before = runner.node.cluster.election.register
+        assert not each.renew()
+        shelf.found = None
+        assert await ask(each, 3) == [False] * 3
+        assert runner.node.cluster.election.register is before
+        assert each.renew()
+        assert await ask(each) == [True]
+        after = runner.node.cluster.election.register
+        assert after.cluster_id == before.cluster_id
+        # Others may know later ones.
+        assert after.epoch > before.epoch + 1000
+        assert after.count > before.count + 1000
+        assert shelf.found.version == 1
+        assert not each.renew()
+        # A change that was meant for the one that is lost replaces no other.
+        runner.node.cluster.election.wish = after.next({"a": MEMBER}, "a", 1)
+        shelf.found = None
+        assert await ask(each) == [False]
+        assert runner.node.cluster.election.wish is None
+
+    run(test)
+    line, again = [each for each in caplog.messages if "emptied" in each]
+    assert line == again
+    assert line.startswith("there is nothing of the cluster 'east'")
+    assert "amqbroker ctl renew_cluster" in line
+
+
+def test_a_node_that_joins_is_empty_or_was_a_member(shelf):
+    async def test():
+        await ask(made(Runner("a"), shelf), 2)
+        other = Runner("b")
+        other.node.broker.journal.define(definitions.vhost_key("mine"), b"")
+        refused = made(other, shelf)
+        assert await ask(refused) == [False]
+        assert "the data folder has definitions of its own" in refused.objection
+        assert "begins with an empty data folder" in refused.objection
+        # It was a member before.
+        other.node.cluster.election.cluster_id = decode(*shelf.found).cluster_id
+        assert await ask(made(other, shelf)) == [True]
+
+    run(test)
+
+
+def test_a_node_of_another_cluster_is_none_of_this_one(shelf):
+    async def test():
+        await ask(made(Runner("a"), shelf), 2)
+        other = Runner("b")
+        other.node.cluster.election.cluster_id = "another"
+        refused = made(other, shelf)
+        assert await ask(refused) == [False]
+        assert "the data folder is of another cluster" in refused.objection
+
+    run(test)
+
+
+def test_an_older_register_than_the_node_has_seen_is_not_believed(shelf, caplog):
+    async def test():
+        runner = Runner()
+        each = made(runner, shelf)
+        await ask(each, 2)
+        old = shelf.found
+        runner.node.cluster.election.wish = decode(*old).next({"a": MEMBER}, "a", 1)
+        await ask(each)
+        shelf.found = old
+        assert await ask(each, 2) == [False, False]
+        assert runner.node.cluster.election.epoch() == 2
+        assert each.renew()
+        assert await ask(each, 2) == [True, True]
+        assert shelf.found.version == old.version + 1
+        assert runner.node.cluster.election.epoch() > 2
+
+    run(test)
+    assert [line for line in caplog.messages if "in ZooKeeper is older than this node's" in line]
+
+
+def test_an_answer_that_is_older_than_what_another_node_tells_is_no_trouble(shelf, caplog):
+    async def test():
+        runner = Runner()
+        each = made(runner, shelf)
+        await ask(each, 2)
+        election = runner.node.cluster.election
+        newer = decode(*shelf.found).next({"a": MEMBER}, "a", 1)
+        read = each._coordinator.read
+
+        async def read_late():
+            found = await read()
+            election.learn(newer, runner.now)
+            return found
+
+        each._coordinator.read = read_late
+        assert await ask(each) == [True]
+        assert election.register is newer
+
+    run(test)
+    assert caplog.messages == []
+
+
+@pytest.mark.parametrize("data", [b"", b"{}", b"\xff"])
+def test_what_is_no_register_has_one_line(shelf, caplog, data):
+    async def test():
+        shelf.found = Found(data, 1)
+        assert await ask(made(Runner(), shelf), 3) == [False] * 3
+
+    run(test)
+    assert len(caplog.messages) == 1
+    assert "is of no use: the register cannot be read" in caplog.messages[0]

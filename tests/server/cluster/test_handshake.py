@@ -1,0 +1,82 @@
+"""Two nodes make sure of each other, and of nobody else."""
+
+import pytest
+
+from amqbroker.server.cluster.handshake import PeerHandshake, PeerHandshakeError
+
+
+def pair(secret=b"s", *, cluster="c", accepting_id="b"):
+    """One that connects, and one that accepts with other facts."""
+    return (
+        PeerHandshake("c", "a", b"s", connects=True),
+        PeerHandshake(cluster, accepting_id, secret, connects=False),
+    )
+
+
+def talk(connecting, accepting):
+    """Let both speak until neither has more to say; who is done."""
+    done = [False, False]
+    while connecting.output or accepting.output:
+        if data := connecting.take_output():
+            done[1] = accepting.receive(data)
+        if data := accepting.take_output():
+            done[0] = connecting.receive(data)
+    return done
+
+
+def test_two_nodes_that_know_the_secret_know_each_other_afterwards():
+    connecting, accepting = pair()
+    assert talk(connecting, accepting) == [True, True]
+    assert (connecting.peer_id, accepting.peer_id) == ("b", "a")
+
+
+def test_it_does_not_matter_how_the_bytes_come_and_what_follows_is_kept():
+    connecting, accepting = pair()
+    for octet in connecting.take_output():
+        assert not accepting.receive(bytes([octet]))
+    assert connecting.receive(accepting.take_output() + b"piece")
+    assert connecting.rest == b"piece"
+    assert accepting.receive(connecting.take_output() + b"another")
+    assert accepting.rest == b"another"
+
+
+@pytest.mark.parametrize(
+    ("different", "why"),
+    [
+        ({"secret": b"other"}, "secret"),
+        ({"cluster": "other"}, "belongs to the cluster"),
+        ({"accepting_id": "a"}, "this node itself"),
+    ],
+)
+def test_others_are_refused(different, why):
+    with pytest.raises(PeerHandshakeError, match=why):
+        talk(*pair(**different))
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"GET / HTTP/1.1\r\n\r\n",
+        b"\x00\xff" * 50,
+        b"amqbroker-cluster " + b"x" * 5000,
+        b"amqbroker-cluster [1]\n",
+        b"amqbroker-cluster " + b"[" * 4000 + b"\n",
+        b'amqbroker-cluster {"version": 99}\n',
+        b'amqbroker-cluster {"version": 1, "cluster": "c", "id": 5, "nonce": "n"}\n',
+    ],
+)
+def test_what_is_no_greeting_is_refused_at_once(data):
+    with pytest.raises(PeerHandshakeError):
+        PeerHandshake("c", "b", b"s", connects=False).receive(data)
+
+
+def test_a_greeting_that_was_overheard_is_of_no_use():
+    connecting, accepting = pair()
+    first = connecting.take_output()
+    accepting.receive(first)
+    connecting.receive(accepting.take_output())
+    proof = connecting.take_output()
+    another = PeerHandshake("c", "b", b"s", connects=False)
+    another.receive(first)
+    with pytest.raises(PeerHandshakeError, match="secret"):
+        another.receive(proof)

@@ -1,0 +1,310 @@
+"""Real sockets between nodes that only know how to pass texts on."""
+
+import asyncio
+import socket
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from types import SimpleNamespace
+
+import pytest
+
+from amqbroker.cluster.links.packing import PacketError
+from amqbroker.cluster.membership.election import SILENT_S
+from amqbroker.server.cluster import peers
+from amqbroker.server.cluster.peers import PeerAccess, Peers
+from tests.ports import free_port
+
+
+class Cluster:
+    """What one node knows of the others."""
+
+    def __init__(self, own_id):
+        self.own_id = own_id
+        # Where the others are.
+        self.known = {}
+        # How often there was a connection to each.
+        self.links = {}
+        self.is_linked = False
+        self.clogged = set()
+        self.refusing = set()
+        self.outbox = {}
+        self.heard = bytearray()
+
+    def addresses(self):
+        return self.known
+
+    def linked(self, peer_id, now):
+        self.links[peer_id] = self.links.get(peer_id, 0) + 1
+        self.refusing.discard(peer_id)
+        self.is_linked = True
+
+    def unlinked(self, peer_id, now):
+        self.is_linked = False
+
+    def clog(self, peer_id, is_clogged):
+        (self.clogged.add if is_clogged else self.clogged.discard)(peer_id)
+
+    def refused(self, peer_id, now):
+        self.refusing.add(peer_id)
+
+    def take_outputs(self, now):
+        if not self.is_linked:
+            return []
+        taken, self.outbox = self.outbox, {}
+        return list(taken.items())
+
+    def received(self, peer_id, data, now):
+        if b"bad" in data:
+            raise PacketError("no packet")
+        if b"bug" in data:
+            raise ZeroDivisionError
+        self.heard += data
+
+
+class Runner:
+    """Turns of a node, as often as somebody asks, and a clock that can be moved."""
+
+    def __init__(self, name):
+        self.loop = asyncio.get_running_loop()
+        self.moved_s = 0.0
+        self.cluster = Cluster(name)
+        self.node = SimpleNamespace(cluster=self.cluster, broker=SimpleNamespace(now=0.0))
+
+    @property
+    def now(self):
+        return self.loop.time() + self.moved_s
+
+    def administer(self, action):
+        action(self.node.broker)
+
+    def end_turn(self):
+        pass
+
+
+class Node:
+    """One node, with a turn every few milliseconds."""
+
+    def __init__(self, name, secret=b"secret"):
+        self.runner = Runner(name)
+        self.cluster = self.runner.cluster
+        self.peers = Peers(self.runner, PeerAccess("east", secret))
+        self.port = free_port()
+        self.address = f"127.0.0.1:{self.port}"
+
+    async def listen(self):
+        await self.peers.listen(socket.create_server(("127.0.0.1", self.port)))
+
+    async def run(self):
+        while True:
+            self.peers.flush()
+            await asyncio.sleep(0.005)
+
+
+async def until(condition):
+    """Return when it holds."""
+    async with asyncio.timeout(10):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.005)
+
+
+@asynccontextmanager
+async def running(*names, secrets=(b"secret", b"secret")):
+    """Nodes that know each other's addresses."""
+    nodes = [Node(name, secret) for name, secret in zip(names, secrets, strict=False)]
+    for node in nodes:
+        node.cluster.known = {
+            other.cluster.own_id: other.address for other in nodes if other is not node
+        }
+    async with AsyncExitStack() as stack:
+        for node in nodes:
+            await node.listen()
+            stack.callback(node.peers.close)
+            task = asyncio.create_task(node.run())
+            stack.callback(task.cancel)
+        yield nodes
+
+
+def are_linked(*nodes):
+    """Whether there is one connection between two nodes, and both know it."""
+    return all(
+        len(node.peers.open) == len(node.peers.connections) == 1 and node.cluster.is_linked
+        for node in nodes
+    )
+
+
+@asynccontextmanager
+async def linked():
+    """Two nodes, the first of which has connected to the other."""
+    async with running("a") as (first,), running("b") as (second,):
+        first.cluster.known = {"b": second.address}
+        await until(lambda: are_linked(first, second))
+        yield first, second
+
+
+def run(test):
+    asyncio.run(test())
+
+
+def test_two_nodes_that_connect_at_once_keep_one_connection():
+    async def test():
+        async with running("a", "b") as (first, second):
+
+            def have_talked():
+                # What is said by a connection that is about to go is lost.
+                first.cluster.outbox["b"] = b"to b"
+                second.cluster.outbox["a"] = b"to a"
+                return b"to a" in first.cluster.heard and b"to b" in second.cluster.heard
+
+            await until(have_talked)
+            await until(lambda: are_linked(first, second))
+
+    run(test)
+
+
+@pytest.mark.parametrize("name", "ab")
+def test_of_two_connections_that_of_the_smaller_id_stays(name):
+    async def test():
+        async with running("a") as (first,), running("b") as (second,):
+            one, other = (first, second) if name == "a" else (second, first)
+            one.cluster.known = {other.cluster.own_id: other.address}
+            await until(lambda: are_linked(first, second))
+            # The other one connects, too, as it did not know yet.
+            await other.peers.connect(name, one.address)
+            await until(lambda: sum(one.cluster.links.values()) == (1 if name == "a" else 2))
+            await until(lambda: are_linked(first, second))
+            assert first.peers.connections["b"].connects
+            assert not second.peers.connections["a"].connects
+
+    run(test)
+
+
+def test_a_connection_that_breaks_is_made_again():
+    async def test():
+        async with linked() as (first, second):
+            before = first.cluster.links["b"]
+            first.peers.connections["b"].drop()
+            await until(lambda: first.cluster.links["b"] > before)
+            await until(lambda: are_linked(first, second))
+
+    run(test)
+
+
+def test_a_connection_that_is_silent_for_long_is_replaced():
+    async def test():
+        async with linked() as (first, second):
+            before = first.cluster.links["b"]
+            first.runner.moved_s = SILENT_S - 1
+            await asyncio.sleep(3 * peers.LOOK_S)
+            assert first.cluster.links["b"] == before
+            second.cluster.outbox["a"] = b"still here"
+            await until(lambda: first.cluster.heard)
+            first.runner.moved_s = SILENT_S + 1
+            await asyncio.sleep(3 * peers.LOOK_S)
+            assert first.cluster.links["b"] == before
+            first.runner.moved_s = 2 * SILENT_S + 1
+            await until(lambda: first.cluster.links["b"] > before)
+
+    run(test)
+
+
+def test_a_port_that_refuses_says_that_the_process_is_dead():
+    async def test():
+        async with running("a") as (node,):
+            node.cluster.known = {"b": f"127.0.0.1:{free_port()}"}
+            await until(lambda: node.cluster.refusing == {"b"})
+
+    run(test)
+
+
+def test_an_address_that_nobody_can_look_up_is_tried_until_there_is_another():
+    async def test():
+        async with running("a") as (first,), running("b") as (second,):
+            first.cluster.known = {"b": "a..b:1"}
+            await until(lambda: first.peers._connecting)
+            first.cluster.known = {"b": second.address}
+            await until(lambda: are_linked(first, second))
+            assert not first.cluster.refusing
+
+    run(test)
+
+
+def test_a_node_with_another_secret_has_one_line(caplog):
+    async def test():
+        async with running("a", "b", secrets=(b"secret", b"other")) as (first, second):
+            await until(lambda: len(caplog.messages) == 2)
+            first.peers._refused.clear()
+            await until(lambda: len(caplog.messages) == 3)
+            assert not first.cluster.links
+            assert not second.cluster.links
+
+    run(test)
+    assert all("refused a connection between nodes with 127.0.0.1:" in m for m in caplog.messages)
+    assert any("its cluster.secret is not that of this node" in m for m in caplog.messages)
+
+
+def test_who_sends_what_cannot_be_read_is_dropped(caplog):
+    async def test():
+        async with linked() as (first, second):
+            for text, line in (
+                (b"bad", "what it sent cannot be read: no packet"),
+                (b"bug", "a bug in the broker ended a connection between nodes"),
+            ):
+                await until(lambda: are_linked(first, second))
+                before = second.cluster.links["a"]
+                first.cluster.outbox["b"] = text
+                await until(lambda before=before: second.cluster.links["a"] > before)
+                assert line in caplog.text
+
+    run(test)
+
+
+def test_a_socket_that_does_not_keep_up_gets_no_more():
+    async def test():
+        async with linked() as (first, second):
+            (reading,) = second.peers.connections.values()
+            reading.transport.pause_reading()
+            first.cluster.outbox["b"] = bytes(32 * peers.SOCKET_BYTES)
+            await until(lambda: first.cluster.clogged == {"b"})
+            reading.transport.resume_reading()
+            await until(lambda: not first.cluster.clogged)
+
+    run(test)
+
+
+def test_who_says_nothing_is_dropped(caplog, monkeypatch):
+    monkeypatch.setattr(peers, "GREETING_S", 0.1)
+
+    async def test():
+        async with running("a") as (node,):
+            reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
+            with suppress(ConnectionResetError):
+                await reader.read()
+            assert "no greeting within" in caplog.text
+            writer.close()
+
+    run(test)
+
+
+def test_who_only_looks_whether_the_port_is_open_has_no_line(caplog, monkeypatch):
+    monkeypatch.setattr(peers, "GREETING_S", 0.1)
+
+    async def test():
+        async with running("a") as (node,):
+            _, writer = await asyncio.open_connection("127.0.0.1", node.port)
+            await until(lambda: node.peers.open)
+            writer.close()
+            await until(lambda: not node.peers.open)
+            await asyncio.sleep(0.2)
+
+    run(test)
+    assert not caplog.messages
+
+
+def test_a_closed_node_has_no_connections_and_makes_none():
+    async def test():
+        async with linked() as (first, second):
+            second.peers.close()
+            await until(lambda: not second.peers.open)
+            await until(lambda: first.cluster.refusing == {"b"})
+            assert not second.peers.connections
+
+    run(test)

@@ -1,0 +1,628 @@
+"""Nodes as real processes with a real ZooKeeper: what clients see, and what goes wrong around
+them."""
+
+import json
+import random
+import re
+import signal
+import socket
+import time
+
+import pytest
+from click.testing import CliRunner
+from kazoo.client import KazooClient
+
+from amqbroker.cli.client import ControlClient
+from amqbroker.cli.ctl.group import ctl
+from amqbroker.cluster.links import protocol
+from amqbroker.cluster.links.packets import PacketWriter
+from amqbroker.cluster.links.packing import Packer
+from amqbroker.server.cluster.handshake import PeerHandshake
+from tests.api.client import Api
+from tests.cli.rabbitmq.commands import invoke
+from tests.cluster.processes import SECRET, Processes
+from tests.cluster.real_zookeeper import RealZooKeeper, is_installed
+from tests.cluster.test_sessions import PERSISTENT
+from tests.ports import free_port
+from tests.server.process import broker_process, wait_until
+
+RANDOM = random.Random(1).randbytes(100_000)
+
+pytestmark = pytest.mark.skipif(not is_installed(), reason="Debian's zookeeper is not installed")
+
+
+@pytest.fixture(scope="module")
+def zookeeper(tmp_path_factory):
+    """One server for all tests here; each has a cluster of its own."""
+    server = RealZooKeeper(tmp_path_factory.mktemp("zookeeper"))
+    server.start_all()
+    yield server
+    server.stop()
+
+
+@pytest.fixture
+def cluster(tmp_path, zookeeper):
+    with Processes(tmp_path, zookeeper) as cluster:
+        yield cluster
+
+
+def test_several_nodes_are_one_broker_also_after_the_controller_was_killed(cluster):
+    cluster.start_all("abc")
+    channels = {name: node.channel() for name, node in cluster.nodes.items()}
+    killed = cluster.controller()
+    first, second = (name for name in "abc" if name != killed)
+    channels[first].declare_queue("q", durable=True)
+    channels[second].confirm()
+    channels[second].publish(b"m", key="q")
+    channels[second].expect_confirms(1)
+    cluster.nodes[killed].stop(signal.SIGKILL)
+    channels[second].declare_queue("r", durable=True)
+    assert channels[first].queue_exists("r")
+    again = cluster.start(killed).channel()
+    assert again.queue_exists("r")
+    assert again.get_bodies("q") == [b"m"]
+
+
+def test_a_node_without_zookeeper_says_so_once_and_waits(cluster):
+    node = cluster.start("a", wait=False, zookeeper={"hosts": [f"127.0.0.1:{free_port()}"]})
+    line = node.expect_log("ZooKeeper does not answer at 127.0.0.1:.*: is cluster.zookeeper.hosts")
+    assert node.stop() == 0
+    assert [each for each in node.lines if each] == [
+        line,
+        node.find_log("the broker stops on SIGTERM"),
+        node.find_log("amqbroker stopped"),
+    ]
+
+
+def test_a_zookeeper_without_a_quorum_is_none(tmp_path):
+    server = RealZooKeeper(tmp_path / "zookeeper", servers=3)
+    server.start(0)
+    try:
+        with Processes(tmp_path, server) as cluster:
+            node = cluster.start("a", wait=False)
+            node.expect_log("ZooKeeper does not answer .* do more than half of its servers run")
+            server.start(1)
+            node.await_ready()
+            assert node.find_log("ZooKeeper answers again")
+    finally:
+        server.stop()
+
+
+def delete_register(cluster, zookeeper):
+    """As if ZooKeeper had lost its disk."""
+    client = KazooClient(zookeeper.hosts)
+    client.start()
+    client.delete(f"/amqbroker/{cluster.name}")
+    client.stop()
+    client.close()
+
+
+def test_an_emptied_zookeeper_is_not_believed_and_one_command_mends_it(cluster, zookeeper):
+    first, second = cluster.start_all("ab")
+    first.channel().declare_queue("q", durable=True)
+    delete_register(cluster, zookeeper)
+    for node in (first, second):
+        node.expect_log("there is nothing of the cluster .*amqbroker ctl renew_cluster")
+    assert second.channel().queue_exists("q")
+    done = CliRunner().invoke(ctl, ["--data-dir", str(second.data_dir), "renew_cluster"])
+    assert done.exit_code == 0, done.output
+    for node in (first, second):
+        node.expect_log("nodes of the cluster: a, b; the controller is b")
+    first.channel().declare_queue("r", durable=True)
+    assert second.channel().queue_exists("r")
+
+
+def test_durable_queues_of_clients_of_a_drained_node_go_to_others(cluster):
+    _, second = cluster.start_all("ab")
+    with ControlClient(second.data_dir, 10) as control:
+        control.ask("drain", {})
+        control.ask("resume_listeners", {})
+
+        def members(column):
+            rows = control.ask("cluster_status", {})["result"]["members"]
+            return {row["name"]: row[column] for row in rows}
+
+        expected = {"a": False, "b": True}
+        wait_until(lambda: members("draining") == expected, "the node says that it is drained")
+        second.channel().declare_queue("q", durable=True)
+        wait_until(lambda: members("leads") == {"a": 1, "b": 0}, "the other node leads the queue")
+
+
+def test_a_queue_declared_over_http_is_led_by_the_node_that_was_asked_or_named(cluster):
+    nodes = [cluster.start(name, management=["127.0.0.1:0"]) for name in "ab"]
+    nodes[0].expect_log("nodes of the cluster: a, b; the controller is a")
+    asked = nodes[1]
+    asked.management_url = asked.expect_log("HTTP API on ").rpartition(" ")[2].strip("/")
+    api = Api(asked)
+    for number, (body, leader) in enumerate(
+        [
+            ({}, "b"),
+            ({"node": "a"}, "a"),
+            ({"durable": True, "arguments": QUORUM}, "b"),
+            ({"durable": True, "arguments": {"x-queue-master-locator": "min-masters"}}, "a"),
+            ({"node": "rabbit@a", "durable": True}, "a"),
+        ]
+    ):
+        api.put(f"queues/%2F/q{number}", body)
+        assert api.get(f"queues/%2F/q{number}")["node"] == leader, body
+    status, answer = api.ask("PUT", "queues/%2F/r", {"node": "c"})
+    assert (status, answer["reason"]) == (400, "node 'c' does not run in this cluster")
+
+
+def test_each_node_knows_what_operators_ask_of_the_queues_of_all(cluster):
+    first, second = (cluster.start(name, management=["127.0.0.1:0"]) for name in "ab")
+    first.expect_log("nodes of the cluster: a, b; the controller is a")
+    first.management_url = first.expect_log("HTTP API on ").rpartition(" ")[2].strip("/")
+    api, channel = Api(first), second.channel()
+    api.put("queues/%2F/q0", {"durable": True})
+    for name in ("q2", "q1"):
+        channel.declare_queue(name, durable=True)
+        channel.publish(b"m", key=name)
+    consumer = second.channel()
+    consumer.consume("q1", "worker")
+    consumer.expect_delivery()
+    page = api.get("queues?page=1&lengths_age=60&sort=name")
+    assert [(item["name"], item["node"]) for item in page["items"]] == [
+        ("q0", "a"),
+        ("q1", "b"),
+        ("q2", "b"),
+    ]
+    assert all(item["messages_ready_details"]["samples"] for item in page["items"])
+    (message,) = api.get("queues/%2F/q1/unacknowledged")
+    assert (message["consumer_tag"], message["routing_key"]) == ("worker", "q1")
+    findings = sorted((each["kind"], each["name"]) for each in api.get("attention")["findings"])
+    assert findings == [("unconsumed", "q2"), *[("unreplicated", f"q{n}") for n in range(3)]]
+
+
+def test_a_queue_whose_node_is_down_has_no_figures(cluster):
+    first, second = (cluster.start(name, management=["127.0.0.1:0"]) for name in "ab")
+    first.expect_log("nodes of the cluster: a, b; the controller is a")
+    first.management_url = first.expect_log("HTTP API on ").rpartition(" ")[2].strip("/")
+    api, channel = Api(first), second.channel()
+    channel.declare_queue("orders", durable=True)
+    channel.publish(b"order 17", key="orders")
+    second.stop(signal.SIGKILL)
+    path = "queues/%2F/orders"
+    wait_until(lambda: api.ask("GET", path)[1].get("state") == "down", "the queue is down")
+    for found in (api.get(path), *api.get("queues")):
+        assert found["node"] == "b"
+        assert not {"messages", "messages_ready", "consumers", "memory"} & set(found)
+    where = "1 queue is down: the messages are on node b, which does not run\n"
+    listed = CliRunner().invoke(ctl, ["list_queues", "--data-dir", str(first.data_dir), "--json"])
+    assert json.loads(listed.stdout) == [{"name": "orders", "messages": None}]
+    assert listed.stderr == where
+    tool = invoke(str(first.data_dir), "-q", "list_queues", "name", "messages", "state")
+    assert tool.stdout.splitlines()[-1] == "orders\t\tdown"
+    message = {"properties": {}, "payload": "x", "payload_encoding": "string"}
+    status, refusal = api.ask(
+        "POST", "exchanges/%2F/amq.default/publish", {**message, "routing_key": "orders"}
+    )
+    reason = "queue 'orders' in vhost '/' is down: it is on node b, which does not run"
+    assert (status, refusal["reason"]) == (400, reason)
+
+
+# Mirrored queues, and what administrators do with them.
+
+QUORUM = {"x-queue-type": "quorum"}
+
+
+def run(node, *command, code=0):
+    """What a command says on this node."""
+    done = CliRunner().invoke(ctl, [command[0], "--data-dir", str(node.data_dir), *command[1:]])
+    assert code is None or done.exit_code == code, done.output
+    return done.output
+
+
+def leads(node, column="leads"):
+    """How many queues each node leads, or another figure of each."""
+    with ControlClient(node.data_dir, 10) as control:
+        rows = control.ask("cluster_status", {})["result"]["members"]
+    return {row["name"]: row[column] for row in rows}
+
+
+def declared(node, count, **arguments):
+    """A channel that has published to so many mirrored queues."""
+    ch = node.channel()
+    ch.confirm()
+    for number in range(count):
+        ch.declare_queue(f"q{number}", durable=True, arguments=QUORUM | arguments)
+    for number in range(count):
+        ch.publish(b"first", key=f"q{number}")
+    ch.expect_confirms(count)
+    return ch
+
+
+def test_leaders_are_spread_and_a_drained_node_leads_none(cluster):
+    first, second, third = cluster.start_all("abc")
+    ch = declared(first, 6)
+    wait_until(lambda: leads(second) == {"a": 6, "b": 0, "c": 0}, "one node leads all")
+    assert run(second, "rebalance") == "4 queues get another leader\n"
+    for number in range(6):
+        ch.publish(b"second", key=f"q{number}")
+    ch.expect_confirms(12, first=7)
+    wait_until(lambda: leads(second) == {"a": 2, "b": 2, "c": 2}, "each leads as many")
+    assert invoke(str(third.data_dir), "-q", "rebalance", "all").stdout == (
+        "Node name\tNumber of replicated queues\na\t2\nb\t2\nc\t2\n"
+    )
+    run(first, "drain")
+    wait_until(lambda: leads(second) == {"a": 0, "b": 3, "c": 3}, "the others lead all")
+    status = rabbitmq_status(second)
+    assert status["running_nodes"] == ["a", "b", "c"]
+    assert status["maintenance_status"]["a"] == "under maintenance"
+    folder = str(second.data_dir)
+    assert invoke(folder, "-q", "await_online_nodes", "3").exit_code == 0
+    assert invoke(folder, "-q", "-t", "0.1", "await_online_nodes", "4").exit_code == 75
+    assert first.stop() == 0
+    wait_until(lambda: rabbitmq_status(second)["running_nodes"] == ["b", "c"], "one is away")
+    assert rabbitmq_status(second)["disk_nodes"] == ["a", "b", "c"]
+    expected = {"a": 0, "b": 3, "c": 3}
+    wait_until(lambda: leads(second, "lacking") | {"a": 0} == expected, "copies are missed")
+    other = third.channel()
+    assert [other.get_bodies(f"q{number}") for number in range(6)] == [[b"first", b"second"]] * 6
+
+
+def test_a_node_that_is_stopped_within_its_process_comes_back(cluster):
+    first, second = cluster.start_all("ab")
+    ch = second.channel()
+    ch.confirm()
+    ch.declare_queue("q", durable=True, arguments={"x-quorum-initial-group-size": 2} | QUORUM)
+    run(second, "stop_app", "-n", "a", code=69)
+    run(first, "stop_app")
+    wait_until(lambda: leads(second, "running") == {"a": False, "b": True}, "the node has left")
+    run(first, "check_running", code=69)
+    run(first, "start_app")
+    wait_until(lambda: leads(second, "running") == {"a": True, "b": True}, "it is back")
+    ch.publish(b"m", key="q", properties=PERSISTENT)
+    ch.expect_confirms(1)
+
+
+def test_a_limit_is_for_the_node_that_is_named(cluster):
+    first, second = cluster.start_all("ab")
+    run(first, "set_disk_free_limit", "1000000GB", "--node", "b")
+    wait_until(lambda: leads(first, "disk_alarm") == {"a": False, "b": True}, "b has an alarm")
+    run(first, "set_disk_free_limit", "1MB", "--node", "b")
+    wait_until(lambda: leads(second, "disk_alarm") == {"a": False, "b": False}, "it has none")
+
+
+def test_an_operator_lets_a_node_lead_that_lacks_messages(cluster):
+    cluster.start_all("abc")
+    own = cluster.controller()
+    leader, mirror = (name for name in "abc" if name != own)
+    nodes = cluster.nodes
+    definition = json.dumps({"ha-mode": "nodes", "ha-params": [leader, mirror]})
+    run(nodes[own], "set_policy", "ha", "", definition)
+    ch = nodes[leader].channel()
+    ch.declare_queue("q", durable=True)
+    ch.confirm()
+    ch.publish(b"both have it", key="q", properties=PERSISTENT)
+    ch.expect_confirms(1)
+    nodes[mirror].stop(signal.SIGKILL)
+    ch.publish(b"one has it", key="q", properties=PERSISTENT)
+    ch.expect_confirms(2, first=2)
+    nodes[leader].stop(signal.SIGKILL)
+    cluster.start(mirror)
+    said = run(nodes[own], "let_lead", mirror, code=69)
+    assert f"1 queues wait for nodes that are away, and node '{mirror}' may lack their last" in said
+    assert "messages: q. These are lost if it leads" in said
+    assert run(nodes[own], "let_lead", mirror, "--force") == (
+        f"node '{mirror}' leads 1 more queues\n"
+    )
+    wait_until(lambda: leads(nodes[own])[mirror] == 1, "it leads the queue")
+    assert nodes[own].channel().get_bodies("q") == [b"both have it"]
+    # The other one comes back, and follows.
+    cluster.start(leader)
+    ch = nodes[leader].channel()
+    ch.confirm()
+    ch.publish(b"new", key="q", properties=PERSISTENT)
+    ch.expect_confirms(1)
+    assert nodes[mirror].channel().get_bodies("q") == [b"new"]
+
+
+def test_a_disk_is_replaced_and_what_only_the_old_one_had_is_given_up(cluster):
+    cluster.start_all("abc")
+    own = cluster.controller()
+    lost = next(name for name in "abc" if name != own)
+    nodes = cluster.nodes
+    ch = nodes[lost].channel()
+    ch.declare_queue("alone", durable=True)
+    ch.declare_queue("mirrored", durable=True, arguments={"x-queue-type": "quorum"})
+    ch.confirm()
+    ch.publish(b"m", key="mirrored", properties=PERSISTENT)
+    ch.expect_confirms(1)
+    nodes[lost].stop(signal.SIGKILL)
+    cluster.start(lost, folder="new disk")
+    wait_until(lambda: list(running(nodes[own])).count((lost, False)) == 1, "the old one is away")
+    assert (lost, True) in running(nodes[own])
+    said = run(nodes[own], "forget_cluster_node", lost, code=69)
+    assert f"1 queues are on node '{lost}' alone, and would be deleted" in said
+    assert "messages: alone. If that is what you want, say --force" in said
+    assert run(nodes[own], "forget_cluster_node", lost, "--force") == (
+        f"node '{lost}' is forgotten, and 1 queues with it\n"
+    )
+    wait_until(lambda: (lost, False) not in running(nodes[own]), "it is forgotten")
+    wait_until(lambda: copies(nodes[own], "mirrored") == ["a", "b", "c"], "the new disk has it")
+    ch = nodes[lost].channel()
+    assert not ch.queue_exists("alone")
+    assert ch.get_bodies("mirrored") == [b"m"]
+
+
+def rabbitmq_status(node):
+    """What rabbitmqctl says of the cluster."""
+    return json.loads(invoke(str(node.data_dir), "cluster_status", "--formatter", "json").stdout)
+
+
+def running(node):
+    """The nodes of the cluster, and whether each of them runs."""
+    members = json.loads(run(node, "cluster_status", "--json"))
+    return [(each["name"], each["running"]) for each in members]
+
+
+def copies(node, name):
+    """The nodes that are in sync for this queue, once a node leads it that runs."""
+    words = ["--data-dir", str(node.data_dir), "name", "in_sync", "state", "--json"]
+    queues = json.loads(CliRunner().invoke(ctl, ["list_queues", *words]).stdout)
+    return next(
+        (each["in_sync"] for each in queues if (each["name"], each["state"]) == (name, "running")),
+        [],
+    )
+
+
+def test_an_operator_lets_a_node_go_on_alone_that_lacks_messages(cluster):
+    first, second = cluster.start_all("ab")
+    ch = declared(first, 1)
+    second.stop(signal.SIGKILL)
+    ch.publish(b"second", key="q0")
+    ch.expect_confirms(2, first=2)
+    ch.declare_queue("late", durable=True)
+    first.stop(signal.SIGKILL)
+    second = cluster.start("b", wait=False)
+    second.expect_log("nodes of the cluster: a; the controller is a")
+    # It answers, and serves nobody.
+    run(second, "ping")
+    run(second, "await_startup", "--timeout", "0.1", code=75)
+    folder = str(second.data_dir)
+    assert invoke(folder, "ping").exit_code == 0
+    assert invoke(folder, "check_running").exit_code == 69
+    assert invoke(folder, "-t", "0.1", "await_startup").exit_code == 75
+    said = run(second, "take_over", code=69)
+    assert "may lack the last definitions and messages, which are on: a. They are lost" in said
+    said = run(second, "take_over", "--force")
+    assert said == "this node is the controller, and leads 1 more queues\n"
+    second.await_ready()
+    other = second.channel()
+    assert other.get_bodies("q0") == [b"first"]
+    assert not other.queue_exists("late")
+
+
+@pytest.mark.parametrize("with_backup", ["ab", "b"])
+def test_a_cluster_is_restored_from_its_backups_in_a_new_place(cluster, with_backup):
+    """By the steps of docs/CLUSTER.md."""
+    cluster.start_all("ab")
+    for name, node in cluster.nodes.items():
+        ch = node.channel()
+        ch.confirm()
+        ch.declare_queue("both", durable=True, arguments=QUORUM)
+        ch.declare_queue(f"on-{name}", durable=True)
+        ch.publish(b"m", key="both")
+        ch.publish(b"m", key=f"on-{name}", properties=PERSISTENT)
+        ch.expect_confirms(2)
+    for name in with_backup:
+        run(cluster.nodes[name], "backup", str(cluster.folder / f"backup-{name}"))
+    for node in cluster.nodes.values():
+        node.stop(signal.SIGKILL)
+    # Under another name there is nothing in ZooKeeper; and all addresses are others.
+    cluster.name += "-restored"
+    cluster.ports.clear()
+    for name in with_backup:
+        node = cluster.start(name, wait=False, folder=f"backup-{name}")
+        node.expect_log("there is nothing of the cluster .*amqbroker ctl renew_cluster")
+    run(node, "renew_cluster")
+    node.await_ready()
+    if with_backup == "b":
+        cluster.start("a", folder="empty")
+        said = run(node, "forget_cluster_node", "a", "--force")
+        assert said == "node 'a' is forgotten, and 1 queues with it\n"
+    wait_until(lambda: running(node) == [("a", True), ("b", True)], "each is there once")
+    wait_until(lambda: copies(node, "both") == ["a", "b"], "both nodes have copies")
+    cluster.nodes["a"].await_ready()
+    ch = cluster.nodes["a"].channel()
+    assert ch.get_bodies("both") == [b"m"] * 2
+    assert ch.get_bodies("on-b") == [b"m"]
+    assert ch.queue_exists("on-a") == (with_backup == "ab")
+
+
+def test_a_node_says_which_queues_need_it(tmp_path):
+    server = RealZooKeeper(tmp_path / "zookeeper")
+    server.start_all()
+    try:
+        with Processes(tmp_path, server) as cluster:
+            first, second = cluster.start_all("ab")
+            third = cluster.start("c", management=["127.0.0.1:0"])
+            first.expect_log("nodes of the cluster: a, b, c;")
+            declared(first, 2)
+            check = "check_if_node_is_quorum_critical"
+            assert run(third, check) == "quorum queues can do without this node\n"
+            second.stop(signal.SIGKILL)
+            names = ["queue 'q0' in vhost '/'", "queue 'q1' in vhost '/'"]
+            wait_until(lambda: names[1] in run(third, check, code=None), "the queues need c")
+            said = run(third, check, code=69)
+            assert "2 quorum queues need this node: too few other nodes have all their" in said
+            tool = invoke(str(third.data_dir), "-q", check)
+            assert tool.exit_code == 69
+            loss = "would lose quorum if node rabbit@localhost is stopped"
+            assert [f"{name} {loss}" for name in names] == tool.stderr.splitlines()[-2:]
+            third.management_url = third.expect_log("HTTP API on ").rpartition(" ")[2].strip("/")
+            status, found = Api(third).ask("GET", "health/checks/node-is-quorum-critical")
+            assert status == 503
+            assert [each["readable_name"] for each in found["queues"]] == names
+            (queue, _) = Api(third).get("queues")
+            assert (queue["leader"], queue["members"], queue["online"]) == (
+                *("a", ["a", "b", "c"], ["a", "c"]),
+            )
+            Api(third).get("health/checks/node-is-mirror-sync-critical")
+            server.stop()
+            first.expect_log("ZooKeeper does not answer")
+            assert "ZooKeeper does not answer: no node" in run(first, "cluster_status")
+            assert "does not answer: no other node can lead" in run(first, "status")
+            said = run(first, check, code=69)
+            assert "ZooKeeper does not answer, so no other node can lead them" in said
+    finally:
+        server.stop()
+
+
+# Who is no node disturbs none.
+
+
+@pytest.fixture(scope="module")
+def pair(tmp_path_factory, zookeeper):
+    """Two nodes that nobody may disturb."""
+    with Processes(tmp_path_factory.mktemp("pair"), zookeeper) as cluster:
+        cluster.start_all("ab")
+        yield cluster
+
+
+@pytest.fixture
+def watched(pair):
+    """Node `a` of the two, whose log has one more line at most when the test is over."""
+    node, other = pair.nodes["a"], pair.nodes["b"]
+    start = len(node.lines)
+    yield node
+    node.channel().declare_queue("q", durable=True)
+    other.channel().delete_queue("q")
+    lines = [line for line in node.lines[start:] if not re.search(r" connection \S+ -> ", line)]
+    assert len(lines) <= 1, lines
+
+
+class Stranger:
+    """Somebody on the port of a node, who may know the secret."""
+
+    def __init__(self, pair, name="a"):
+        self.socket = socket.create_connection(("127.0.0.1", pair.ports[name]), timeout=30)
+        self.cluster = pair.name
+
+    def greet(self):
+        """As a node does."""
+        greeting = PeerHandshake(self.cluster, "0" * 32, SECRET.encode(), connects=True)
+        self.socket.sendall(greeting.take_output())
+        while not greeting.receive(self.socket.recv(65536)):
+            pass
+        self.socket.sendall(greeting.take_output())
+
+    def say_hello(self, version, name):
+        """As a node that starts."""
+        packer = Packer()
+        packer.number(version)
+        for text in ("9.9.9", "", name, "127.0.0.1:1"):
+            packer.text(text)
+        for number in (1, int(time.time() * 1000), 0, 0, 0, 0, 0):
+            packer.number(number)
+        writer = PacketWriter()
+        writer.add(protocol.HELLO, packer.take())
+        self.socket.sendall(writer.take(1, 0, 0, 0))
+
+    def hear(self, expected):
+        """Read until this comes."""
+        heard = b""
+        while expected not in heard:
+            piece = self.socket.recv(65536)
+            assert piece, heard
+            heard += piece
+
+    def is_dropped(self):
+        """Read until the node closes the connection."""
+        try:
+            while self.socket.recv(65536):
+                pass
+        except ConnectionError:
+            pass
+        self.socket.close()
+        return True
+
+
+@pytest.mark.parametrize(
+    ("sent", "why"),
+    [
+        (
+            [b"GET / HTTP/1.1\r\n\r\n", b"AMQP\x00\x00\x09\x01", RANDOM],
+            "what came is not from a node of a cluster",
+        ),
+        ([b"amqbroker-cluster " + b"[" * 4000 + b"\n"], "the greeting cannot be read"),
+        ([b""], "no greeting within 3 s"),
+    ],
+    ids=["random", "nested", "silent"],
+)
+def test_random_bytes_on_the_port_for_nodes(pair, watched, sent, why):
+    start = len(watched.lines)
+    for data in sent:
+        stranger = Stranger(pair)
+        stranger.socket.sendall(data)
+        assert stranger.is_dropped()
+    watched.expect_log(f"refused a connection between nodes with 127.0.0.1:.*: {why}", start)
+
+
+def test_a_node_that_dies_in_the_middle_of_a_message(pair, watched):
+    stranger = Stranger(pair)
+    stranger.greet()
+    stranger.socket.sendall((1_000_000).to_bytes(4, "big") + bytes(500_000))
+    stranger.socket.close()
+
+
+def test_pieces_that_cannot_be_read(pair, watched):
+    start = len(watched.lines)
+    stranger = Stranger(pair)
+    stranger.greet()
+    stranger.socket.sendall(b"\xff" * 1000)
+    assert stranger.is_dropped()
+    watched.expect_log("what it sent cannot be read", start)
+
+
+def test_another_version(pair, watched):
+    start = len(watched.lines)
+    stranger = Stranger(pair)
+    stranger.greet()
+    stranger.say_hello(99, "c")
+    stranger.hear(b"upgrade by way of a version in between")
+    stranger.socket.close()
+    watched.expect_log("refused: node .* has version 9.9.9", start)
+
+
+def test_two_nodes_with_one_name(pair, watched):
+    start = len(watched.lines)
+    double = pair.start("a again", node="a", wait=False)
+    assert double.wait() == 1
+    (line,) = [each for each in double.lines if "there are two nodes with the name 'a'" in each]
+    assert "cluster.node must differ" in line
+    watched.expect_log("refused: there are two nodes with the name 'a'", start)
+
+
+def test_a_wrong_secret(pair, watched):
+    other = pair.start("c", secret="another that nobody knows", wait=False)
+    other.expect_log("refused .*: its cluster.secret is not that of this node")
+    other.stop()
+    assert len([line for line in other.lines if "refused" in line]) == 1
+
+
+def test_a_node_with_data_of_its_own(pair, watched):
+    with broker_process(pair.folder / "alone") as alone:
+        alone.stop()
+    other = pair.start("alone", wait=False)
+    assert other.wait() == 1
+    assert other.find_log("the data folder has definitions of its own")
+
+
+def test_a_node_names_the_queues_that_depend_on_it_or_on_others(cluster):
+    first, second, third = cluster.start_all("abc")
+    ch = first.channel()
+    ch.declare_queue("alone", durable=True)
+    ch.declare_queue("orders", durable=True, arguments=QUORUM)
+    said = run(first, "check_if_node_is_mirror_sync_critical", code=69)
+    assert "queue 'alone' in vhost '/' has its only copy here" in said
+    run(second, "check_if_node_is_mirror_sync_critical")
+    waited = invoke(str(first.data_dir), "-t", "1", "await_online_synchronized_mirror")
+    assert waited.exit_code == 0, waited.output
+    for node in (second, third):
+        node.stop(signal.SIGKILL)
+    for words, code in ((["take_over"], 69), (["take_over", "--force"], 0)):
+        said = run(first, *words, code=code)
+        assert "1 queues (orders) refuse publishes" in said
+        assert "forget_cluster_node" in said

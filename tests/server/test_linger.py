@@ -1,0 +1,127 @@
+"""How connections end: what the broker said last arrives, and no socket stays."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from pamqp import commands, frame
+
+from amqbroker.server import linger as server_closing
+from tests.semantics import wire
+from tests.semantics.peer import PROTOCOL_HEADER, Peer
+from tests.semantics.transports import SocketTransport
+
+from .certificates import LOOPS, Authority, Running, running
+
+# More than the sockets of both sides hold.
+MUCH = 10_000_000
+CLOSE_OK = frame.marshal(commands.Connection.CloseOk(), 0)
+
+
+class Brokers:
+    """A broker on one event loop, and connections with or without TLS."""
+
+    def __init__(self, broker: Running, context: ssl.SSLContext | None) -> None:
+        self._broker = broker
+        self._context = context
+
+    def transport(self) -> SocketTransport:
+        """A new connection."""
+        if self._context is None:
+            return SocketTransport("127.0.0.1", self._broker.port)
+        transport = SocketTransport("127.0.0.1", self._broker.tls_port)
+        transport._socket = self._context.wrap_socket(
+            transport._socket, server_hostname="localhost"
+        )
+        return transport
+
+
+@pytest.fixture(params=[(loop, way) for loop in LOOPS for way in ("plain", "tls")], ids="-".join)
+def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Brokers]:
+    """Each event loop, with and without TLS."""
+    loop, way = request.param
+    authority = Authority(tmp_path)
+    with running(loop, tmp_path, tls=authority.tls()) as started:
+        yield Brokers(started, authority.client() if way == "tls" else None)
+
+
+def read_to_end(sock: socket.socket) -> bytes:
+    """What comes until the broker closes its side."""
+    received = b""
+    while data := sock.recv(65536):
+        received += data
+    return received
+
+
+def read_exactly(sock: socket.socket, size: int) -> bytes:
+    """So many bytes."""
+    received = b""
+    while len(received) < size:
+        data = sock.recv(size - len(received))
+        assert data, received
+        received += data
+    return received
+
+
+def send_for_ever(sock: socket.socket) -> None:
+    """Send until the broker's side is gone."""
+    while True:
+        sock.sendall(b"x")
+
+
+def test_a_client_that_still_sends_behind_its_close_gets_close_ok(broker: Brokers) -> None:
+    transport = broker.transport()
+    peer = Peer(transport)
+    peer.handshake()
+    number = peer.open_channel().number
+    publish = wire.publish(number, "", "nobody") + wire.header(number, 1000)
+    publish += wire.body(number, bytes(1000))
+    with closing(transport._socket) as sock:
+        sock.sendall(frame.marshal(commands.Connection.Close(200, "", 0, 0), 0))
+        for _ in range(MUCH // 100_000):
+            sock.sendall(publish * 100)
+        assert read_exactly(sock, len(CLOSE_OK)) == CLOSE_OK
+
+
+def test_each_thread_of_a_client_may_close_the_connection(broker: Brokers) -> None:
+    """They wait for an answer each, and the client closes the socket."""
+    transport = broker.transport()
+    Peer(transport).handshake()
+    close = frame.marshal(commands.Connection.Close(200, "", 0, 0), 0)
+    with closing(transport._socket) as sock:
+        sock.sendall(close * 2)
+        assert read_exactly(sock, 2 * len(CLOSE_OK)) == 2 * CLOSE_OK
+        sock.sendall(close)
+        assert read_exactly(sock, len(CLOSE_OK)) == CLOSE_OK
+
+
+def test_a_client_that_still_sends_behind_its_mistake_hears_of_it(broker: Brokers) -> None:
+    transport = broker.transport()
+    with closing(transport._socket) as sock:
+        sock.sendall(b"GET / HTTP/1.1\r\n\r\n")
+        for _ in range(MUCH // 100_000):
+            sock.sendall(bytes(100_000))
+        assert read_to_end(sock) == PROTOCOL_HEADER
+
+
+@pytest.mark.parametrize("sends", [False, True], ids=["quiet", "sending"])
+def test_a_client_that_never_closes_is_not_waited_for_for_ever(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sends: bool
+) -> None:
+    monkeypatch.setattr(server_closing, "SENDING_S_MAX", 0.1)
+    monkeypatch.setattr(server_closing, "QUIET_S", 0.05)
+    with running("asyncio", tmp_path, tls=Authority(tmp_path).tls()) as started:
+        transport = SocketTransport("127.0.0.1", started.port)
+        Peer(transport).handshake(heartbeat=1)
+        with closing(transport._socket) as sock:
+            sock.sendall(frame.marshal(commands.Connection.Close(200, "", 0, 0), 0))
+            assert read_to_end(sock) == CLOSE_OK
+            if sends:
+                with pytest.raises(ConnectionError):
+                    send_for_ever(sock)
+            started.expect_log("closed by the client")

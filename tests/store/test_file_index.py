@@ -1,0 +1,32 @@
+"""The places of a file's messages, compared with a dictionary by index."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from amqbroker.store.file_index import FileIndex
+
+INDEXES = st.integers(0, 12)
+# A message, or a range that goes.
+STEPS = st.lists(INDEXES | st.tuples(INDEXES, INDEXES), max_size=40)
+
+
+@given(STEPS)
+def test_what_is_left_is_what_a_dictionary_has(steps: list[int | tuple[int, int]]) -> None:
+    fresh = FileIndex()
+    model: dict[int, int] = {}
+    index_at: dict[int, int] = {}
+    for offset, step in enumerate(steps):
+        if isinstance(step, int):
+            fresh.add(step, offset)
+            model[step] = offset
+            index_at[offset] = step
+        else:
+            first, last = min(step), max(step)
+            fresh.drop(first, last)
+            model = {i: at for i, at in model.items() if not first <= i <= last}
+    left: dict[int, int] = {}
+    for offset in fresh.offsets():
+        left[index_at[offset]] = offset
+    assert left == model

@@ -1,0 +1,37 @@
+"""Secrets are hidden in texts."""
+
+from __future__ import annotations
+
+import pytest
+
+from amqbroker.redaction import text_without_secrets, without_secrets
+
+
+@pytest.mark.parametrize(
+    ("text", "shown"),
+    [
+        ("amqp://ann:s3cret@host:5672/%2f", "amqp://ann:***@host:5672/%2f"),
+        ("amqp://ann:s3/c:r@t@host", "amqp://ann:***@host"),
+        ("amqps://host?key=a.pem&password=s3cret&verify=x", None),
+        ('{"src-uri": "amqp://:s3cret@a", "dest-uri": ["amqp://b"]', None),
+        ("""{'password': 's3cret', "password_hash":"s3cret"}""", None),
+        ("http://host:15672/a and amqp://ann@host", "http://host:15672/a and amqp://ann@host"),
+        ("cluster.secret: 16 characters are needed", "cluster.secret: 16 characters are needed"),
+        ('{"tls.password": "s3cret", secret: s3cret}', None),
+        ("the password is wrong: try again", "the password is wrong: try again"),
+    ],
+)
+def test_text(text: str, shown: str | None) -> None:
+    hidden = text_without_secrets(text)
+    assert "s3cret" not in hidden
+    assert hidden == shown or (shown is None and "***" in hidden)
+
+
+def test_values_keep_their_shape() -> None:
+    value = {"password": "a", "password_hash": None, "n": 1, "l": [{"u": "amqp://a:b@c"}, True]}
+    assert without_secrets(value) == {
+        "password": "***",
+        "password_hash": None,
+        "n": 1,
+        "l": [{"u": "amqp://a:***@c"}, True],
+    }

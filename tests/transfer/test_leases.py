@@ -1,0 +1,340 @@
+"""Messages that are lent for some time, and what becomes of them."""
+
+from __future__ import annotations
+
+import pytest
+from pamqp.commands import Queue
+
+from amqbroker.core.cluster_api import Redirect
+from amqbroker.errors import AmqpError
+from amqbroker.sessions.leader_changes import leave
+from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
+from amqbroker.transfer.leases import LEASE_BYTES_MAX, Lease, Leases
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_sessions import broker, channel
+from tests.core.house import House, core
+from tests.queues.test_paging_model import SmallHouse
+from tests.semantics.peer import Channel
+
+
+class Lender:
+    """Leases of the queue `q`, and how often somebody was told that messages came."""
+
+    def __init__(self, house: House) -> None:
+        self.house = house
+        self.leases = Leases(core(house.node))
+        self.heard = 0
+
+    def open(self, name: str = "a", count: int = 10) -> Lease:
+        """Take messages, or wait for some."""
+        queue = self.house.queue("q")
+        lease = self.leases.open(name, self.house.vhost(), queue, count, self._hear)
+        self.house.run()
+        return lease
+
+    def settle(self, name: str, number: int, outcome: int) -> bool:
+        """Settle messages of the queue."""
+        is_known = self.leases.settle(self.house.queue("q"), name, number, outcome)
+        self.house.run()
+        return is_known
+
+    def _hear(self) -> None:
+        self.heard += 1
+
+
+@pytest.fixture
+def lender(house: House) -> Lender:
+    return Lender(house)
+
+
+def bodies(lease: Lease) -> list[bytes]:
+    return [lent.message.body for lent in lease.taken]
+
+
+def test_what_is_there_comes_at_once(ch: Channel, lender: Lender, house: House) -> None:
+    ch.declare_queue("q")
+    ch.fill("q", b"1", b"2", b"3")
+    lease = lender.open(count=2)
+    assert bodies(lease) == [b"1", b"2"]
+    lease.begin(60)
+    assert ch.get_bodies("q") == [b"3"]
+    assert lender.settle("a", 1, ACK)
+    assert not lender.settle("a", 1, ACK)
+    assert lender.settle("a", 2, REQUEUE)
+    assert not lender.settle("a", 0, ACK)
+    again = lender.open("b")
+    again.begin(60)
+    assert (again.taken[0].redelivered, house.queue("q").traffic.redelivered) == (True, 1)
+    assert lender.settle("b", 0, REQUEUE)
+    assert lender.open("b", 1).begin(60)
+    assert lender.open("c").begin(60) == []
+    assert lender.settle("b", 0, REQUEUE)
+    assert not any(lender.leases.knows(name) for name in "abc")
+    message = ch.must_get("q")
+    assert (message.body, message.redelivered) == (b"2", True)
+    ch.ack(2)
+    ch.sync("q")
+    assert (house.queue("q").unacked_count, lender.leases.lent) == (0, 0)
+    assert core(house.node).timers.next_deadline() is None
+
+
+def test_one_who_waits_no_more_gets_nothing(ch: Channel, lender: Lender) -> None:
+    ch.declare_queue("q")
+    lender.open().end(REQUEUE)
+    assert (lender.heard, lender.leases.waiting) == (1, 0)
+    ch.publish(b"1", key="q")
+    assert ch.get_bodies("q") == [b"1"]
+
+
+def test_one_who_waits_hears_once_of_all_that_a_turn_has(
+    ch: Channel, lender: Lender, house: House
+) -> None:
+    ch.declare_queue("q")
+    lease = lender.open()
+    assert (lender.heard, lender.leases.waiting) == (0, 1)
+    house.paused = True
+    ch.publish(b"1", key="q")
+    ch.publish(b"2", key="q")
+    house.paused = False
+    house.run()
+    assert (lender.heard, bodies(lease)) == (1, [b"1", b"2"])
+    lease.begin(60)
+    ch.publish(b"3", key="q")
+    assert bodies(lease) == [b"1", b"2"]
+    assert lender.leases.waiting == 0
+
+
+def test_a_lease_that_is_settled_while_it_waits_gives_nothing(
+    ch: Channel, lender: Lender, house: House
+) -> None:
+    ch.declare_queue("q")
+    ch.fill("q", b"1", b"2")
+    lease = lender.open()
+    assert lender.settle("a", 0, REQUEUE)
+    assert lease.begin(10) == []
+    assert house.queue("q").ready_count() == 2
+
+
+def test_a_lease_that_has_ended_leaves_the_next_one_of_its_name_alone(
+    ch: Channel, lender: Lender
+) -> None:
+    ch.declare_queue("q")
+    first = lender.open()
+    lender.settle("a", 0, REQUEUE)
+    lender.open()
+    assert first.begin(10) == []
+    ch.publish(b"1", key="q")
+    assert lender.settle("a", 1, ACK)
+    assert lender.settle("a", 0, REQUEUE)
+
+
+def test_a_queue_knows_how_many_more_a_lease_takes(ch: Channel, lender: Lender) -> None:
+    ch.declare_queue("q")
+    ch.fill("q", b"1", b"2")
+    lease = lender.open(count=3)
+    with ch.peer.one_write():
+        ch.publish(b"3", key="q")
+        ch.publish(b"4", key="q")
+        ch.send(Queue.Declare(queue="q", passive=True))
+    assert ch.expect(Queue.DeclareOk).message_count == 1
+    assert bodies(lease) == [b"1", b"2", b"3"]
+    lease.end(ACK)
+
+
+def test_a_lease_without_messages_awaits_the_disk_and_no_other_consumer() -> None:
+    house = SmallHouse()
+    ch, lender = house.channel(), Lender(house)
+    ch.declare_queue("q", durable=True, arguments={"x-single-active-consumer": True})
+    ch.fill("q", b"1", b"2", b"3")
+    ch.qos(1)
+    ch.consume("q", "c")
+    ch.expect_delivery(b"1")
+    house.disk_is_slow = True
+    lease = lender.open()
+    assert not lease.must_come()
+    ch.cancel("c")
+    assert lease.must_come()
+    house.disk_is_slow = False
+    house.run()
+    assert (bodies(lease), lease.must_come()) == ([b"2", b"3"], False)
+
+
+def test_consumers_and_waiting_leases_take_turns(ch: Channel, lender: Lender, house: House) -> None:
+    house.is_unfinished = True
+    ch.declare_queue("q")
+    first, second = lender.open("a"), lender.open("b")
+    ch.consume("q")
+    for body in (b"1", b"2", b"3"):
+        ch.publish(body, key="q")
+    assert sorted([*bodies(first), *bodies(second), ch.expect_delivery().body]) == [
+        b"1",
+        b"2",
+        b"3",
+    ]
+    assert len(first.taken) == len(second.taken) == 1
+
+
+def test_what_is_not_settled_in_time_goes_back_to_its_place(
+    ch: Channel, lender: Lender, house: House
+) -> None:
+    ch.declare_queue("q")
+    ch.fill("q", b"1", b"2", b"3")
+    lender.open().begin(10)
+    lender.settle("a", 2, ACK)
+    house.advance(9)
+    assert ch.get_bodies("q") == []
+    house.advance(2)
+    assert not lender.settle("a", 1, ACK)
+    assert ch.get_bodies("q") == [b"1", b"3"]
+
+
+def test_only_messages_that_were_not_settled_in_time_have_failed(
+    ch: Channel, lender: Lender, house: House
+) -> None:
+    """Their queue lets those wait for their next attempt."""
+    waits = {"x-delayed-retry-type": "failed", "x-delayed-retry-min": 60_000}
+    ch.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum", **waits})
+    ch.fill("q", b"1", b"2")
+    lender.open().begin(10)
+    lender.settle("a", 1, REQUEUE)
+    assert ch.get_bodies("q") == [b"1"]
+    house.advance(11)
+    assert ch.get_bodies("q") == []
+    house.advance(60)
+    assert ch.get_bodies("q") == [b"2"]
+
+
+def test_rejected_messages_are_dead_letters(ch: Channel, lender: Lender) -> None:
+    ch.declare_queue("dead")
+    ch.declare_queue(
+        "q", arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+    )
+    ch.fill("q", b"1", b"2")
+    lender.open().begin(10)
+    assert lender.settle("a", 0, REJECT)
+    assert ch.get_bodies("dead") == [b"1", b"2"]
+
+
+def test_what_a_lease_settles_is_a_part_of_the_turn(ch: Channel, lender: Lender) -> None:
+    ch.declare_queue("q")
+    ch.fill("q", *[b"m"] * 50)
+    lender.open(count=50).begin(10)
+    turn = lender.leases.broker.turn
+    before = turn.work
+    lender.leases.settle(lender.house.queue("q"), "a", 0, ACK)
+    assert turn.work >= before + 50
+
+
+def test_a_wait_that_ends_leaves_an_auto_delete_queue_alone(ch: Channel, lender: Lender) -> None:
+    """Only real consumers count: their last one takes the queue with it."""
+    ch.declare_queue("q", auto_delete=True)
+    lender.open().begin(10)
+    ch.consume("q", "c")
+    lease = lender.open()
+    ch.cancel("c")
+    assert ch.queue_exists("q")
+    lease.begin(10)
+    assert not ch.queue_exists("q")
+
+
+def test_a_queue_that_goes_ends_the_wait(ch: Channel, lender: Lender, house: House) -> None:
+    ch.declare_queue("q")
+    ch.fill("q", b"1")
+    lender.open("a", 1).begin(10)
+    waiting = lender.open("b")
+    ch.delete_queue("q")
+    assert (lender.heard, waiting.is_waiting) == (2, False)
+    assert waiting.begin(10) == []
+    house.advance(11)
+    assert (lender.leases.lent, lender.leases.held()) == (0, [])
+
+
+def test_one_lease_does_not_take_all_memory(ch: Channel, lender: Lender, house: House) -> None:
+    house.is_unfinished = True
+    ch.declare_queue("q")
+    large = bytes(LEASE_BYTES_MAX // 2)
+    ch.fill("q", large, large, large)
+    assert len(lender.open().taken) == 2
+
+
+def test_only_the_leader_of_a_queue_lends_its_messages() -> None:
+    cluster = MemoryCluster()
+    channel(cluster, "b").declare_queue("q")
+    vhost = broker(cluster, "c").vhosts["/"]
+    with pytest.raises(Redirect):
+        Leases(broker(cluster, "c")).open("a", vhost, vhost.queues["q"], 1, lambda: None)
+
+
+def test_who_may_not_consume_gets_nothing(ch: Channel, lender: Lender) -> None:
+    ch.declare_queue("q", exclusive=True)
+    with pytest.raises(AmqpError, match="locked"):
+        lender.open()
+    ch.delete_queue("q")
+    ch.declare_queue("q")
+    ch.consume("q", exclusive=True)
+    with pytest.raises(AmqpError, match="exclusive use"):
+        lender.open()
+    assert lender.leases.waiting == 0
+
+
+def test_deliveries_are_counted_and_traced(ch: Channel, lender: Lender, house: House) -> None:
+    ch.declare_queue("q")
+    ch.declare_queue("copies")
+    ch.bind("copies", "amq.rabbitmq.trace", "deliver.#")
+    house.vhost().trace(True)
+    house.advance(1)
+    ch.fill("q", b"1")
+    house.advance(3)
+    lender.open().begin(10)
+    assert core(house.node).turn.waits.seconds == 3
+    assert ch.get_bodies("copies") == [b"1"]
+    lender.settle("a", 1, ACK)
+    for traffic in (house.queue("q").traffic, house.vhost().traffic):
+        assert (traffic.got - traffic.got_no_ack, traffic.acknowledged) == (1, 1)
+
+
+def test_the_node_knows_what_is_out(ch: Channel, lender: Lender, house: House) -> None:
+    """It moves messages out of old journal files, wherever they are."""
+    ch.declare_queue("q", durable=True)
+    ch.fill("q", b"1")
+    lender.open().begin(10)
+    assert lender.leases in core(house.node).holders()
+    assert [entry.message.body for entry in lender.leases.held()] == [b"1"]
+
+
+def test_a_queue_that_another_node_leads_ends_its_leases(
+    ch: Channel, lender: Lender, house: House
+) -> None:
+    ch.declare_queue("q")
+    ch.fill("q", b"1", b"2")
+    house.is_unfinished = True
+    lender.open("a", 1).begin(10)
+    lease = lender.open("b")
+    heard = lender.heard
+    held = leave(core(house.node), house.queue("q"))
+    assert [(entry.message.body, entry.outstanding) for entry in held] == [
+        (b"1", False),
+        (b"2", False),
+    ]
+    assert lender.heard == heard + 1
+    assert lease.begin(10) == []
+    assert not lender.settle("a", 1, ACK)
+    assert (lender.leases.lent, lender.leases.waiting) == (0, 0)
+    assert not lender.leases.knows("a")
+    assert core(house.node).timers.next_deadline() is None
+
+
+def test_messages_that_are_out_go_to_disk_if_memory_is_short(
+    ch: Channel, lender: Lender, house: House
+) -> None:
+    ch.declare_queue("q")
+    ch.fill("q", *[bytes(1000)] * 5)
+    lender.open().begin(10)
+    memory = core(house.node).memory
+    assert memory.bytes > 5000
+    memory.bytes_max, memory.back_count_min = 0, 2
+    ch.sync("q")
+    house.advance(1)
+    assert memory.bytes == 0
+    house.advance(10)
+    assert ch.get_bodies("q") == [bytes(1000)] * 5

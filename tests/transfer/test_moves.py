@@ -1,0 +1,364 @@
+"""Messages move between queues, and none is lost or marked on the way."""
+
+from __future__ import annotations
+
+import pytest
+from pamqp.commands import Basic
+
+from amqbroker.sessions.leader_changes import leave
+from amqbroker.transfer import moves
+from amqbroker.transfer.moves import Move
+from amqbroker.transfer.selection import Selection
+from tests.core.house import PERSISTENT, House, core
+from tests.interpreted import needs_interpreted
+from tests.queues.test_paging_model import SmallHouse
+from tests.semantics.peer import Channel
+
+DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+
+
+def begin(house: House, source: str, target: str = "", **where: object) -> Move:
+    """A move that has not taken anything."""
+    queue = house.queue(target) if target else None
+    return Move(core(house.node), house.vhost(), house.queue(source), queue, Selection(where))
+
+
+def carry_out(house: House, move: Move, count: int = 100) -> int:
+    """Take so many messages, and let go of those that have arrived; how many did not."""
+    move.take(count, 1000)
+    house.run()
+    assert move.is_answered()
+    refused = len(move.settle())
+    house.run()
+    return refused
+
+
+def kill(ch: Channel, *bodies: bytes, queue: str = "q") -> None:
+    """Let messages die in a queue."""
+    ch.fill(queue, *bodies, properties=PERSISTENT)
+    for _ in bodies:
+        ch.reject(ch.must_get(queue).tag, requeue=False)
+    ch.sync()
+
+
+def test_messages_keep_their_order(ch: Channel, house: House) -> None:
+    ch.declare_queue("q", durable=True)
+    ch.declare_queue("other", durable=True)
+    ch.fill("q", b"1", b"2", b"3", properties=PERSISTENT)
+    move = begin(house, "q", "other")
+    carry_out(house, move, 2)
+    carry_out(house, move)
+    move.end()
+    assert (move.moved, core(house.node).lenders) == (3, [])
+    assert ch.get_bodies("other") == [b"1", b"2", b"3"]
+    assert ch.get_bodies("q") == []
+
+
+def test_a_moved_message_is_counted_and_keeps_its_secrets(ch: Channel, house: House) -> None:
+    ch.declare_queue("q", durable=True)
+    ch.declare_queue("other", durable=True)
+    house.advance(1)
+    ch.publish(b"1", key="q", headers={"BCC": ["nobody"], "h": 1})
+    house.advance(3)
+    move = begin(house, "q", "other")
+    carry_out(house, move)
+    move.end()
+    assert ch.must_get("other", no_ack=True).properties.headers == {"h": 1}
+    assert core(house.node).turn.waits.seconds == 3
+    for traffic in (house.queue("q").traffic, house.vhost().traffic):
+        assert (traffic.got, traffic.acknowledged) == (1, 1)
+
+
+def test_a_moved_message_expires_in_its_new_queue(ch: Channel, house: House) -> None:
+    for name in ("q", "other"):
+        ch.declare_queue(name)
+    for expiration in ("5000", None):
+        ch.publish(key="q", properties=Basic.Properties(expiration=expiration))
+    move = begin(house, "q", "other")
+    carry_out(house, move)
+    move.end()
+    assert house.queue("other").ready_count() == 2
+    house.advance(6)
+    assert house.queue("other").ready_count() == 1
+
+
+def test_messages_move_from_disk() -> None:
+    house = SmallHouse()
+    ch = house.channel()
+    for name in ("q", "other"):
+        ch.declare_queue(name, durable=True)
+    ch.fill("q", b"1", b"2", b"3")
+    move = begin(house, "q", "other")
+    for _ in range(4):
+        move.take(100, 1000)
+        house.run()
+        assert not move.is_waiting
+        move.settle()
+    move.end()
+    assert (move.is_done, move.moved, ch.get_bodies("other")) == (True, 3, [b"1", b"2", b"3"])
+
+
+def test_a_message_that_died_in_its_own_queue_stays_there(ch: Channel, house: House) -> None:
+    ch.declare_queue("q", arguments={**DEAD, "x-dead-letter-routing-key": "q"})
+    kill(ch, b"1")
+    move = begin(house, "q")
+    carry_out(house, move)
+    move.end()
+    assert (move.moved, move.skipped, ch.get_bodies("q")) == (0, 1, [b"1"])
+
+
+def test_messages_that_a_move_holds_go_to_disk_if_memory_is_short(
+    ch: Channel, house: House
+) -> None:
+    ch.declare_queue("q")
+    ch.fill("q", *[bytes(1000)] * 5)
+    move = begin(house, "q", routing_key="none")
+    before = core(house.node).turn.work
+    move.take(100, 1000)
+    assert core(house.node).turn.work >= before + 5
+    memory = core(house.node).memory
+    memory.bytes_max, memory.back_count_min = 0, 2
+    ch.sync("q")
+    house.advance(1)
+    assert memory.bytes == 0
+    move.end()
+    assert ch.get_bodies("q") == [bytes(1000)] * 5
+
+
+def test_dead_letters_go_back_to_where_they_died_and_nowhere_else(
+    ch: Channel, house: House
+) -> None:
+    for name in ("q", "twin", "dead"):
+        ch.declare_queue(name, durable=True, arguments=DEAD if name == "q" else None)
+        if name != "dead":
+            ch.bind(name, "amq.fanout")
+    ch.publish(b"m", exchange="amq.fanout", key="k", properties=PERSISTENT)
+    ch.reject(ch.must_get("q").tag, requeue=False)
+    ch.wait_ready("dead", 1)
+    move = begin(house, "dead")
+    carry_out(house, move)
+    move.end()
+    assert ch.get_bodies("dead") == []
+    assert ch.get_bodies("twin") == [b"m"]
+    back = ch.must_get("q")
+    assert (back.method.exchange, back.method.routing_key) == ("amq.fanout", "k")
+    assert not back.method.redelivered
+    assert back.properties.headers["x-death"][0]["count"] == 1
+    # Its history goes on.
+    ch.reject(back.tag, requeue=False)
+    assert ch.must_get("dead").properties.headers["x-death"][0]["count"] == 2
+
+
+def test_without_a_queue_to_return_to_a_message_stays(ch: Channel, house: House) -> None:
+    ch.declare_queue("q", arguments=DEAD)
+    ch.declare_queue("dead", durable=True)
+    kill(ch, b"1")
+    ch.fill("dead", b"2")
+    ch.delete_queue("q")
+    move = begin(house, "dead")
+    carry_out(house, move)
+    assert (move.moved, move.skipped) == (0, 2)
+    move.end()
+    assert ch.get_bodies("dead") == [b"1", b"2"]
+
+
+def test_messages_that_are_not_meant_return_as_they_were(ch: Channel, house: House) -> None:
+    ch.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
+    ch.declare_queue("other")
+    ch.fill("q", b"again")
+    ch.nack(ch.must_get("q").tag)
+    for key in ("1", "2", "3"):
+        ch.publish(key.encode(), exchange="amq.fanout", key=key)
+    ch.bind("q", "amq.fanout")
+    for key in ("1", "2", "3"):
+        ch.publish(key.encode(), exchange="amq.fanout", key=key)
+    move = begin(house, "q", "other", routing_key="2")
+    carry_out(house, move)
+    move.end()
+    assert ch.get_bodies("other") == [b"2"]
+    found = [ch.must_get("q") for _ in range(3)]
+    assert [(each.body, each.redelivered) for each in found] == [
+        (b"again", True),
+        (b"1", False),
+        (b"3", False),
+    ]
+    assert found[0].properties.headers == {"x-delivery-count": 1, "x-acquired-count": 1}
+    assert found[1].properties.headers is None
+
+
+def test_what_a_full_queue_refuses_returns_to_its_place(ch: Channel, house: House) -> None:
+    limits = {"x-max-length": 1, "x-overflow": "reject-publish"}
+    ch.declare_queue("q", durable=True)
+    ch.declare_queue("full", durable=True, arguments=limits)
+    ch.fill("q", b"1", b"2", b"3", properties=PERSISTENT)
+    move = begin(house, "q", "full")
+    assert carry_out(house, move) == 2
+    assert ch.get_bodies("full") == [b"1"]
+    assert carry_out(house, move, 1) == 0
+    move.end()
+    assert (ch.get_bodies("full"), ch.get_bodies("q")) == ([b"2"], [b"3"])
+
+
+def test_messages_stay_if_their_target_is_deleted(ch: Channel, house: House) -> None:
+    ch.declare_queue("q", durable=True)
+    ch.declare_queue("other")
+    ch.fill("q", b"1", b"2", properties=PERSISTENT)
+    move = begin(house, "q", "other")
+    ch.delete_queue("other")
+    assert carry_out(house, move) == 2
+    move.end()
+    assert (move.moved, house.queue("q").ready_count()) == (0, 2)
+
+
+def test_a_message_leaves_when_the_disk_has_it(ch: Channel, house: House) -> None:
+    ch.declare_queue("q", durable=True)
+    ch.declare_queue("other", durable=True)
+    ch.fill("q", b"1", properties=PERSISTENT)
+    house.disk_is_slow = True
+    move = begin(house, "q", "other")
+    move.take(100, 100)
+    house.run()
+    assert not move.is_answered()
+    house.disk_is_slow = False
+    house.run()
+    assert move.is_answered()
+    move.end()
+    assert (move.moved, ch.get_bodies("other"), ch.get_bodies("q")) == (1, [b"1"], [])
+
+
+def test_a_move_that_ends_early_returns_what_may_be_nowhere(ch: Channel, house: House) -> None:
+    ch.declare_queue("q", durable=True)
+    ch.declare_queue("other", durable=True)
+    ch.fill("q", b"1", properties=PERSISTENT)
+    house.disk_is_slow = True
+    move = begin(house, "q", "other")
+    move.take(100, 100)
+    move.end()
+    house.disk_is_slow = False
+    house.run()
+    assert (ch.get_bodies("q"), ch.get_bodies("other")) == ([b"1"], [b"1"])
+
+
+def waiting_for_the_disk() -> tuple[SmallHouse, Move]:
+    """A move whose messages are to be read."""
+    house = SmallHouse()
+    ch = house.channel()
+    ch.declare_queue("q", durable=True)
+    ch.fill("q", b"1", b"2", properties=PERSISTENT)
+    house.disk_is_slow = True
+    move = begin(house, "q")
+    assert (move.take(100, 100), move.is_waiting) == (0, True)
+    return house, move
+
+
+def test_a_move_does_not_wait_for_the_disk_if_another_node_leads() -> None:
+    house, move = waiting_for_the_disk()
+    leave(core(house.node), house.queue("q"))
+    assert (move.is_waiting, move.is_over()) == (False, True)
+
+
+def test_a_move_that_ends_while_it_waits_for_the_disk_takes_nothing() -> None:
+    house, move = waiting_for_the_disk()
+    move.end()
+    house.disk_is_slow = False
+    house.run()
+    assert house.channel().get_bodies("q") == [b"1", b"2"]
+
+
+@needs_interpreted
+def test_a_move_ends_with_its_queue_and_with_too_much_to_hold(
+    ch: Channel, house: House, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(moves, "HELD_MAX", 2)
+    ch.declare_queue("q")
+    ch.declare_queue("other")
+    ch.fill("q", b"1", b"2", b"3")
+    move = begin(house, "q", "other", routing_key="none")
+    carry_out(house, move)
+    assert move.is_over()
+    move.end()
+    assert ch.get_bodies("q") == [b"1", b"2", b"3"]
+    gone = begin(house, "q", "other", routing_key="none")
+    ch.fill("q", b"1")
+    gone.take(1, 1)
+    ch.delete_queue("q")
+    assert (gone.is_over(), gone.take(1, 1)) == (True, 0)
+    gone.end()
+
+
+@pytest.mark.parametrize("key", ["none", "q"])
+def test_another_leader_gets_all_that_the_move_has(ch: Channel, house: House, key: str) -> None:
+    ch.declare_queue("q")
+    ch.declare_queue("other")
+    ch.fill("q", b"1", b"2")
+    move = begin(house, "q", "other", routing_key=key)
+    move.take(10, 1)
+    queue = house.queue("q")
+    (entry,) = leave(core(house.node), queue)
+    assert (entry.message.body, entry.outstanding, queue.unacked_count) == (b"1", False, 0)
+    assert (move.is_over(), move.held()) == (True, [])
+    move.end()
+    queue.come_back([entry])
+    assert ch.get_bodies("q") == [b"1", b"2"]
+
+
+def test_a_refused_message_is_not_dead_lettered_as_well(ch: Channel, house: House) -> None:
+    ch.declare_queue("dead", durable=True)
+    ch.declare_queue("q", arguments={**DEAD, "x-max-length": 1, "x-overflow": "reject-publish-dlx"})
+    for body in (b"1", b"2", b"3"):
+        ch.publish(body, key="q")
+    ch.wait_ready("dead", 2)
+    move = begin(house, "dead")
+    for _ in range(2):
+        assert carry_out(house, move) == 2
+    move.end()
+    assert (ch.get_bodies("q"), ch.get_bodies("dead")) == ([b"1"], [b"2", b"3"])
+
+
+def test_a_small_message_does_not_overtake_a_refused_one(ch: Channel, house: House) -> None:
+    ch.declare_queue("q")
+    ch.declare_queue("small", arguments={"x-max-length-bytes": 3, "x-overflow": "reject-publish"})
+    ch.fill("q", b"1", b"222", b"3")
+    move = begin(house, "q", "small")
+    assert carry_out(house, move) == 2
+    move.end()
+    assert (ch.get_bodies("small"), ch.get_bodies("q")) == ([b"1"], [b"222", b"3"])
+
+
+@pytest.mark.parametrize(
+    ("arguments", "dropped", "warning"),
+    [
+        ({"x-max-length": 4}, 0, ""),
+        ({"x-max-length": 2}, 2, "queue 'other' is full and dropped 2 of its messages"),
+        ({"x-max-length-bytes": 1, **DEAD}, 3, "queue 'other' is full and dead-lettered 3"),
+        ({"x-message-ttl": 0}, 0, "queue 'other' has a time to live of 0"),
+    ],
+)
+def test_a_move_says_when_its_target_drops_messages(
+    ch: Channel, house: House, arguments: dict[str, object], dropped: int, warning: str
+) -> None:
+    ch.declare_queue("q")
+    ch.declare_queue("other", arguments=arguments)
+    ch.publish(b"0", key="other")
+    ch.fill("q", b"1", b"2", b"3")
+    move = begin(house, "q", "other")
+    carry_out(house, move)
+    move.end()
+    assert (move.moved, move.targets.dropped()) == (3, dropped)
+    assert move.warning().startswith(warning)
+    assert bool(move.warning()) == bool(warning)
+
+
+def test_a_move_also_counts_the_drops_that_its_target_has_yet_to_make(
+    ch: Channel, house: House
+) -> None:
+    arguments = {"x-max-length-bytes": 1, "x-message-deduplication": True}
+    ch.declare_queue("q")
+    ch.declare_queue("other", durable=True, arguments=arguments)
+    ch.fill("q", b"1", b"2", b"3", properties=PERSISTENT)
+    move = begin(house, "q", "other")
+    move.take(3, 3)
+    # Until the messages are on disk, they push out no others.
+    move.targets.look()
+    assert move.targets.dropped() == 2
+    move.end()

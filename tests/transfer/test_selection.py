@@ -1,0 +1,84 @@
+"""Messages that an administrator means, by headers, routing key and death."""
+
+from __future__ import annotations
+
+import pytest
+
+from amqbroker.errors import AmqpError
+from amqbroker.queues.dead_letters import Death, make_letter, origin_of, unmarked
+from amqbroker.transfer.selection import Selection
+from amqbroker.wire.properties import encode_header
+from tests.core.house import make_message
+
+
+def message_with(headers, key="orders.new"):
+    message = make_message(key=key)
+    message.header = encode_header(1, {"headers": headers} if headers else {})
+    return message
+
+
+def dead(message, queue="q", reason="rejected"):
+    return make_letter(message, Death(queue, reason, 1, "dlx", "elsewhere", True)).message
+
+
+def has(fields, message):
+    return Selection(fields).has(message, origin_of(message.header))
+
+
+@pytest.mark.parametrize(
+    ("headers", "expected"),
+    [
+        ({}, True),
+        ({"tenant": "a"}, True),
+        ({"tenant": "a", "x-try": 2}, True),
+        ({"tenant": None}, True),
+        ({"tenant": "b"}, False),
+        ({"tenant": "a", "x-try": 3}, False),
+        ({"other": None}, False),
+    ],
+)
+def test_all_headers_must_agree(headers, expected):
+    assert has({"headers": headers}, message_with({"tenant": "a", "x-try": 2})) is expected
+
+
+def test_a_message_without_headers_agrees_with_none():
+    assert has({}, message_with({}))
+    assert not has({"headers": {"a": 1}}, message_with({}))
+
+
+@pytest.mark.parametrize(
+    ("pattern", "expected"),
+    [("orders.new", True), ("orders.*", True), ("#", True), ("orders", False), ("", False)],
+)
+def test_a_routing_key_is_a_pattern_of_the_first_key(pattern, expected):
+    message = message_with({})
+    assert has({"routing_key": pattern}, message) is expected
+    assert has({"routing_key": pattern}, dead(message)) is expected
+
+
+def test_the_last_death_counts():
+    message = dead(dead(message_with({}), "first", "expired"), "second")
+    assert has({"died_in": "second", "reason": "rejected"}, message)
+    assert not has({"died_in": "first"}, message)
+    assert not has({"reason": "expired"}, message)
+    assert not has({"died_in": "second"}, message_with({}))
+
+
+def test_a_publisher_cannot_say_where_its_message_died():
+    forged = dead(message_with({}))
+    forged.header = unmarked(forged.header)
+    assert origin_of(forged.header) is None
+
+
+@pytest.mark.parametrize(
+    ("fields", "why"),
+    [
+        ({"header": {}}, "cannot be selected by 'header'"),
+        ({"headers": []}, "'headers' is an object"),
+        ({"routing_key": 5}, "'routing_key' is a string"),
+        ({"died_in": None}, "'died_in' is a string"),
+    ],
+)
+def test_what_cannot_be_meant_is_said(fields, why):
+    with pytest.raises(AmqpError, match=why):
+        Selection(fields)
