@@ -39,10 +39,12 @@ def update_watermark(queue: Queue) -> None:
     """Give the queue a watermark or remove it, as its type, rules and replicas require."""
     log = queue.line.log
     rules = queue.rules
-    is_replicated_quorum = queue.placement is not None and queue_type(queue.arguments) == QUORUM
+    # An uncommitted message that a failover takes back is sent again under a new index. With
+    # groups, a second worker would get it while the first one still has the group.
+    needs_replicas = queue_type(queue.arguments) == QUORUM or queue.groups is not None
     if (
         log is not None
-        and (is_replicated_quorum or queue.seen is not None)
+        and ((needs_replicas and queue.placement is not None) or queue.seen is not None)
         and effective_definition(rules.policy, rules.operator_policy).get(REPLICATION) != ASYNC
     ):
         if queue.watermark is None:

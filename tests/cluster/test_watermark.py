@@ -1,4 +1,4 @@
-"""Quorum queues and deduplicating queues deliver only committed messages."""
+"""Quorum, deduplicating and replicated grouped queues deliver only committed messages."""
 
 import pytest
 from pamqp.commands import Basic, Queue, Tx
@@ -82,6 +82,18 @@ def test_committed_messages_are_delivered_while_later_ones_wait(cluster):
         assert bodies(worker) == expected
         if expected:
             worker.ack(tag)
+
+
+def test_a_mirrored_classic_queue_with_groups_delivers_only_committed_messages(cluster):
+    """Otherwise a failover could give the publisher's second attempt to another worker."""
+    set_policy(cluster.administered, "/", "p", "^q$", {"ha-mode": "all"}, 0, "all")
+    ch = declared(cluster, {"x-group-header": "customer"})
+    worker = consumer(cluster)
+    cluster.slow_disks = {"c"}
+    publish(ch, b"m", properties=Basic.Properties(delivery_mode=2, headers={"customer": "a"}))
+    assert bodies(worker) == []
+    disks_catch_up(cluster)
+    assert bodies(worker) == [b"m"]
 
 
 @pytest.mark.parametrize(

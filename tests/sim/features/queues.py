@@ -129,7 +129,9 @@ class DrawnQueue:
     @property
     def delivers_committed(self):
         """Whether consumers get a message only when it could be confirmed."""
-        return (self.is_quorum or self.deduplicates) and self.replication != "async"
+        has_replicated_groups = self.group_limit > 0 and self.replication != "no mirror"
+        waits = self.is_quorum or self.deduplicates or has_replicated_groups
+        return waits and self.replication != "async"
 
     @property
     def keeps_groups(self):
