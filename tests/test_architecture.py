@@ -172,6 +172,7 @@ TESTED_BY = {
     "queues/placement.py": "cluster/test_mirrored.py",
     "sessions/leader_changes.py": "cluster/test_mirrored.py",
     "store/encoding.py": "store/test_journal.py",
+    "store/pending_numbers.py": "cluster/replication/test_publish_numbers.py",
     "store/observer.py": "cluster/test_mirrored.py",
     "core/cluster_api.py": "cluster/test_sessions.py",
     "core/settings_changes.py": "management/test_queue_settings.py",

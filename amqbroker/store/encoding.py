@@ -1,5 +1,5 @@
-"""Parts of a batch that the journal (journal.py) only passes on: definitions, numbers of publishes,
-and the last words of a clean stop."""
+"""Parts of a batch that the journal (journal.py) only passes on: definitions, and the records of a
+clean stop."""
 
 from __future__ import annotations
 
@@ -8,10 +8,7 @@ from collections.abc import Iterable
 from amqbroker.message import WRITTEN, Entry
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.ranges import merged
-from amqbroker.store.records import NUMBERS, REDELIVERED_RANGES, BlockWriter
-
-# The last number of each process that published to a queue, by the queue's id.
-Numbers = dict[int, dict[int, int]]
+from amqbroker.store.records import REDELIVERED_RANGES, BlockWriter
 
 
 def encode_definitions(writer: BlockWriter, defined: list[tuple[bytes, bytes | None]]) -> None:
@@ -23,18 +20,6 @@ def encode_definitions(writer: BlockWriter, defined: list[tuple[bytes, bytes | N
                 writer.undefine(key)
             else:
                 writer.define(key, value)
-
-
-def encode_numbers(writer: BlockWriter, numbers: Numbers) -> None:
-    """Behind the messages that have them: a number without its message would lose that."""
-    for queue_id, last in numbers.items():
-        writer.ranges(NUMBERS, queue_id, list(last.items()))
-
-
-def put_back_numbers(numbers: Numbers, taken: Numbers) -> None:
-    """Let numbers that a batch took wait again, with those that came since."""
-    for queue_id, last in taken.items():
-        numbers[queue_id] = {**last, **numbers.get(queue_id, {})}
 
 
 def encode_stop(writer: BlockWriter, redelivered: list[Entry], logs: Iterable[QueueLog]) -> None:

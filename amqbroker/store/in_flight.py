@@ -12,6 +12,7 @@ from mypy_extensions import i64
 
 from amqbroker.message import Entry
 from amqbroker.store.batch import Batch
+from amqbroker.store.pending_numbers import PendingNumbers
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.records import SegmentPart
 
@@ -53,7 +54,7 @@ class InFlightBatch:
         self.is_whole = False
         self.batch: Batch | None = None
         self.appended: list[Entry] = []
-        self.numbers: dict[int, dict[int, int]] = {}
+        self.numbers: PendingNumbers | None = None
         self.defined: list[tuple[bytes, bytes | None]] = []
         self.rewritten: list[Rewritten] = []
         self.replaced: list[Entry] = []

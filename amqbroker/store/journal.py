@@ -40,6 +40,7 @@ from amqbroker.store import encoding, replacing, rewriting
 from amqbroker.store.batch import Batch as Batch
 from amqbroker.store.in_flight import InFlightBatch, JournalFile
 from amqbroker.store.old_files import OldFiles
+from amqbroker.store.pending_numbers import PendingNumbers
 from amqbroker.store.queue_log import ENTRY_OVERHEAD_BYTES, QueueLog
 from amqbroker.store.ranges import split
 from amqbroker.store.records import (
@@ -113,7 +114,7 @@ class Journal:
         self.shared: list[tuple[bytes, bytes | None, bool]] = []
         self.awaits_turn = False  # others must have what they get in this turn
         # In a cluster: the numbers of the publishes that wait for the next batch.
-        self.numbers: encoding.Numbers = {}
+        self.numbers = PendingNumbers()
         self.dirty: list[QueueLog] = []
         self.ranges: i64 = 0  # settled ranges of all logs
         self.counted: list[QueueLog] = []  # logs with new counts of deliveries
@@ -585,6 +586,7 @@ class Journal:
                 self._writer.segment(part)
                 taken.parts.append(part)
         outbox.parts = kept
+        taken.numbers = self.numbers.encode_resets(self._writer)
         self._encode_settled(taken, limits)
         return True
 
@@ -616,9 +618,7 @@ class Journal:
                 writer.message(entry)
         taken.appended = self.appended
         self.appended = []
-        encoding.encode_numbers(writer, self.numbers)
-        taken.numbers = self.numbers
-        self.numbers = {}
+        taken.numbers = self.numbers.encode_all(writer)
 
     def _encode_settled(self, taken: InFlightBatch, limits: dict[int, int]) -> None:
         """Ranges of a queue that has a limit wait from there on."""
@@ -678,7 +678,8 @@ class Journal:
         self._rewrites = rewriting.put_back(taken, self.logs, number) + self._rewrites
         self.replaced = taken.replaced + self.replaced
         self._is_whole = self._is_whole or taken.is_whole
-        encoding.put_back_numbers(self.numbers, taken.numbers)
+        if taken.numbers is not None:
+            self.numbers.put_back(taken.numbers)
         self.segments.parts = taken.parts + self.segments.parts
 
     def _take_deletable(self, taken: InFlightBatch) -> list[int]:

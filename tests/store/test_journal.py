@@ -54,7 +54,7 @@ def test_the_numbers_of_publishes_are_in_the_batch_of_their_messages() -> None:
     disk = FakeDisk()
     store = Store(disk)
     store.publish(b"1", 1)
-    store.journal.numbers = {1: {7: 3}}
+    store.journal.numbers.advance(1, 7, 3)
     store.commit()
     assert Store(disk).recovered.numbers == {1: {7: 3}}
 

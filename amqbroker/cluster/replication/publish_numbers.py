@@ -66,8 +66,9 @@ class PublishNumbers:
         if self._must_write_down:
             self._must_write_down = False
             queue_id, source = int(self._last_queue), int(self._last_source)
-            for numbers in (self._numbers, self._journal.numbers):
-                numbers.setdefault(queue_id, {})[source] = int(self._last_number)
+            number = int(self._last_number)
+            self._numbers.setdefault(queue_id, {})[source] = number
+            self._journal.numbers.advance(queue_id, source, number)
 
     def of(self, queue_id: i64) -> dict[int, int]:
         """The last number of each source that this queue has."""
@@ -97,11 +98,7 @@ class PublishNumbers:
         self._partial.pop(queue_id, None)
         if not is_complete:
             self._partial[queue_id] = {}
-        # The disk has the numbers before: those that hold no more are 0 from now on.
-        self._journal.numbers[queue_id] = {
-            **dict.fromkeys(self._numbers.get(queue_id, {}), 0),
-            **numbers,
-        }
+        self._journal.numbers.replace(queue_id, self._numbers.get(queue_id, {}), numbers)
         self._numbers[queue_id] = numbers
 
     def forget(self, queue_id: i64) -> None:

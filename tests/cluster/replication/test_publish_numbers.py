@@ -2,8 +2,12 @@
 
 from random import Random
 
+import pytest
+
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
+from amqbroker.message import Entry
 from tests.semantics.transports import MemoryDisk
+from tests.store.helpers import make_message
 
 QUEUE, SOURCE = 1, 7
 
@@ -15,18 +19,26 @@ def restart(disk, numbers):
     numbers._journal.define(b"key", b"value")
     batch = numbers._journal.take_batch()
     # The next batch does not write them again.
-    assert numbers._journal.numbers == {}
+    assert numbers._journal.numbers.latest == {}
     disk.write(batch)
     journal, recovered = disk.open()
     return PublishNumbers(journal, recovered.numbers)
 
 
+def replica_with_publish_5(disk):
+    """Store a message and its number, and restart. The message keeps its journal file alive."""
+    journal = disk.open()[0]
+    journal.open_queue(QUEUE).append(Entry(make_message(), QUEUE, 0))
+    numbers = PublishNumbers(journal, {})
+    numbers.note(QUEUE, SOURCE, 5)
+    numbers = restart(disk, restart(disk, numbers))
+    assert numbers.has(QUEUE, SOURCE, 5)
+    return numbers
+
+
 def test_a_publish_that_a_mirror_had_to_drop_may_come_again_after_a_restart():
     disk = MemoryDisk()
-    numbers = PublishNumbers(disk.open()[0], {})
-    numbers.note(QUEUE, SOURCE, 5)
-    numbers = restart(disk, numbers)
-    assert numbers.has(QUEUE, SOURCE, 5)
+    numbers = replica_with_publish_5(disk)
     numbers.replace(QUEUE, {}, is_complete=False)
     numbers = restart(disk, numbers)
     assert not numbers.has(QUEUE, SOURCE, 5)
@@ -57,3 +69,30 @@ def test_a_mirror_that_lacks_messages_knows_those_that_it_has():
     numbers.replace(QUEUE, {SOURCE: 9}, is_complete=True)
     numbers.copied(QUEUE, SOURCE, 10, is_old=False)
     assert numbers.has(QUEUE, SOURCE, 10)
+
+
+@pytest.mark.parametrize("leaders_numbers", [{}, {SOURCE: 4}])
+@pytest.mark.parametrize("refusals", [1, 2])
+def test_a_full_disk_forgets_a_dropped_publish_together_with_its_message(leaders_numbers, refusals):
+    """A full disk still records settled messages. If the number of such a message survived a
+    restart, this node as the next leader would discard the publisher's second attempt."""
+    disk = MemoryDisk()
+    numbers = replica_with_publish_5(disk)
+    journal = numbers._journal
+    numbers.replace(QUEUE, leaders_numbers, is_complete=bool(leaders_numbers))
+    journal.define(b"key", b"other value")
+    for _ in range(refusals):
+        journal.take_batch()
+        journal.refused("No space left on device")
+        journal.retry(tries_all=False)
+    disk.write(journal.take_batch())
+    journal, recovered = disk.open()
+    assert not PublishNumbers(journal, recovered.numbers).has(QUEUE, SOURCE, 5)
+
+
+def test_two_replacements_before_a_batch_both_reach_the_disk():
+    disk = MemoryDisk()
+    numbers = replica_with_publish_5(disk)
+    numbers.replace(QUEUE, {}, is_complete=False)
+    numbers.replace(QUEUE, {}, is_complete=True)
+    assert not restart(disk, numbers).has(QUEUE, SOURCE, 5)

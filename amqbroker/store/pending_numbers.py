@@ -1,0 +1,69 @@
+"""Publish numbers that wait for the journal's next batch.
+
+A replica stores the number of the last publish that it has from each source, so that as the next
+leader it can discard repeated publishes (cluster/replication/publish_numbers.py). A number on disk
+without its message would therefore lose that message. Two rules prevent this:
+
+- A higher number is written after its message.
+- A lower number is written before the record that drops the message, even on a full disk.
+"""
+
+from __future__ import annotations
+
+from typing import final
+
+from amqbroker.store.records import NUMBERS, BlockWriter
+
+# The last publish number, by queue id and source.
+Numbers = dict[int, dict[int, int]]
+
+
+@final
+class PendingNumbers:
+    """Changes of publish numbers that are not yet on disk."""
+
+    def __init__(self) -> None:
+        self.latest: Numbers = {}
+        # A zero for each number that was lowered. Unlike `latest`, these depend on no message.
+        self._resets: Numbers = {}
+
+    def advance(self, queue_id: int, source: int, number: int) -> None:
+        """Record the number of a message that was appended to the journal."""
+        self.latest.setdefault(queue_id, {})[source] = number
+
+    def replace(self, queue_id: int, old: dict[int, int], new: dict[int, int]) -> None:
+        """Replace all numbers of a queue. Sources that `new` lacks get 0."""
+        self.latest[queue_id] = {**self.latest.get(queue_id, {}), **dict.fromkeys(old, 0), **new}
+        for source, number in old.items():
+            if new.get(source, 0) < number:
+                self._resets.setdefault(queue_id, {})[source] = 0
+
+    def encode_all(self, writer: BlockWriter) -> PendingNumbers:
+        """Encode every change, after the batch's messages. Return the changes for `put_back`."""
+        taken = PendingNumbers()
+        taken.latest, self.latest = self.latest, {}
+        taken._resets, self._resets = self._resets, {}
+        _encode(writer, taken.latest)
+        return taken
+
+    def encode_resets(self, writer: BlockWriter) -> PendingNumbers:
+        """Encode only the resets, for a batch without messages. Return them for `put_back`."""
+        taken = PendingNumbers()
+        taken._resets, self._resets = self._resets, {}
+        _encode(writer, taken._resets)
+        return taken
+
+    def put_back(self, taken: PendingNumbers) -> None:
+        """Restore the changes of a batch that the disk refused. Newer changes take precedence."""
+        _merge(self.latest, taken.latest)
+        _merge(self._resets, taken._resets)
+
+
+def _encode(writer: BlockWriter, numbers: Numbers) -> None:
+    for queue_id, by_source in numbers.items():
+        writer.ranges(NUMBERS, queue_id, list(by_source.items()))
+
+
+def _merge(newer: Numbers, older: Numbers) -> None:
+    for queue_id, by_source in older.items():
+        newer[queue_id] = {**by_source, **newer.get(queue_id, {})}
