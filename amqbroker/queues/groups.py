@@ -85,16 +85,23 @@ def only_key(key: bytes) -> Message:
 @final
 class Group:
     """One key. `out` of its messages have a slot, and `released` are ready and expected to take
-    one. `number` identifies the group in the entries that are `blocked`."""
+    one; none of those has an index above `last_released`. `number` identifies the group in the
+    entries that are `blocked`."""
 
-    __slots__ = ("blocked", "key", "number", "out", "released")
+    __slots__ = ("blocked", "key", "last_released", "number", "out", "released")
 
     def __init__(self, key: bytes) -> None:
         self.key = key
         self.out: i64 = 0
         self.released: i64 = 0
+        self.last_released: i64 = 0
         self.number: i64 = 0
         self.blocked: SortedEntries | None = None
+
+    def blocks_before(self, index: i64) -> bool:
+        """Return whether a blocked message of this key precedes the given index."""
+        first = None if self.blocked is None else self.blocked.first()
+        return first is not None and first.index < index
 
 
 @final
@@ -237,6 +244,8 @@ class Groups(Waiting):
             if group is not None:
                 group.out -= 1
                 self._note_released(group, entry.index)
+                if group.blocks_before(entry.index):
+                    self._fill(group, 1)
 
     def free_slot(self, entry: QueueEntry) -> None:
         """Give the slot of a message that will not return to the next one of its key."""
@@ -245,7 +254,7 @@ class Groups(Waiting):
         group = self._out.pop(entry.index, None)
         if group is not None:
             group.out -= 1
-            self._fill(group)
+            self._fill(group, 1)
         if not self.can_go or entry.index in self._released:
             self._queue.wake()
 
@@ -260,14 +269,14 @@ class Groups(Waiting):
             heapq.heappop(self._released_indexes)
             group = self._forget_released(index)
             if group is not None:
-                self._fill(group)
+                self._fill(group, 1)
                 gone += 1
         return gone
 
     def limit_changed(self) -> None:
         """Release more messages of each key, if the limit is higher now."""
         for group in list(self._by_number.values()):
-            self._fill(group)
+            self._fill(group, self._queue.rules.group_limit)
 
     def claim_slot(self, message: Message, claimed: dict[bytes, int]) -> bool:
         """Whether a new message would find a free slot, after the earlier ones that are counted in
@@ -312,12 +321,18 @@ class Groups(Waiting):
 
     # Released messages.
 
-    def _fill(self, group: Group) -> None:
-        """Release a blocked message for each free slot of a group."""
+    def _fill(self, group: Group, freed: i64) -> None:
+        """Release a blocked message for each free slot of a group, after up to `freed` slots have
+        become available."""
         if group.blocked is None:
             self._forget_if_idle(group)
             return
-        free = self._queue.rules.group_limit - group.out - group.released
+        unused = self._queue.rules.group_limit - group.out
+        free = unused - group.released
+        if group.released > 0 and group.blocks_before(group.last_released):
+            # A released message cannot reserve a slot ahead of an older blocked one. Releasing too
+            # many is harmless: `pass_over` blocks them again.
+            free = max(free, min(freed, unused))
         if free > 0:
             self._release(group.blocked.some(free))
 
@@ -328,6 +343,8 @@ class Groups(Waiting):
         self._queue.wake()
 
     def _note_released(self, group: Group, index: i64) -> None:
+        if group.released == 0 or index > group.last_released:
+            group.last_released = index
         group.released += 1
         self._released[index] = group
         heapq.heappush(self._released_indexes, int(index))

@@ -602,3 +602,46 @@ def test_a_refused_publish_frees_no_slot_of_the_message_after_it(house, ch):
     house.advance(0.2)
     publish(ch, b"a2")
     assert list(bodies(ch)) == [b"b1", b"a1"]
+
+
+def blocked(house):
+    return [entry.message.body for entry in house.queue("q").groups.held()]
+
+
+def block_three(house, ch):
+    """Deliver a1 and block a2 to a4, then cancel the consumer. Return the delivery tag of a1."""
+    declare(ch)
+    publish(ch, b"a1", b"a2", b"a3", b"a4")
+    ch.consume("q", tag="worker")
+    tag = bodies(ch)[b"a1"]
+    ch.call(Basic.Cancel(consumer_tag="worker"), Basic.CancelOk)
+    return tag
+
+
+@pytest.mark.parametrize("ack_first", [True, False])
+def test_a_requeued_message_does_not_reserve_the_slot_of_an_older_blocked_one(house, ch, ack_first):
+    tag = block_three(house, ch)
+    groups = house.queue("q").groups
+    # A filtered move takes a3 out of order, and requeues it if the target refuses it.
+    later = groups.held()[1]
+    groups.take(later)
+    if ack_first:
+        ch.ack(tag)
+    house.queue("q").come_back([later])
+    if not ack_first:
+        ch.ack(tag)
+    assert blocked(house) == [b"a4"]
+
+
+def test_a_free_slot_unblocks_a_message_although_a_later_one_is_ready(house, ch):
+    declare(ch, group_limit=3)
+    publish(ch, b"a1", b"a2", b"b1", b"a3")
+    first, second, other, third = (ch.get("q") for _ in range(4))
+    ch.send(Basic.Nack(third.tag))
+    ch.send(Basic.Nack(other.tag))
+    ch.send(Basic.Nack(second.tag))
+    change_queue(core(house.node), "/", "q", {"x-group-limit": 1})
+    assert ch.get("q").body == b"b1"
+    assert blocked(house) == [b"a2"]
+    ch.ack(first.tag)
+    assert blocked(house) == []
