@@ -24,6 +24,7 @@ from amqbroker.api.http import (
     not_authorised,
     not_found,
 )
+from amqbroker.api.queue_options import queue_options
 from amqbroker.auth.users import ADMINISTRATOR
 
 Handler = Callable[[Api, Request], Awaitable[Answer | Later]]
@@ -134,6 +135,7 @@ ROUTES: Final[list[Route]] = [
     Route("exchanges/{vhost}/{name}/bindings/source", MANAGEMENT, GET=topology.bindings_from),
     Route("exchanges/{vhost}/{name}/bindings/destination", MANAGEMENT, GET=topology.bindings_to),
     Route("exchanges/{vhost}/{name}/publish", MANAGEMENT, POST=messages.publish),
+    Route("queue-options", MANAGEMENT, GET=queue_options),
     Route("queues/detailed", MANAGEMENT, GET=queues.queues),
     *_lists("queues", MANAGEMENT, queues.queues),
     Route(

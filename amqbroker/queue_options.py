@@ -1,0 +1,764 @@
+"""Every queue argument and policy key, declared once.
+
+Validation, the merging of arguments and policies, the checks for older nodes, the forms of the web
+UI and docs/QUEUE_OPTIONS.md are all derived from this table. To add an option, append an `Option`,
+write the code that acts on it, and regenerate the reference page with
+`python -m tests.queue_options_page`. Only constraints between several options need extra code, in
+queues/arguments.py and management/policy_settings.py.
+
+Source: RabbitMQ's `rabbit_amqqueue:declare_args`, `rabbit_policies` and the capabilities of its
+queue types.
+"""
+
+from __future__ import annotations
+
+from typing import Final, final
+
+CLASSIC: Final = "classic"
+QUORUM: Final = "quorum"
+QUEUE_TYPES: Final = (CLASSIC, QUORUM)
+# Not implemented. Its options are listed so that other queue types reject them, as in RabbitMQ.
+STREAM: Final = "stream"
+
+# Ten years: RabbitMQ's largest timer.
+TIME_MS_MAX: Final = 315_360_000_000
+# The maximum number of headers in a deduplication id.
+ID_HEADERS_MAX: Final = 16
+DEFAULT_CACHE_TTL_MS: Final = 300_000
+DEFAULT_CACHE_SIZE: Final = 1_000_000
+# The delivery limit of a queue that has delayed retries and a dead-letter exchange.
+DEFAULT_RETRY_LIMIT: Final = 20
+
+# Value types.
+INTEGER: Final = "integer"
+STRING: Final = "string"
+BOOLEAN: Final = "boolean"
+CHOICE: Final = "choice"
+
+# Rules that select a value when two sources set the same option.
+SMALLER: Final = "smaller"
+LARGER: Final = "larger"
+ARGUMENT: Final = "argument"
+POLICY: Final = "policy"
+POLICY_IF_QUORUM: Final = "policy if quorum"
+OPERATOR: Final = "operator"
+# The later one of the option's choices, which are listed from the least to the most safe.
+SAFER: Final = "safer"
+
+# When an option has an effect.
+ALWAYS: Final = "always"
+IN_CLUSTER: Final = "cluster"
+NEVER: Final = "none"
+
+# The project that defined an option.
+RABBITMQ: Final = "rabbitmq"
+AMQBROKER: Final = "amqbroker"
+
+# Headings in the web UI and the reference page.
+GENERAL: Final = "General"
+LIMITS: Final = "Limits"
+DEAD_LETTERS: Final = "Dead letters"
+RETRIES: Final = "Retries"
+CONSUMERS: Final = "Consumers"
+DEDUPLICATION: Final = "Deduplication"
+REPLICATION: Final = "Replication"
+EXCHANGES: Final = "Exchanges"
+IGNORED: Final = "Accepted without effect"
+SECTIONS: Final = (
+    LIMITS,
+    DEAD_LETTERS,
+    RETRIES,
+    CONSUMERS,
+    DEDUPLICATION,
+    GENERAL,
+    REPLICATION,
+    EXCHANGES,
+    IGNORED,
+)
+
+
+@final
+class Values:
+    """The values that an option accepts."""
+
+    def __init__(
+        self,
+        kind: str,
+        description: str,
+        *,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        unit: str = "",
+        choices: tuple[object, ...] = (),
+        pattern: str = "",
+        accepts_list: bool = False,
+        reason: str = "",
+    ) -> None:
+        self.kind = kind
+        # Completes the error message "x-max-length is ...".
+        self.description = description
+        self.minimum = minimum
+        self.maximum = maximum
+        self.unit = unit
+        self.choices = choices
+        # A regular expression that a string in a policy must match.
+        self.pattern = pattern
+        # Whether a list of strings is valid too.
+        self.accepts_list = accepts_list
+        # RabbitMQ's reason for rejecting an argument that is out of range or not among the choices.
+        # VALUE is replaced by the value.
+        self.reason = reason
+
+
+_OUT_OF_RANGE: Final = "{value_out_of_range,VALUE}"
+
+
+def _integer(
+    minimum: int, maximum: int | None = None, unit: str = "", reason: str = _OUT_OF_RANGE
+) -> Values:
+    noun = "a whole number of milliseconds" if unit == "milliseconds" else "a whole number"
+    description = f"{noun} from {minimum}" + ("" if maximum is None else f" to {maximum}")
+    return Values(INTEGER, description, minimum=minimum, maximum=maximum, unit=unit, reason=reason)
+
+
+def _time(minimum: int) -> Values:
+    return _integer(minimum, TIME_MS_MAX, "milliseconds", "{value_too_large,VALUE}")
+
+
+def _one_of(*choices: str, reason: str = "") -> Values:
+    return Values(CHOICE, f"one of {', '.join(choices)}", choices=tuple(choices), reason=reason)
+
+
+def _either(*choices: object, reason: str = "") -> Values:
+    """Like `_one_of`, but described as "a, b or c"."""
+    names = [str(choice) for choice in choices]
+    return Values(CHOICE, f"{', '.join(names[:-1])} or {names[-1]}", choices=choices, reason=reason)
+
+
+_STRING: Final = Values(STRING, "a text")
+_BOOLEAN: Final = Values(BOOLEAN, "true or false")
+
+
+@final
+class Option:
+    """A queue argument, a policy key, or both. The argument's name is `name` prefixed with `x-`."""
+
+    def __init__(
+        self,
+        name: str,
+        label: str,
+        section: str,
+        values: Values,
+        help_text: str,
+        *,
+        argument_types: tuple[str, ...] = (),
+        policy_noun: str = "",
+        policy_types: tuple[str, ...] = QUEUE_TYPES,
+        merge: str = ARGUMENT,
+        operator_merge: str = "",
+        validate_argument: bool = True,
+        compared: bool = True,
+        changeable: bool = True,
+        affects_retention: bool = False,
+        origin: str = RABBITMQ,
+        since: int = 0,
+        list_since: int = 0,
+    ) -> None:
+        self.name = name
+        self.label = label
+        self.section = section
+        self.help_text = help_text
+        self.values = values
+        # RabbitMQ limits times in arguments, but not in policies.
+        is_time = values.maximum == TIME_MS_MAX
+        self.policy_values = _integer(values.minimum or 0, None, values.unit) if is_time else values
+        # The queue types that accept the argument. Empty for a policy key without an argument.
+        self.argument_types = argument_types
+        # Completes RabbitMQ's error "... is not a valid". Empty if policies cannot set the option.
+        self.policy_noun = policy_noun
+        # A policy that contains this key does not match queues of other types at all.
+        self.policy_types = policy_types
+        # The rule for an argument against a policy.
+        self.merge = merge
+        # The rule for a policy against an operator policy. Empty if the latter cannot have the key.
+        self.operator_merge = operator_merge
+        # False if the argument's value is validated elsewhere or, as in RabbitMQ, not at all.
+        self.validate_argument = validate_argument
+        # Whether a redeclaration must repeat the argument's value.
+        self.compared = compared
+        # Whether `change_queue` may change the argument.
+        self.changeable = changeable
+        # Whether the option determines which messages a queue keeps. An import of definitions warns
+        # when it cannot apply such an option.
+        self.affects_retention = affects_retention
+        self.origin = origin
+        # The first releases that support the option, and a list as its value (see releases.py).
+        self.since = since
+        self.list_since = list_since
+        self.effect = (
+            NEVER if section == IGNORED else IN_CLUSTER if section == REPLICATION else ALWAYS
+        )
+
+
+# Arguments are listed in the order in which RabbitMQ validates them. The order decides which error
+# a declaration with several invalid arguments gets, so add new options at the end.
+_TABLE: Final = [
+    Option(
+        "expires",
+        "Queue expiry",
+        LIMITS,
+        _time(1),
+        "Delete the queue and its messages after this many milliseconds without a consumer, a "
+        "`basic.get` or a redeclaration. By default a queue never expires.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="queue expiry",
+        merge=SMALLER,
+        operator_merge=SMALLER,
+        affects_retention=True,
+    ),
+    Option(
+        "message-ttl",
+        "Message TTL",
+        LIMITS,
+        _time(0),
+        "Drop or dead-letter a message after this many milliseconds in the queue. By default only "
+        "messages with their own `expiration` expire.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="message TTL",
+        merge=SMALLER,
+        operator_merge=SMALLER,
+        affects_retention=True,
+    ),
+    Option(
+        "dead-letter-exchange",
+        "Dead-letter exchange",
+        DEAD_LETTERS,
+        _STRING,
+        "The exchange that receives messages that are rejected, expire or exceed a limit; an "
+        "empty string names the default exchange. By default such messages are dropped.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="dead letter exchange name",
+        validate_argument=False,
+        affects_retention=True,
+    ),
+    Option(
+        "dead-letter-routing-key",
+        "Dead-letter routing key",
+        DEAD_LETTERS,
+        _STRING,
+        "The routing key of dead letters; requires a dead-letter exchange. By default they keep "
+        "their original routing keys.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="dead letter routing key",
+        affects_retention=True,
+    ),
+    Option(
+        "dead-letter-strategy",
+        "Dead-letter strategy",
+        DEAD_LETTERS,
+        _one_of("at-most-once", "at-least-once", reason="invalid_dlx_strategy"),
+        "With `at-least-once` (the default), a dead letter stays in this queue while its target "
+        "queue refuses it. With `at-most-once` it is dropped.",
+        argument_types=(QUORUM,),
+        policy_noun="dead letter strategy",
+        affects_retention=True,
+    ),
+    Option(
+        "max-length",
+        "Maximum length",
+        LIMITS,
+        _integer(0, unit="messages"),
+        "The maximum number of messages waiting for delivery; `overflow` selects the behaviour at "
+        "the limit. Unlimited by default.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="maximum length",
+        merge=SMALLER,
+        operator_merge=SMALLER,
+        affects_retention=True,
+    ),
+    Option(
+        "max-length-bytes",
+        "Maximum size",
+        LIMITS,
+        _integer(0, unit="bytes"),
+        "The maximum total body size, in bytes, of the messages waiting for delivery; `overflow` "
+        "selects the behaviour at the limit. Unlimited by default.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="maximum length in bytes",
+        merge=SMALLER,
+        operator_merge=SMALLER,
+        affects_retention=True,
+    ),
+    Option(
+        "max-in-memory-length",
+        "Messages in memory",
+        IGNORED,
+        _integer(0, unit="messages"),
+        "RabbitMQ's limit on the number of messages that a quorum queue keeps in memory. This "
+        "broker pages messages out automatically.",
+        argument_types=(QUORUM,),
+        policy_noun="maximum memory in bytes",
+        policy_types=(QUORUM,),
+        merge=SMALLER,
+        operator_merge=SMALLER,
+    ),
+    Option(
+        "max-in-memory-bytes",
+        "Bytes in memory",
+        IGNORED,
+        _integer(0, unit="bytes"),
+        "RabbitMQ's limit on the bytes that a quorum queue keeps in memory. This broker pages "
+        "messages out automatically.",
+        argument_types=(QUORUM,),
+        policy_noun="maximum memory in bytes",
+        policy_types=(QUORUM,),
+        merge=SMALLER,
+        operator_merge=SMALLER,
+    ),
+    Option(
+        "max-priority",
+        "Maximum priority",
+        GENERAL,
+        _integer(0, 255, reason="{max_value_exceeded,VALUE}"),
+        "Deliver messages with a higher `priority` first, treating larger priorities as this "
+        "value. By default priorities are ignored.",
+        argument_types=(CLASSIC,),
+        changeable=False,
+    ),
+    Option(
+        "overflow",
+        "Overflow behaviour",
+        LIMITS,
+        _one_of("drop-head", "reject-publish", "reject-publish-dlx", reason="invalid_overflow"),
+        "A full queue drops or dead-letters its oldest message (`drop-head`, the default), "
+        "refuses the new message (`reject-publish`), or refuses and dead-letters it "
+        "(`reject-publish-dlx`). Quorum queues treat `reject-publish-dlx` as `drop-head`, and "
+        "queues with message groups always refuse.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="overflow value",
+        merge=POLICY_IF_QUORUM,
+        operator_merge=OPERATOR,
+        affects_retention=True,
+    ),
+    Option(
+        "queue-mode",
+        "Queue mode",
+        IGNORED,
+        _either("default", "lazy", reason="\"unsupported queue mode 'VALUE'\""),
+        "RabbitMQ's switch for keeping messages on disk. This broker pages messages out "
+        "automatically.",
+        argument_types=(CLASSIC,),
+        policy_noun="queue-mode value",
+        policy_types=(CLASSIC,),
+    ),
+    Option(
+        "queue-version",
+        "Queue version",
+        IGNORED,
+        _either(1, 2, reason="\"unsupported queue version 'VALUE'\""),
+        "The version of RabbitMQ's storage format for classic queues.",
+        argument_types=(CLASSIC,),
+        policy_noun="queue-version value",
+        operator_merge=OPERATOR,
+    ),
+    Option(
+        "single-active-consumer",
+        "Single active consumer",
+        CONSUMERS,
+        _BOOLEAN,
+        "Deliver to one consumer at a time, and fail over to the next when it is cancelled or "
+        "disconnects. Off by default.",
+        argument_types=QUEUE_TYPES,
+    ),
+    Option(
+        "queue-type",
+        "Queue type",
+        GENERAL,
+        _either(*QUEUE_TYPES, reason="\"unsupported queue type 'VALUE'\""),
+        "A `quorum` queue is durable, stores every message on disk and is replicated in a "
+        "cluster. The default is the virtual host's default queue type, normally `classic`.",
+        argument_types=QUEUE_TYPES,
+    ),
+    Option(
+        "quorum-initial-group-size",
+        "Quorum replicas",
+        REPLICATION,
+        _integer(1, unit="nodes"),
+        "The number of replicas of a quorum queue, including the leader. The default is 3.",
+        argument_types=(QUORUM,),
+    ),
+    Option(
+        "max-age",
+        "Maximum age",
+        IGNORED,
+        Values(STRING, "a whole number with Y, M, D, h, m or s", pattern="[0-9]+[YMDhms]"),
+        "The retention period of a RabbitMQ stream, such as `7D`.",
+        argument_types=(STREAM,),
+        policy_noun="max age",
+        policy_types=(STREAM,),
+        validate_argument=False,
+    ),
+    Option(
+        "stream-max-segment-size-bytes",
+        "Stream segment size",
+        IGNORED,
+        _integer(0, unit="bytes"),
+        "The size in bytes of a RabbitMQ stream's segment files.",
+        argument_types=(STREAM,),
+        policy_noun="segment size",
+        policy_types=(STREAM,),
+        validate_argument=False,
+    ),
+    Option(
+        "initial-cluster-size",
+        "Stream replicas",
+        IGNORED,
+        _integer(0, unit="nodes"),
+        "The initial number of replicas of a RabbitMQ stream.",
+        argument_types=(STREAM,),
+        policy_noun="cluster size",
+        policy_types=(STREAM,),
+        validate_argument=False,
+    ),
+    Option(
+        "queue-leader-locator",
+        "Leader of a quorum queue",
+        REPLICATION,
+        _one_of(
+            "client-local",
+            "balanced",
+            "random",
+            "least-leaders",
+            reason="invalid_queue_locator_arg",
+        ),
+        "The node that leads a new quorum queue: the declaring client's node (`client-local`, the "
+        "default) or the node that leads the fewest queues (`balanced`). `random` and "
+        "`least-leaders` are older names for `balanced`.",
+        argument_types=(QUORUM,),
+        policy_noun="queue leader locator value",
+        merge=POLICY,
+    ),
+    Option(
+        "queue-master-locator",
+        "Leader of a classic queue",
+        REPLICATION,
+        _one_of("client-local", "min-masters", "random"),
+        "The node that leads a new classic queue: the declaring client's node (`client-local`, "
+        "the default), the node that leads the fewest queues (`min-masters`), or a node chosen by "
+        "a hash of the queue's name (`random`).",
+        argument_types=(CLASSIC,),
+        policy_noun="queue location value",
+        policy_types=(CLASSIC,),
+        validate_argument=False,
+    ),
+    Option(
+        "delivery-limit",
+        "Delivery limit",
+        RETRIES,
+        _integer(-1),
+        "Drop or dead-letter a message that is requeued more than this many times; -1 means "
+        f"unlimited. The default is {DEFAULT_RETRY_LIMIT} for a queue with delayed retries and a "
+        "dead-letter exchange, and otherwise unlimited.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="delivery limit",
+        merge=SMALLER,
+        operator_merge=SMALLER,
+        affects_retention=True,
+    ),
+    Option(
+        "consumer-timeout",
+        "Consumer timeout",
+        CONSUMERS,
+        _time(1),
+        "Requeue a message that its consumer has not settled within this many milliseconds. The "
+        "default is the setting `limits.consumer_timeout_ms`.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="consumer timeout",
+        merge=SMALLER,
+        compared=False,
+    ),
+    Option(
+        "delayed-retry-type",
+        "Delayed retries",
+        RETRIES,
+        _one_of("disabled", "all", "failed", "returned", reason="invalid_delayed_retry_type"),
+        "Delay the redelivery of messages after `basic.reject`, a lost consumer or a timeout "
+        "(`failed`), after `basic.nack` or `basic.recover` (`returned`), or in both cases "
+        "(`all`). Requires `delayed-retry-min`; `disabled` by default.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="delayed retry type",
+        merge=POLICY,
+        operator_merge=OPERATOR,
+        since=3,
+    ),
+    Option(
+        "delayed-retry-min",
+        "First retry delay",
+        RETRIES,
+        _time(1),
+        "The delay in milliseconds before the first redelivery; there is no default. Without a "
+        "multiplier, the nth delay is n times as long, up to `delayed-retry-max`.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="delayed retry minimum",
+        merge=SMALLER,
+        operator_merge=LARGER,
+        since=3,
+    ),
+    Option(
+        "delayed-retry-max",
+        "Maximum retry delay",
+        RETRIES,
+        _time(1),
+        "The longest delay in milliseconds before a redelivery. By default delays grow without "
+        "limit if there is a multiplier, and otherwise stay at `delayed-retry-min`.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="delayed retry maximum",
+        merge=SMALLER,
+        operator_merge=SMALLER,
+        since=3,
+    ),
+    Option(
+        "delayed-retry-multiplier",
+        "Retry multiplier",
+        RETRIES,
+        _integer(1),
+        "Exponential backoff: each delay is this many times as long as the previous one. By "
+        "default the backoff is linear.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="delayed retry multiplier",
+        operator_merge=OPERATOR,
+        origin=AMQBROKER,
+        since=3,
+    ),
+    Option(
+        "message-deduplication",
+        "Deduplication",
+        DEDUPLICATION,
+        _BOOLEAN,
+        "Drop a message if the queue has recently accepted another with the same deduplication "
+        "id. Off by default.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="message deduplication value",
+        affects_retention=True,
+        origin=AMQBROKER,
+        since=3,
+    ),
+    Option(
+        "deduplication-header",
+        "Deduplication header",
+        DEDUPLICATION,
+        Values(
+            STRING,
+            f"the name of a header, or a list of 1 to {ID_HEADERS_MAX} names",
+            accepts_list=True,
+        ),
+        "The header that contains a message's deduplication id, or a list of headers that form "
+        "the id together. The default is `x-deduplication-header`.",
+        argument_types=QUEUE_TYPES,
+        origin=AMQBROKER,
+        since=3,
+        list_since=4,
+    ),
+    Option(
+        "cache-ttl",
+        "Deduplication window",
+        DEDUPLICATION,
+        _integer(1_000, 604_800_000, "milliseconds"),
+        "The time in milliseconds for which the queue remembers a deduplication id. The default "
+        f"is {DEFAULT_CACHE_TTL_MS}.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="cache TTL",
+        merge=SMALLER,
+        origin=AMQBROKER,
+        since=3,
+    ),
+    Option(
+        "cache-size",
+        "Deduplication cache size",
+        DEDUPLICATION,
+        _integer(1, 10_000_000),
+        "The maximum number of deduplication ids that the queue remembers; the oldest are evicted "
+        f"first. The default is {DEFAULT_CACHE_SIZE}.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="cache size",
+        merge=SMALLER,
+        origin=AMQBROKER,
+        since=3,
+    ),
+    Option(
+        "group-header",
+        "Group header",
+        CONSUMERS,
+        Values(STRING, "the name of a header"),
+        "The header that contains a message's group key: each group is delivered in order, and "
+        "different groups in parallel. Off by default; incompatible with priorities and "
+        "`drop-head`.",
+        argument_types=QUEUE_TYPES,
+        origin=AMQBROKER,
+        since=3,
+    ),
+    Option(
+        "group-limit",
+        "Group limit",
+        CONSUMERS,
+        _integer(1, unit="messages"),
+        "The maximum number of messages of one group in flight at a time; requires "
+        "`x-group-header`. The default is 1, and a policy can only lower the argument's value.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="group limit",
+        merge=SMALLER,
+        operator_merge=SMALLER,
+        origin=AMQBROKER,
+        since=3,
+    ),
+    Option(
+        "alternate-exchange",
+        "Alternate exchange",
+        EXCHANGES,
+        _STRING,
+        "The exchange that receives the messages that a matching exchange cannot route. By "
+        "default they are dropped, or returned if they are mandatory.",
+        policy_noun="alternate exchange name",
+        affects_retention=True,
+    ),
+    Option(
+        "relaxed-checks-on-redeclaration",
+        "Relaxed redeclaration",
+        GENERAL,
+        _BOOLEAN,
+        "Let clients redeclare the queue with any arguments, which are then ignored. Off by "
+        "default: different arguments close the channel with 406.",
+        policy_noun="value for relaxed checks on redeclaration",
+        origin=AMQBROKER,
+        since=3,
+    ),
+    Option(
+        "ha-mode",
+        "Mirroring mode",
+        REPLICATION,
+        _either("all", "exactly", "nodes"),
+        "Replicate a durable classic queue to `all` nodes, to `exactly` the number of nodes in "
+        "`ha-params`, or to the `nodes` listed there. By default the setting `cluster.copies` "
+        "gives the number of replicas.",
+        policy_noun="ha-mode value",
+        policy_types=(CLASSIC,),
+        operator_merge=OPERATOR,
+    ),
+    Option(
+        "ha-params",
+        "Mirroring nodes",
+        REPLICATION,
+        Values(
+            INTEGER,
+            "a whole number from 1, or a list of node names",
+            minimum=1,
+            unit="nodes",
+            accepts_list=True,
+        ),
+        "The number of replicas, including the leader, for the `ha-mode` `exactly`, or a list of "
+        "node names for `nodes`. Both modes require it.",
+        policy_noun="ha-params value",
+        policy_types=(CLASSIC,),
+        operator_merge=OPERATOR,
+    ),
+    Option(
+        "ha-promote-on-failure",
+        "Promotion on failure",
+        IGNORED,
+        _either("always", "when-synced"),
+        "Whether RabbitMQ 3 promotes a mirror that is not in sync when the leader fails. Requires "
+        "`ha-mode`.",
+        policy_noun="ha-promote-on-failure value",
+        policy_types=(CLASSIC,),
+    ),
+    Option(
+        "ha-promote-on-shutdown",
+        "Promotion on shutdown",
+        IGNORED,
+        _either("always", "when-synced"),
+        "Whether RabbitMQ 3 promotes a mirror that is not in sync when the leader shuts down. "
+        "Requires `ha-mode`.",
+        policy_noun="ha-promote-on-shutdown value",
+        policy_types=(CLASSIC,),
+    ),
+    Option(
+        "ha-sync-batch-size",
+        "Synchronisation batch size",
+        IGNORED,
+        _integer(1, unit="messages"),
+        "The number of messages that RabbitMQ 3 sends to a new mirror at a time. Requires "
+        "`ha-mode`.",
+        policy_noun="ha-sync-batch-size value",
+        policy_types=(CLASSIC,),
+    ),
+    Option(
+        "ha-sync-mode",
+        "Synchronisation mode",
+        IGNORED,
+        _either("manual", "automatic"),
+        "Whether RabbitMQ 3 synchronises new mirrors automatically, which this broker always "
+        "does. Requires `ha-mode`.",
+        policy_noun="ha-sync-mode value",
+        policy_types=(CLASSIC,),
+        operator_merge=OPERATOR,
+    ),
+    Option(
+        "min-in-sync",
+        "Minimum replicas in sync",
+        REPLICATION,
+        _integer(1, unit="nodes"),
+        "Refuse publishes while fewer than this many replicas, including the leader, are in sync. "
+        "The default is 2 for a queue with three or more replicas, and otherwise 1.",
+        policy_noun="number of nodes in sync",
+        operator_merge=LARGER,
+        origin=AMQBROKER,
+    ),
+    Option(
+        "replication",
+        "Replication mode",
+        REPLICATION,
+        _one_of("async", "sync"),
+        "With `sync` (the default), publisher confirms wait for the mirrors that are in sync. "
+        "With `async` they do not, so a failover can lose confirmed messages.",
+        policy_noun="replication value",
+        operator_merge=SAFER,
+        origin=AMQBROKER,
+    ),
+    Option(
+        "target-group-size",
+        "Target replicas",
+        IGNORED,
+        _integer(1, unit="nodes"),
+        "The number of replicas to which RabbitMQ grows a quorum queue.",
+        policy_noun="target count",
+        policy_types=(QUORUM,),
+        operator_merge=OPERATOR,
+    ),
+    Option(
+        "consumer-disconnected-timeout",
+        "Disconnected consumer timeout",
+        IGNORED,
+        _integer(0, unit="milliseconds"),
+        "The time in milliseconds before RabbitMQ requeues the messages of a consumer on an "
+        "unreachable node. This broker requeues them as soon as the node leaves the cluster.",
+        policy_noun="consumer disconnected timeout",
+    ),
+    Option(
+        "stream-filter-size-bytes",
+        "Stream filter size",
+        IGNORED,
+        _integer(16, 255, "bytes"),
+        "The size in bytes of a RabbitMQ stream's Bloom filter.",
+        policy_noun="filter size. Valid range is 16-255",
+    ),
+]
+
+OPTIONS: Final = {option.name: option for option in _TABLE}
+ARGUMENTS: Final = {f"x-{option.name}": option for option in _TABLE if option.argument_types}
+POLICY_KEYS: Final = {option.name: option for option in _TABLE if option.policy_noun}
+OPERATOR_POLICY_KEYS: Final = {option.name: option for option in _TABLE if option.operator_merge}
+
+
+def arguments_for(queue_type: str) -> tuple[str, ...]:
+    """Return the names of the arguments that a queue type accepts, in validation order."""
+    return tuple([key for key, option in ARGUMENTS.items() if queue_type in option.argument_types])
