@@ -1,17 +1,17 @@
-"""A whole node against a naive model of it, in random runs that a seed replays.
+"""Model-based tests: random operations run against a real node and a naive reference model.
 
-    rules.py      the options of a queue: how they are drawn, and which of them apply
-    queue.py      the model of a queue: one list of messages, each with its state
-    channel.py    the model of channels, consumers and transactions
-    broker.py     the model of the broker: what follows from a step until all is quiet
+    rules.py      queue options: how they are generated, and which ones take effect
+    queue.py      model of a queue: one list of messages, each with its state
+    channel.py    model of channels, consumers and transactions
+    broker.py     model of the broker: the consequences of a step, until the broker is idle
     node.py       the real node in memory, with its commands, HTTP API and metrics
-    view.py       all that the node shows after a step
-    run.py        one run: the two side by side, and their comparison after each step
-    clients.py    the steps of clients
-    operators.py  the steps of operators, and of time
-    machine.py    draws the steps, and shortens a run that fails
+    view.py       the observable state of the node after a step
+    run.py        one run: the node and the model, compared after each step
+    clients.py    client steps
+    operators.py  operator steps, and the passing of time
+    machine.py    generates the steps from a seed, and shrinks a failing run
 
-The model follows the manual and shares no code with the broker. Where the manual leaves a choice,
-such as which consumer gets a message, the model checks that the node's choice is allowed and
-follows it.
+The model implements the documented behaviour and shares no code with the broker. Where the
+documentation allows several outcomes, such as which consumer receives a message, the model checks
+that the node's outcome is one of them and adopts it.
 """

@@ -1,7 +1,8 @@
-"""Random runs of a node against its model: python -m tests.model --minutes 30 --first 1000
+"""Compare a node with its model in random runs: python -m tests.model --minutes 30 --first 1000
 
-Each finding is printed with its seed, and the exit code is 1. `--replay SEED` plays that run again,
-leaves out the steps that do not matter, and prints the others.
+Each failing seed is printed with its finding, and the search continues. The exit code is 1 if any
+seed failed. `--replay SEED` repeats one run, removes the steps that are not needed for the failure,
+and prints the rest.
 """
 
 import argparse
@@ -13,7 +14,7 @@ from tests.model.machine import play, shorten
 
 
 def explore(first, runs, minutes):
-    """Play so many runs, or for so many minutes; the number of findings."""
+    """Play `runs` seeds, or for `minutes` if that is set. Return the number of findings."""
     started, played, steps, findings = time.monotonic(), 0, 0, 0
     for seed in count(first) if minutes else range(first, first + runs):
         if minutes and time.monotonic() - started > minutes * 60:
@@ -29,7 +30,7 @@ def explore(first, runs, minutes):
 
 
 def replay(seed):
-    """Print the story of one run, shortened if it fails; whether it does."""
+    """Print the trace of one run, shrunk if it fails. Return whether it fails."""
     outcome = play(seed)
     print(shorten(seed, outcome) if outcome.finding else outcome)
     return bool(outcome.finding)
@@ -37,10 +38,10 @@ def replay(seed):
 
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.model", description=__doc__)
-    parser.add_argument("--runs", type=int, default=100, help="how many runs (100)")
-    parser.add_argument("--minutes", type=float, default=0, help="go on for so long instead")
+    parser.add_argument("--runs", type=int, default=100, help="number of runs (100)")
+    parser.add_argument("--minutes", type=float, default=0, help="run for this long instead")
     parser.add_argument("--first", type=int, default=0, help="the first seed (0)")
-    parser.add_argument("--replay", type=int, metavar="SEED", help="print the story of one run")
+    parser.add_argument("--replay", type=int, metavar="SEED", help="print the trace of one run")
     options = parser.parse_args()
     if options.replay is not None:
         return replay(options.replay)

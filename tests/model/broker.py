@@ -1,20 +1,21 @@
-"""The model of the broker: its queues and channels, and all that follows from a step.
+"""The model of the broker: its queues and channels, and the consequences of each step.
 
-`settle` gets a `View` of the real node, and follows the node where the manual leaves a choice:
+`settle` takes a `View` of the real node and adopts the node's outcome where the documentation
+allows several:
 
-- which consumer gets a message, of those that may have it
-- the order of the messages that die in one step, except in a plain queue
-- the moment of a consumer timeout, within two ticks
-- the moment when a refused dead letter is tried again, within a second
-- the reason for a message on disk that has expired and is also above a limit
-- whether a deleted queue still sends the dead letters of messages that are only on disk
-- the moment within a step when a message that dies makes room in its group, and so whether a new
-  message of that group with a time to live of 0 is delivered or expires
-- whether a dead letter gets the room that a full queue makes in the same step, which a
-  deduplicating queue may give away before it delivers
-- whether an expired message that is not the first one of a queue with groups goes at once
-- whether limits and expiry act on the publishes of a commit before its returns make room under the
-  prefetch limit of the channel
+- which of the eligible consumers receives a message
+- the order of the dead letters of one step, except from a plain queue
+- the time of a consumer timeout, within two ticks
+- the time at which a refused dead letter is retried, within a second
+- the dead-letter reason of a paged-out message that is both expired and over a limit
+- whether a deleted queue first expires or drops messages that are paged out
+- when in a step a dead-lettered message frees its group's slot, and hence whether a new message of
+  that group with a TTL of 0 is delivered or expires
+- whether a dead letter gets the space that a full queue frees in the same step; a deduplicating
+  queue may count that space as free before it delivers
+- whether an expired message that is not at the head of a queue with groups is removed at once
+- whether limits and expiry apply to the publishes of a commit before its requeues free capacity
+  under the channel's prefetch limit
 """
 
 from dataclasses import replace
@@ -39,18 +40,18 @@ class Broker:
         self.operator_policies = {}
         self.letters = []  # dead letters that have not arrived, the oldest first
         self.cancels = []  # the tags of the consumers that the broker ended in this step
-        # In this step one consumer after the other got room, so priorities may not have counted.
+        # Consumers gained capacity one after another in this step, so priorities need not apply.
         self.room_comes_in_turns = False
 
     # Queues.
 
     def declare(self, queue):
-        """A queue comes."""
+        """Add a queue."""
         self.queues[queue.name] = queue
         self.update_rules()
 
     def update_rules(self):
-        """Arguments or policies have changed."""
+        """Recompute the rules of all queues after a change of arguments or policies."""
         for name, queue in self.queues.items():
             policies = (definition_for(name, p) for p in (self.policies, self.operator_policies))
             queue.set_rules(Rules(queue.history[-1], *policies))
@@ -60,7 +61,7 @@ class Broker:
                     delivery.timeout = UNLIMITED
 
     def delete(self, queue):
-        """A queue goes, with its messages and consumers."""
+        """Delete a queue and cancel its consumers."""
         del self.queues[queue.name]
         queue.deleted = True
         for consumer in list(queue.consumers):
@@ -68,7 +69,7 @@ class Broker:
             self.cancels.append(consumer.tag)
 
     def arrivals_of(self, transaction):
-        """The messages that a commit brings to each queue, without the duplicates."""
+        """Return the messages that a commit adds to each queue, excluding duplicates."""
         arrivals = {}
         for content, names in transaction.publishes:
             for queue in (self.queues[name] for name in names if name in self.queues):
@@ -80,14 +81,14 @@ class Broker:
         return arrivals
 
     def apply_rules_first(self, queue, view):
-        """Let the rules of a queue act before its consumers, unless its next message went out."""
+        """Apply a queue's rules before it delivers, unless the node delivered its next message."""
         if not view.delivers(queue.next()):
             queue.apply_rules()
 
-    # Clients go.
+    # Cancelling and closing.
 
     def cancel(self, *consumers):
-        """Consumers go, and an auto-delete queue with its last one."""
+        """Remove consumers, and delete auto-delete queues that lose their last one."""
         for consumer in consumers:
             queue = consumer.queue
             queue.dismiss(consumer)
@@ -95,23 +96,23 @@ class Broker:
                 self.delete(queue)
 
     def close_channel(self, channel):
-        """A channel goes, and everything that it holds comes back."""
+        """Close a channel and requeue its deliveries."""
         self.channels.remove(channel)
         self.cancel(*channel.consumers.values())
         channel.roll_back()
         channel.give_back(channel.held(), FAILED)
 
     def close_connection(self, connection):
-        """A connection goes, with its channels and its exclusive queues."""
+        """Close a connection's channels and delete its exclusive queues."""
         for channel in [each for each in self.channels if each.connection == connection]:
             self.close_channel(channel)
         for queue in [each for each in self.queues.values() if each.owner == connection]:
-            # Messages that have expired at their consumers die before the queue does.
+            # Requeued messages that have expired are dead-lettered before the deletion.
             queue.apply_rules()
             self.delete(queue)
 
     def restart(self, view, *, clean):
-        """Durable queues are left, and their durable messages wait. A crash marks them all."""
+        """Keep only durable queues and messages, all waiting. A crash marks them as redelivered."""
         self.channels, self.letters = [], []
         self.queues = {name: queue for name, queue in self.queues.items() if queue.durable}
         for queue in self.queues.values():
@@ -125,7 +126,8 @@ class Broker:
         self.forget_returns(view)
 
     def forget_returns(self, view):
-        """Returns that no rule counted may be forgotten when their message is read from disk."""
+        """Adopt lower delivery counts from the node: counts that no rule needs are not stored on
+        disk."""
         for queue in self.queues.values():
             for message in queue.messages:
                 shown = view.find(queue, message.state, message)
@@ -133,7 +135,7 @@ class Broker:
                     message.returns = shown.returns
 
     def keep_only_definitions(self):
-        """A new node has imported the definitions: all queues that are not exclusive, empty."""
+        """Model an import into a new node: all non-exclusive queues exist, and are empty."""
         self.channels, self.letters = [], []
         old, self.queues = self.queues.values(), {}
         for queue in old:
@@ -145,7 +147,7 @@ class Broker:
     # Time.
 
     def tick(self, view):
-        """Time passes: delays end, and slow consumers lose their messages."""
+        """Advance time by one tick: end retry delays and apply consumer timeouts."""
         self.now += TICK_MS
         for queue in self.queues.values():
             queue.expire_delayed()
@@ -157,7 +159,7 @@ class Broker:
             self.cancels += [c.tag for c in slow if any(each.consumer is c for each in late)]
             channel.timed_out += [delivery.tag for delivery in late]
             channel.give_back(late, FAILED)
-            # Only now may an auto-delete queue go: its dead letters are on their way.
+            # Cancel last, so that an auto-delete queue dead-letters before it is deleted.
             self.cancel(*slow)
 
     def _times_out(self, delivery, is_open):
@@ -171,7 +173,8 @@ class Broker:
     # After each step.
 
     def settle(self, view):
-        """Deliver, drop and pass on messages, until nothing is left to do."""
+        """Deliver, drop and dead-letter messages until idle, then check that all events are
+        explained."""
         served = []
         while self._deliver(view, served) or self._try_again(view) or self._pass_on(view):
             pass
@@ -194,7 +197,8 @@ class Broker:
             self.forget_returns(view)
 
     def _deliver(self, view, served):
-        """Follow one of the node's deliveries. If none is due, let the rules of queues act."""
+        """Replay one of the node's deliveries, or else apply queue rules. Return whether anything
+        changed."""
         for queue in self.queues.values():
             self._expire(queue, view)
         for channel, shown in view.next_deliveries():
@@ -226,7 +230,7 @@ class Broker:
                 queue.die(message, "expired")
 
     def _try_again(self, view):
-        """Let one refused dead letter go on; False if none can."""
+        """Retry one refused dead letter. Return whether one arrived."""
         firsts = {letter.target: letter for letter in reversed(self.letters) if letter.target}
         for target, letter in firsts.items():
             if not target.deleted and target.refuses(letter.content):
@@ -236,7 +240,7 @@ class Broker:
         return False
 
     def _pass_on(self, view):
-        """Follow the node's next dead letter; False if the model has none like it."""
+        """Replay the node's next dead letter. Return whether the model has a matching one."""
         new = [letter for letter in self.letters if not letter.target]
         for letter in new if self.pages and view.deaths else []:
             late = letter.message.content.dead(letter.source, "expired")
@@ -257,14 +261,14 @@ class Broker:
             return self._arrive(letter, None)
         letter.target, letter.refused_at = target, self.now
         letter.message.has_slot = False
-        self.letters.sort(key=lambda each: each is letter)  # behind those that were refused before
+        self.letters.sort(key=lambda each: each is letter)  # after those refused earlier
         return True
 
     def _is_refused(self, letter, target, view):
         is_behind_others = any(each.target is target for each in self.letters)
         if is_behind_others or target.must_refuse(letter.content):
             return True
-        # It may have come before the queue could make room.
+        # It may have arrived before the queue freed space in this step.
         is_absent = view.holds_back(letter) if letter.may_wait() else not view.has(target, letter)
         return is_absent and target.refuses(*target.departed, letter.content)
 

@@ -6,14 +6,12 @@ from itertools import groupby
 from tests.model.queue import Message, Queue
 from tests.model.rules import UNLIMITED
 
-# The outcomes of a delivery: the two that end it, and the two kinds of return.
+# The outcomes of a delivery: two final ones, and the two kinds of requeue.
 ACK, REJECT, FAILED, RETURNED = "ack", "reject", "failed", "returned"
 
 
 @dataclass(eq=False)
 class Consumer:
-    """A consumer."""
-
     channel: "Channel" = field(repr=False)
     queue: Queue = field(repr=False)
     tag: str
@@ -22,7 +20,8 @@ class Consumer:
     prefetch: int
 
     def room(self):
-        """How many more messages its own limit and that of its channel allow."""
+        """Return how many more deliveries the consumer's and the channel's prefetch limits
+        allow."""
         held = self.channel.held()
         own = shared = UNLIMITED
         if self.prefetch and not self.no_ack:
@@ -34,53 +33,55 @@ class Consumer:
 
 @dataclass(eq=False)
 class Delivery:
-    """A delivery that is not settled for good. `consumer` is None after basic.get."""
+    """A delivery that is unsettled, or settled but uncommitted. `consumer` is None for
+    basic.get."""
 
     tag: int
     queue: Queue
     message: Message
     consumer: Consumer | None
-    is_limited: bool  # it counts for the limit of its channel
+    is_limited: bool  # counts towards the channel-wide prefetch limit
     at: float
-    timeout: float  # the consumer timeout, if the same one has applied all the time
+    timeout: float  # the consumer timeout, or UNLIMITED if it changed after the delivery
 
 
 @dataclass
 class Transaction:
-    """The publishes, with the names of their queues, and the outcomes that wait for a commit."""
+    """Uncommitted publishes, each with the names of its queues, and uncommitted settlements."""
 
     publishes: list = field(default_factory=list)
     settles: list = field(default_factory=list)
     has_lost_input: bool = False
 
     def settle(self, deliveries, outcome):
-        """Deliveries with the same outcome in a row are settled together, the oldest first."""
+        """Record a settlement. Consecutive ones with the same outcome merge, in tag order."""
         if self.settles and self.settles[-1][1] == outcome:
             deliveries = sorted(self.settles.pop()[0] + deliveries, key=lambda each: each.tag)
         self.settles.append((deliveries, outcome))
 
     def stays_predictable(self, deliveries, outcome):
-        """Whether this can be added. An ack makes room that consumers may use in the middle of a
-        commit: before a later return, or before the ack for another consumer."""
+        """Return whether the commit still has a single valid result with this settlement added.
+
+        An ack frees capacity that consumers may use in the middle of the commit: before a later
+        requeue, or before the ack for another consumer.
+        """
         if outcome == ACK:
             earlier = self.settles[-1][0] if self.settles and self.settles[-1][1] == ACK else []
             return len({each.consumer for each in earlier + deliveries}) <= 1
         return outcome == REJECT or all(each in (REJECT, outcome) for _, each in self.settles)
 
     def returns_limited(self, queue):
-        """Whether the commit returns a message to this queue that counts for the channel limit."""
+        """Return whether the commit requeues to `queue` a delivery under the channel's limit."""
         returned = [d for each, how in self.settles if how in (FAILED, RETURNED) for d in each]
         return any(each.queue is queue and each.is_limited for each in returned)
 
     def deliveries(self):
-        """All deliveries that the commit will settle."""
+        """Return all deliveries that the commit will settle."""
         return [delivery for deliveries, _ in self.settles for delivery in deliveries]
 
 
 @dataclass(eq=False, repr=False)
 class Channel:
-    """A channel."""
-
     broker: object = field(repr=False)
     connection: int
     number: int
@@ -91,20 +92,20 @@ class Channel:
     prefetch: int = 0  # of future consumers
     limit: int = 0  # of all consumers together
     transaction: Transaction | None = None
-    confirms: list[bool] | None = None  # whether each publish was taken, in confirm mode
+    confirms: list[bool] | None = None  # whether each publish was accepted, in confirm mode
 
     def __repr__(self):
         return f"channel {self.connection}.{self.number}"
 
     def held(self):
-        """All deliveries that are not settled for good."""
+        """Return the unacknowledged deliveries, including those with uncommitted settlements."""
         return [
             *self.unacked.values(),
             *(self.transaction.deliveries() if self.transaction else []),
         ]
 
     def deliver(self, queue, message, consumer, no_ack):
-        """A message goes out; its delivery tag."""
+        """Deliver a message and return its delivery tag."""
         queue.departed.append(message.content)
         self.last_tag += 1
         if no_ack:
@@ -118,7 +119,7 @@ class Channel:
         return self.last_tag
 
     def set_limit(self, limit):
-        """Limit all consumers together. A first limit counts everything that is out."""
+        """Set the channel-wide prefetch limit. A new limit also counts existing deliveries."""
         if not limit or not self.limit:
             for delivery in self.held():
                 delivery.is_limited = bool(limit)
@@ -128,11 +129,11 @@ class Channel:
         return range(1, (tag or self.last_tag) + 1) if multiple else [tag]
 
     def named(self, tag, multiple):
-        """The unacknowledged deliveries that an ack names, the oldest first."""
+        """Return the unacknowledged deliveries that an ack covers, oldest first."""
         return [self.unacked[each] for each in self._tags(tag, multiple) if each in self.unacked]
 
     def settle(self, tag, multiple, outcome):
-        """Settle deliveries now, or at the commit. It is too late for those that timed out."""
+        """Settle deliveries now, or at the commit. Those that have timed out are not affected."""
         deliveries = self.named(tag, multiple)
         for delivery in deliveries:
             del self.unacked[delivery.tag]
@@ -145,8 +146,11 @@ class Channel:
             self.finish(deliveries, outcome)
 
     def finish(self, deliveries, outcome):
-        """Settle deliveries for good. One ack for several consumers of a queue takes effect in the
-        order of their tags, and the queue delivers in between."""
+        """Apply a settlement.
+
+        An ack that covers several consumers of a queue takes effect in consumer-tag order, and the
+        queue delivers in between.
+        """
         consumers = {delivery.consumer for delivery in deliveries}
         if len(consumers) > 1 or any(delivery.is_limited for delivery in deliveries):
             self.broker.room_comes_in_turns = True
@@ -163,7 +167,7 @@ class Channel:
                     queue.remove(message, is_late=tag != min(tags.values()))
 
     def give_back(self, deliveries, how):
-        """Deliveries return at once, also in a transaction."""
+        """Requeue deliveries immediately, even in a transaction."""
         for delivery in deliveries:
             del self.unacked[delivery.tag]
         self.finish(deliveries, how)
@@ -179,6 +183,6 @@ class Channel:
             self.finish(deliveries, outcome)
 
     def roll_back(self):
-        """Forget the publishes. Settled deliveries are unacknowledged again."""
+        """Discard the uncommitted publishes and settlements."""
         self.unacked = {each.tag: each for each in sorted(self.held(), key=lambda each: each.tag)}
         self.transaction = Transaction()

@@ -1,4 +1,5 @@
-"""The steps of clients. Each draws its details, and does nothing if it has nothing to act on."""
+"""Client steps. Each chooses its parameters at random, and does nothing if it has nothing to act
+on."""
 
 from functools import partial
 
@@ -18,12 +19,12 @@ from tests.semantics.messages import Message, show
 CONNECTIONS_MAX = CHANNELS_MAX = 3
 GROUPS = ["ann", "ann", "ann", "bob", "bob", 7, None, ""]
 IDS = ["a", "b", "c", 7, "7", None, None, ""]
-# pamqp writes 7 in one byte. This number is written in eight, and then replaced by 7.
+# pamqp encodes 7 in one byte. This placeholder takes eight, which `_send` overwrites with 7.
 WIDE_SEVEN = 0x0102030405060708
 
 
 def _channel_and_queue(run):
-    """A channel, and a queue that it may use; perhaps None."""
+    """Return a channel, and a queue that it may use or None."""
     channel = run.pick(run.model.channels) or run.open_channel()
     queues = [q for q in run.model.queues.values() if q.owner in (None, channel.connection)]
     return channel, run.pick(sorted(queues, key=lambda each: rules.QUEUES.index(each.name)))
@@ -33,7 +34,7 @@ def _channel_and_queue(run):
 
 
 def open_channel(run):
-    """One more channel, perhaps on a new connection."""
+    """Open a channel, possibly on a new connection."""
     connection = run.pick(run.peers)
     if connection is None or (run.chance(0.5) and len(run.peers) < CONNECTIONS_MAX):
         run.open_channel()
@@ -42,12 +43,12 @@ def open_channel(run):
 
 
 def close_channel(run):
-    """A channel closes, or is closed because it acknowledges an unknown tag."""
+    """Close a channel, or make the broker close it by acknowledging an unknown tag."""
     if channel := run.pick(run.model.channels):
         if run.chance(0.5):
             run.call(channel, Channel.Close(200, "", 0, 0), Channel.CloseOk)
         else:
-            # A late ack after a timeout is no mistake.
+            # A late ack after a timeout is not an error.
             first = channel.last_tag + 1 if "timeouts" in run.features else 1
             tag = run.pick(
                 t for t in range(first, channel.last_tag + 2) if t not in channel.unacked
@@ -64,7 +65,7 @@ def _closed(run, channel):
 
 
 def close_connection(run):
-    """A connection closes, or is lost."""
+    """Close or drop a connection."""
     if connection := run.pick(run.peers):
         peer, is_orderly = run.peers.pop(connection), run.chance(0.5)
         run.tell(f"connection {connection} {'closes' if is_orderly else 'is lost'}")
@@ -82,7 +83,7 @@ def close_connection(run):
 
 
 def declare(run, name=None):
-    """Declare a new queue with random options, or an old one with any arguments that it had."""
+    """Declare a new queue with random options, or redeclare one with any arguments it has had."""
     channel, _ = _channel_and_queue(run)
     name = name or run.random.choice(rules.QUEUES)
     queue = known = run.model.queues.get(name)
@@ -126,7 +127,7 @@ def purge(run):
 
 
 def delete(run):
-    """Delete a queue, perhaps only if it is empty."""
+    """Delete a queue, sometimes with if-empty."""
     channel, queue = _channel_and_queue(run)
     if not queue:
         return
@@ -172,8 +173,8 @@ def publish(run):
 
 def _draw_content(run):
     choice = run.random.choice
-    # With several sizes, a limit on bytes would depend on the order of the returns of one turn, and
-    # the bytes on disk are only estimated after a restart.
+    # With mixed sizes, a byte limit would depend on the order of requeues within a turn. Also,
+    # the size of paged-out messages is only an estimate after a restart.
     padding = "" if "bytes" in run.features or run.pages else choice(["", ".", "..."])
     return Content(
         body=f"{run.number():04}{padding}",
@@ -188,7 +189,7 @@ def _draw_content(run):
 def _send(run, channel, method, content):
     run.tell(f"{channel}: publish to {method.exchange or method.routing_key} {content}")
     headers = {rules.GROUP_HEADER: content.group, rules.ID_HEADER: content.id}
-    # No value is a missing header or a null one, and a number has one of two widths.
+    # Send None as a missing or a null header, and a number in one of two widths.
     headers = {key: value for key, value in headers.items() if value is not None or run.chance(0.3)}
     headers |= {key: WIDE_SEVEN for key, value in headers.items() if value == 7 and run.chance(0.5)}
     properties = Basic.Properties(
@@ -215,7 +216,7 @@ def select(run):
 
 
 def commit(run):
-    """End a transaction. A commit fails if it has lost an input, or a queue has no room."""
+    """Commit or roll back. A commit fails if an input has timed out or a queue is full."""
     channel = run.pick(each for each in run.model.channels if each.transaction)
     if not channel:
         return
@@ -241,14 +242,17 @@ def commit(run):
 
 
 def _may_race(queue, transaction):
-    """Whether a commit leaves an order open. Consumers may get its publishes before its returns,
-    and lower priorities may overtake messages that wait for the disk."""
+    """Return whether a commit has several valid delivery orders.
+
+    Consumers may receive its publishes before its requeues, and lower priorities may overtake
+    uncommitted messages.
+    """
     returns = any(outcome in (FAILED, RETURNED) for _, outcome in transaction.settles)
     return (returns and queue.takers()) or (queue.rules.deduplicates and queue.rules.max_priority)
 
 
 def _may_fit(queue, contents):
-    """Whether a commit fits into a queue if consumers take at once all that they may."""
+    """Return whether a commit fits if consumers immediately take all they can."""
     room = sum(consumer.room() for consumer in queue.takers())
     free = sum(queue.unblocked([*(each.content for each in queue.having(WAITING)), *contents]))
     return not queue.refuses(*contents[min(room, free) :])
@@ -258,7 +262,7 @@ def _may_fit(queue, contents):
 
 
 def qos(run, channel=None):
-    """Limit future consumers, or the whole channel."""
+    """Set the prefetch limit of future consumers, or of the whole channel."""
     channel = channel or _channel_and_queue(run)[0]
     count, is_global = run.random.choice([0, 1, 1, 2, 3, 4]), run.chance(0.25)
     run.call(channel, Basic.Qos(prefetch_count=count, global_=is_global), Basic.QosOk)
@@ -284,7 +288,7 @@ def consume(run):
 
 
 def cancel(run):
-    """End a consumer. Its messages stay with the channel."""
+    """Cancel a consumer. Its deliveries stay unacknowledged on the channel."""
     if consumer := run.pick(c for each in run.model.channels for c in each.consumers.values()):
         run.call(consumer.channel, Basic.Cancel(consumer_tag=consumer.tag), Basic.CancelOk)
         run.model.cancel(consumer)
@@ -304,14 +308,14 @@ def get(run):
         at_most = len(queue.having(WAITING))
         queue.apply_rules()
         left, at_least = answer.method.message_count, len(queue.having(WAITING))
-        # An expired message counts until the queue finds it, on disk or behind a blocked one.
+        # An expired message counts until the queue finds it, on disk or after a blocked one.
         is_exact = not run.pages and not queue.rules.has_groups
         assert left == at_least if is_exact else left <= at_most, show(answer.method)
         run.follow()
 
 
 def settle(run):
-    """Acknowledge, reject or return one delivery, all up to one, or all."""
+    """Acknowledge, reject or requeue one delivery, all up to a tag, or all."""
     channel = run.pick(each for each in run.model.channels if each.unacked or each.timed_out)
     if not channel:
         return
@@ -335,7 +339,7 @@ def settle(run):
 
 
 def recover(run):
-    """Return all unacknowledged messages of a channel."""
+    """Requeue all unacknowledged messages of a channel."""
     if channel := run.pick(each for each in run.model.channels if each.unacked):
         run.call(channel, Basic.Recover(requeue=True), Basic.RecoverOk)
         channel.give_back(list(channel.unacked.values()), RETURNED)

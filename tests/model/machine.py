@@ -1,5 +1,7 @@
-"""Plays a run: a start with all queues, then random steps. Each step has a seed of its own, so a
-failed run can be played again without some of them."""
+"""Generate and play a run: declare all queues, then take random steps.
+
+Each step has its own seed, so a failing run can be replayed with some steps removed.
+"""
 
 import traceback
 from dataclasses import dataclass
@@ -11,7 +13,7 @@ from tests.model.run import Run
 
 STEPS_A_RUN = 100
 OPENING = [clients.select, clients.publish, clients.consume, clients.publish, clients.open_channel]
-# The other steps, and how often each is drawn.
+# Relative frequencies of the steps after the opening.
 WEIGHTS = {
     clients.open_channel: 2,
     clients.close_channel: 2,
@@ -42,7 +44,7 @@ WEIGHTS = {
 
 @dataclass
 class Outcome:
-    """The steps that were played, their story, and the finding that ended them, if any."""
+    """The numbers of the steps played, their trace, and the finding that ended the run, if any."""
 
     steps: list[int]
     story: list[str]
@@ -53,7 +55,7 @@ class Outcome:
 
 
 def play(seed, steps=range(STEPS_A_RUN)):
-    """Play these steps of the run with this seed."""
+    """Play the given steps of the run with this seed."""
     run = Run(Random(seed))
     outcome = Outcome([], run.story)
     try:
@@ -64,7 +66,7 @@ def play(seed, steps=range(STEPS_A_RUN)):
             run.random.seed(f"{seed} {number}")
             (drawn,) = run.random.choices(list(WEIGHTS), list(WEIGHTS.values()))
             (OPENING[number] if number < len(OPENING) else drawn)(run)
-    except Exception as error:  # any error of the node is a finding
+    except Exception as error:  # any exception in the node is a finding
         is_ours = isinstance(error, AssertionError) and "tests/model" in _origin(error)
         outcome.finding = str(error).split("\n")[0] if is_ours else ""
         outcome.finding = outcome.finding or traceback.format_exc()
@@ -78,7 +80,7 @@ def _origin(error):
 
 
 def shorten(seed, outcome):
-    """Leave out steps of a failed run for as long as it still fails."""
+    """Remove steps from a failing run for as long as it still fails."""
     for size in (8, 4, 2, 1):
         for end in range(len(outcome.steps) - 1, 0, -size):
             shorter = play(seed, outcome.steps[: max(0, end - size)] + outcome.steps[end:])

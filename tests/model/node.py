@@ -1,4 +1,4 @@
-"""The real node in memory, with its commands, its HTTP API and its metrics, but no sockets."""
+"""The real node in memory, with its commands, HTTP API and metrics, but without sockets."""
 
 import asyncio
 import json
@@ -20,38 +20,38 @@ from tests.model.rules import TICK_MS
 from tests.queues.test_paging_model import LateHouse
 
 TURNS_MAX = 10_000
-# Timers that are due so soon belong to the step that set them. All steps of a tick together may
-# take DRIFT_S.
+# Timers due within SOON_S fire in the step that set them. All steps of one tick together may
+# advance the clock by DRIFT_S.
 SOON_S = 0.003
 DRIFT_S = 0.015
 SAMPLE = re.compile(r'^rabbitmq_detailed_queue_(\w+)\{queue="(\w+)",vhost="/"\} (\S+)$', re.M)
 
 
 class Node:
-    """One node. It also stands in for the server's runner, which the commands need."""
+    """A node under test. It also implements the part of the server's runner that commands use."""
 
     is_stopping = False
 
     def __init__(self, *, pages):
-        """A node that `pages` has no memory for messages."""
+        """Start a node. With `pages`, it pages out every message as soon as it can."""
         self.house = LateHouse() if pages else House()
         self._loop = asyncio.new_event_loop()
         self._tick_at = self.house.now
         self._turns = 0
-        self.between_turns = lambda: None  # a check while a command is under way
+        self.between_turns = lambda: None  # invariant check between the turns of a command
         self._commands = Commands()
         for part in (QueueCommands, AccessCommands, Definitions, MoveCommands, DiagnosticCommands):
             part(self, self._commands)
         self._api = Api(self, self._commands)
 
     def close(self):
-        """Free the event loop."""
+        """Close the event loop."""
         self._loop.close()
 
     # Time.
 
     def run(self):
-        """Let the node work until it is quiet."""
+        """Run the node until it is idle."""
         house = self.house
         house.run()
         while (due := house.node.next_deadline()) is not None:
@@ -62,22 +62,23 @@ class Node:
             house.run()
 
     def tick(self):
-        """Let one tick pass in a leap, so that all its timers end in the same turn."""
+        """Advance the clock by one tick at once, so that all timers due in it fire in the same
+        turn."""
         self.house.now = self._tick_at = self._tick_at + TICK_MS / 1000
         self.house.pass_deadline()
 
     def restart(self, *, clean):
-        """Start again, a second later. Before a clean stop all connections must be gone."""
+        """Restart one second later. A clean stop requires that all connections are closed."""
         if clean:
             self.node.stop(self.now)
             self.house.run()
         self.house.restart(clean=False)
         self._tick_at += 1.0
 
-    # The ways to ask it.
+    # Queries and commands.
 
     def ctl(self, command, **arguments):
-        """Run a command of the control socket; a list has a dictionary for each row."""
+        """Run a control command. Return a listing as one dictionary per row."""
         if not command.endswith("_definitions"):
             arguments["vhost"] = "/"
         self._turns = 0
@@ -87,13 +88,13 @@ class Node:
         return answer
 
     def api_queues(self):
-        """The answer to GET /api/queues, by name."""
+        """Return the response to GET /api/queues, keyed by queue name."""
         request = Request("GET", self.node.broker.users.get("guest"), {"vhost": "/"}, {})
         answer = self._loop.run_until_complete(api_queues.queues(self._api, request))
         return {item["name"]: item for item in json.loads(encoded(answer.document))}
 
     def metrics(self):
-        """The samples of GET /metrics/detailed, by the names of the queue and of the metric."""
+        """Return the samples of GET /metrics/detailed, keyed by queue name and metric name."""
         families = [("family", f"queue_{each}") for each in ("coarse_metrics", "metrics")]
         page = self._loop.run_until_complete(Metrics(self._api).text("/metrics/detailed", families))
         found = {}
@@ -102,7 +103,7 @@ class Node:
         return found
 
     def export(self):
-        """The definitions, as `ctl export_definitions` writes them."""
+        """Return the definitions as `ctl export_definitions` writes them."""
         head, *rows = self.ctl("export_definitions")
         document = head["item"]
         for row in rows:
@@ -110,11 +111,11 @@ class Node:
         return json.loads(json.dumps(document))
 
     def segments_of(self, name):
-        """The files in which a queue has messages."""
+        """Return the segment files of a queue."""
         backlogs = [line.backlog for line in self.house.queue(name).lines() if line.backlog]
         return [segment for backlog in backlogs for segment in backlog.segments]
 
-    # As a runner.
+    # The runner interface.
 
     @property
     def node(self):

@@ -1,4 +1,4 @@
-"""The steps of operators, and of time."""
+"""Operator steps, and the passing of time."""
 
 from functools import partial
 
@@ -12,7 +12,7 @@ REASONS = ["rejected", "expired", "maxlen", "delivery_limit"]
 
 
 def _queue(run, having=()):
-    """A queue that is not exclusive, if possible with messages in these states; or None."""
+    """Return a non-exclusive queue, preferably with messages in these states, or None."""
     queues = [each for each in run.model.queues.values() if each.owner is None]
     return run.pick([each for each in queues if each.having(*having)] or queues)
 
@@ -21,7 +21,7 @@ def _queue(run, having=()):
 
 
 def wait(run):
-    """Let some ticks pass."""
+    """Advance time by a few ticks."""
     for _ in range(run.random.choice([1, 1, 2, 3, 4])):
         _tick(run)
 
@@ -37,7 +37,7 @@ def _tick(run):
 
 
 def restart(run):
-    """Stop the node or let it crash, and start it again."""
+    """Stop or crash the node, and restart it."""
     clean = run.chance(0.5)
     if clean:
         run.tell("the node closes all connections")
@@ -49,7 +49,7 @@ def restart(run):
             run.model.close_connection(connection)
         run.watch()
         run.follow()
-    # A crash before acks are on disk brings their messages back: tests/durability is about that.
+    # Wait until all acks are on disk. tests/durability covers crashes before that.
     _tick(run)
     while run.node.node.broker.journal.ranges:
         _tick(run)
@@ -73,7 +73,7 @@ def pause(run):
 
 
 def change_queue(run):
-    """Give a queue other options of one feature, or remove them."""
+    """Change or remove a queue's arguments for one feature."""
     queue, feature = _queue(run), run.pick(run.random.sample(run.features, len(run.features)))
     if not queue or feature in (None, "priorities", "quorum"):
         return
@@ -84,7 +84,7 @@ def change_queue(run):
     if after != rules.make_valid(queue.name, after):
         return
     if regroups and len(queue.having(WAITING)) < len(queue.messages):
-        return  # the manual says to wait until no message is out
+        return  # the documentation requires that all messages are waiting
     changes = dict.fromkeys(before.keys() - after.keys()) | after
     run.ctl(
         "change_queue", name=queue.name, arguments=rules.as_arguments(dict(sorted(changes.items())))
@@ -95,7 +95,7 @@ def change_queue(run):
 
 
 def change_policy(run):
-    """Set or clear a policy of users or of operators, for one queue or for several."""
+    """Set or clear a user or operator policy for one or more queues."""
     kind, policies = "policy", run.model.policies
     if run.chance(0.2):
         kind, policies = "operator_policy", run.model.operator_policies
@@ -134,7 +134,7 @@ def export_and_import(run):
 
 
 def retry_now(run):
-    """End the delays of a queue."""
+    """End the retry delays of a queue."""
     if queue := _queue(run, [DELAYED]):
         count = run.ctl("retry_now", name=queue.name)["messages"]
         assert count == (expected := queue.end_delays()), f"retried {count}, not {expected}"
@@ -142,13 +142,13 @@ def retry_now(run):
 
 
 def _is_calm(queue):
-    """Whether nothing else happens to a queue while an operator takes its messages one by one."""
+    """Return whether nothing else changes a queue while an operator takes messages one by one."""
     has_expired = any(map(queue.has_expired, queue.having(WAITING)))
     return not has_expired and not (queue.takers() and queue.having(WAITING))
 
 
 def get(run):
-    """Take the first messages, also blocked ones, and acknowledge, reject or return them."""
+    """Get the first messages, including blocked ones, and acknowledge, reject or requeue them."""
     queue = _queue(run, [WAITING])
     if not queue or not _is_calm(queue):
         return
@@ -174,7 +174,7 @@ def get(run):
 
 
 def move(run):
-    """Move waiting and delayed messages to another queue, or back to where they died."""
+    """Move waiting and delayed messages to another queue, or back to their source queues."""
     queue, target = _queue(run, [WAITING, DELAYED]), _queue(run)
     if not queue or not _is_calm(queue):
         return
@@ -200,7 +200,8 @@ def move(run):
 
 
 def _follow_move(queue, plan, answer, expected, view):
-    """A refused message stays as it was, and ends the move soon."""
+    """Apply a move to the model. A refused message keeps its state, and the move stops soon
+    after."""
     for message, home in plan:
         if "refused" in expected and view.find(queue, message.state, message):
             continue
@@ -217,13 +218,14 @@ def _follow_move(queue, plan, answer, expected, view):
 
 
 def _home(run, queue, message):
-    """The other queue where a message died last, or None."""
+    """Return the queue that last dead-lettered a message, or None if there is no such other
+    queue."""
     home = message.content.death and run.model.queues.get(message.content.death[0])
     return None if home is queue else home
 
 
 def _run_move(run, queue, moving, **arguments):
-    """The answer of a move. Meanwhile it holds no messages except those that are to move."""
+    """Run a move and return its result. Check that it never holds more than `moving` messages."""
 
     def check():
         if not queue.takers():
@@ -242,7 +244,7 @@ def _run_move(run, queue, moving, **arguments):
 
 
 def _selections(run):
-    """Filters of a move, each with the same as a function."""
+    """Return move filters, each with an equivalent predicate."""
     name, reason = run.random.choice(rules.WORK_QUEUES), run.random.choice(REASONS)
     everything = ({}, lambda content: True)
     return [

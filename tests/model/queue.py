@@ -6,7 +6,7 @@ from itertools import compress
 
 from tests.model.rules import UNLIMITED, Rules
 
-# A waiting message is ready or blocked. The model does not keep these apart: `unblocked` says
+# A waiting message is ready or blocked. The model does not distinguish them: `unblocked` says
 # which ones may be delivered.
 WAITING = "waiting"
 DELAYED = "delayed"
@@ -17,7 +17,7 @@ STATES = (WAITING, DELAYED, UNACKNOWLEDGED, DEAD_LETTERING)
 
 @dataclass(frozen=True)
 class Content:
-    """A message as it was published. `death` is the queue where it died last, and the reason."""
+    """A message as published. `death` is the queue and reason of its latest dead-lettering."""
 
     body: str
     persistent: bool = True
@@ -34,11 +34,11 @@ class Content:
         return " ".join([self.body, *given])
 
     def identity(self):
-        """The body and the last death, which no other message of a queue has."""
+        """Return the body and the latest death, which identify a message within a queue."""
         return self.body, self.death
 
     def dead(self, queue, reason):
-        """The dead letter of this message."""
+        """Return the dead letter for this message."""
         return replace(self, ttl=UNLIMITED, death=(queue.name, reason))
 
 
@@ -53,15 +53,15 @@ class Message:
     state: str = WAITING
     redelivered: bool = False
     returns: int = 0
-    saved_returns: int = 0  # so many outlive a restart for sure
-    offered: bool = False  # consumers have had their chance, so it may expire
+    saved_returns: int = 0  # the part of `returns` that must survive a restart
+    offered: bool = False  # it was offered to consumers, so it may expire
     due_at: float = 0  # the end of its delay
-    has_slot: bool = False  # it counts for the limit of its group
+    has_slot: bool = False  # it counts towards its group's limit
 
 
 @dataclass(eq=False)
 class Letter:
-    """A dead letter on its way. Once a full `target` has refused it, it waits for that queue."""
+    """A dead letter in transit. `target` is set once a full queue has refused it."""
 
     source: "Queue"
     message: Message
@@ -71,13 +71,14 @@ class Letter:
     refused_at: float = 0
 
     def may_wait(self):
-        """Whether it waits if it is refused. It must not break the limit of its own queue."""
+        """Return whether it waits when refused. Waiting must not exceed its source's length
+        limit."""
         return self.content.death[1] != "maxlen"
 
 
 @dataclass(eq=False)
 class Queue:
-    """A queue. `history` has all arguments that it has had, the present ones last."""
+    """A queue. `history` lists every set of arguments it has had, the current one last."""
 
     broker: object = field(repr=False)
     name: str
@@ -89,21 +90,22 @@ class Queue:
     paused: bool = False
     deleted: bool = False
     messages: list[Message] = field(default_factory=list)
-    ids: dict = field(default_factory=dict)  # until when each is remembered, and if on disk
+    ids: dict = field(default_factory=dict)  # id -> (expiry time, whether it is durable)
     consumers: list = field(default_factory=list)
-    active: object = None  # the consumer that is served if only one is
+    active: object = None  # the single active consumer
     had_consumer: bool = False
     arrivals: int = 0
-    freed: list = field(default_factory=list)  # groups that got a slot in the course of this step
+    freed: list = field(default_factory=list)  # groups with a slot freed during this step
     departed: list[Content] = field(default_factory=list)  # delivered or expired in this step
-    blocked: list[Message] = field(default_factory=list)  # as the node showed before this step
+    blocked: list[Message] = field(default_factory=list)  # as the node reported before this step
 
     def having(self, *states):
-        """The messages in these states, in the order of the queue."""
+        """Return the messages in these states, in queue order."""
         return [message for message in self.messages if message.state in states]
 
     def unblocked(self, contents):
-        """For each of these messages, whether its group has room if all before it go first."""
+        """Yield for each message whether its group has a free slot after all earlier ones took
+        theirs."""
         taken = Counter(each.content.group for each in self.messages if each.has_slot)
         for content in contents:
             taken[content.group] += 1
@@ -111,8 +113,11 @@ class Queue:
             yield is_free or taken[content.group] <= self.rules.group_limit
 
     def candidates(self):
-        """The messages of which a client gets one next. That is the first unblocked one, unless its
-        group was freed only in the course of this step. None overtakes one of its own group."""
+        """Yield the messages that may be delivered next.
+
+        Normally that is only the first unblocked one. If its group's slot was freed during this
+        step, messages of other groups may have been delivered first.
+        """
         alive = [] if self.paused else [m for m in self.having(WAITING) if not self.is_overdue(m)]
         passed = set()
         for message in compress(alive, self.unblocked(each.content for each in alive)):
@@ -123,56 +128,62 @@ class Queue:
             passed.add(message.content.group)
 
     def was_blocked(self, message):
-        """Whether a waiting message has its turn only by a slot that was freed in this step."""
+        """Return whether a waiting message depends on a slot that was freed in this step."""
         group, waiting = message.content.group, self.having(WAITING)
         before = [m for m in self.messages if m.has_slot] + waiting[: waiting.index(message)]
         taken = sum(each.content.group == group for each in before) + self.freed.count(group)
         return group in self.freed and taken >= self.rules.group_limit
 
     def next(self):
-        """The message that a client gets next, or None."""
+        """Return the first deliverable message, or None."""
         return next(self.candidates(), None)
 
     def depends_on_turns(self):
-        """Whether it matters if new messages come in one turn: between two turns consumers make
-        room, and a deduplicating queue has its messages on disk, so that its rules apply."""
+        """Return whether the result of several publishes depends on their arriving in one turn.
+
+        Between turns, consumers free capacity, and a deduplicating queue commits its messages,
+        which subjects them to its rules.
+        """
         if self.rules.deduplicates:
             return self.rules.refuses or self.rules.max_priority
         return self.rules.refuses and self.takers()
 
-    # In.
+    # Enqueueing.
 
     def is_duplicate(self, content):
-        """Whether the id of a published message is remembered."""
+        """Return whether the queue remembers the id of this message."""
         return content.id in self.ids and self.ids[content.id][0] > self.broker.now
 
     def exceeds_limits(self, contents):
-        """Whether so many waiting messages would be too many, or too large."""
+        """Return whether these waiting messages would exceed the length or byte limit."""
         size = sum(len(content.body) for content in contents)
         return len(contents) > self.rules.max_length or size > self.rules.max_bytes
 
     def refuses(self, *contents):
-        """Whether the queue has no room for these, and makes none."""
+        """Return whether the queue rejects publishes when full, and these do not fit."""
         waiting = [message.content for message in self.having(WAITING)]
         return self.rules.refuses and self.exceeds_limits([*waiting, *contents])
 
     def must_refuse(self, content):
-        """Whether the queue has no room even if consumers take what they may. A deduplicating queue
-        without groups counts on that while the messages wait for the disk."""
+        """Return whether the message does not fit even after consumers take all they can.
+
+        A deduplicating queue without groups counts their capacity as free while its messages are
+        uncommitted.
+        """
         counts_on_takers = self.rules.deduplicates and not self.rules.has_groups
         room = sum(consumer.room() for consumer in self.takers()) if counts_on_takers else 0
         left = [each.content for place, each in enumerate(self.having(WAITING)) if place >= room]
         return self.rules.refuses and self.exceeds_limits([*left, content])
 
     def has_room_for(self, content):
-        """Whether the queue takes a message. Expired ones give way to it, also behind blocked
+        """Return whether the message fits, after expiring messages, even those after blocked
         ones."""
         if self.refuses(content):
             self.expire(also_new=True, behind=self.blocked)
         return not self.refuses(content)
 
     def publish(self, content):
-        """Take a message of a publisher; False if that gets a nack."""
+        """Handle a publish. Return False if it is nacked."""
         if self.is_duplicate(content):
             return True
         if self.has_room_for(content):
@@ -183,7 +194,7 @@ class Queue:
         return False
 
     def append(self, content):
-        """Take a message, whatever its id and the limits are."""
+        """Enqueue a message regardless of deduplication and limits."""
         message = self._insert(content)
         if self.rules.deduplicates and content.id not in (None, ""):
             on_disk = message.durable or self.ids.get(content.id, (0, False))[1]
@@ -198,14 +209,15 @@ class Queue:
         self.messages.sort(key=lambda each: each.place)
         return message
 
-    # Out, and back.
+    # Delivery, removal and requeueing.
 
     def hand_out(self, message):
-        """A client or an operator takes a message."""
+        """Mark a message as taken by a client or an operator."""
         message.state, message.offered, message.has_slot = UNACKNOWLEDGED, True, True
 
     def remove(self, message, *, is_late=False):
-        """A message is gone for good. If its ack `is_late`, others may be delivered before that."""
+        """Remove a message. With `is_late`, other deliveries may precede the release of its
+        slot."""
         is_late = is_late or message.state != UNACKNOWLEDGED
         if self.rules.has_groups and message.has_slot and is_late:
             self.freed += [message.content.group] if message.content.group else []
@@ -213,7 +225,8 @@ class Queue:
             self.messages.remove(message)
 
     def die(self, message, reason):
-        """A message leaves without an ack. It stays until its dead letter has arrived."""
+        """Drop or dead-letter a message. It stays in the queue until its dead letter has
+        arrived."""
         self.departed += [message.content] if message.state == WAITING else []
         if self.deleted or not self.rules.dead_letters_to:
             self.remove(message)
@@ -223,7 +236,7 @@ class Queue:
         self.broker.letters.append(Letter(self, message, content, self.rules.dead_letters_to))
 
     def take_back(self, messages, how):
-        """Unacknowledged messages come back, as "failed" or as "returned"."""
+        """Requeue unacknowledged messages. `how` is FAILED or RETURNED."""
         if self.deleted:
             return
         at_once = []
@@ -241,19 +254,20 @@ class Queue:
         self.put_back(at_once)
 
     def put_back(self, messages):
-        """Messages wait at their places again. If that is too much, as many go from the head."""
+        """Make messages wait at their original positions. Each may push one message out at the
+        head."""
         for message in messages:
             message.state, message.has_slot = WAITING, False
         self.drop_head(at_most=len(messages))
 
     def end_delays(self, until=UNLIMITED):
-        """The delays end that last until then at most; their number."""
+        """End the retry delays that are due by `until`, and return their number."""
         due = [message for message in self.having(DELAYED) if message.due_at <= until]
         self.put_back(due)
         return len(due)
 
     def purge(self):
-        """Drop the waiting and the delayed messages; their number."""
+        """Drop the waiting and delayed messages, and return their number."""
         purged = self.having(WAITING, DELAYED)
         for message in purged:
             self.remove(message)
@@ -262,7 +276,7 @@ class Queue:
     # Rules.
 
     def set_rules(self, rules):
-        """Other arguments or policies apply."""
+        """Apply changed arguments or policies."""
         before, self.rules = self.rules or rules, rules
         if not rules.deduplicates:
             self.ids = {}
@@ -273,29 +287,30 @@ class Queue:
             self.end_delays()
 
     def has_expired(self, message):
-        """Whether the time to live of a message is over."""
         return message.expires_at <= self.broker.now
 
     def is_overdue(self, message):
-        """Whether a message has expired after consumers had their chance."""
+        """Return whether a message has expired and was already offered to consumers."""
         return message.offered and self.has_expired(message)
 
     def expire_delayed(self):
-        """Delayed messages go as soon as they have expired."""
+        """Expire delayed messages, wherever they are in the queue."""
         for message in filter(self.has_expired, self.having(DELAYED)):
             self.die(message, "expired")
 
     def expire(self, *, also_new=False, behind=()):
-        """Expired messages go from the head, which may be `behind` some others. New ones are
-        offered to consumers first."""
+        """Expire messages at the head, skipping those in `behind`.
+
+        Messages not yet offered to consumers expire only with `also_new`.
+        """
         for message in [each for each in self.having(WAITING) if each not in behind]:
             if not self.has_expired(message) or not (message.offered or also_new):
                 break
             self.die(message, "expired")
 
     def drop_head(self, at_most=UNLIMITED):
-        """Messages above the limits go from the head, unless the queue refuses new ones instead.
-        The answer is their number."""
+        """Drop messages from the head while a drop-head queue is over its limits. Return the
+        count."""
         waiting, dropped = [] if self.rules.refuses else self.having(WAITING), 0
         while dropped < at_most and self.exceeds_limits([each.content for each in waiting]):
             self.die(waiting.pop(0), "maxlen")
@@ -303,8 +318,8 @@ class Queue:
         return dropped
 
     def apply_rules(self):
-        """Consumers have taken what they can: drop what has expired or is too much."""
-        # As if each had come alone. A limit of 0 drops even a message that has expired.
+        """Apply expiry and length limits, after consumers have taken what they can."""
+        # Act as if messages arrived one at a time. A limit of 0 takes precedence over expiry.
         if not (self.rules.max_length and self.rules.max_bytes):
             self.drop_head()
         self.expire(also_new=True)
@@ -316,18 +331,19 @@ class Queue:
     # Consumers.
 
     def takers(self):
-        """The consumers that may take a message now."""
+        """Return the consumers that can receive a message now."""
         served = [self.active] if self.rules.single_consumer and self.active else self.consumers
         return [] if self.paused else [consumer for consumer in served if consumer.room()]
 
     def add(self, consumer):
-        """A consumer comes."""
+        """Add a consumer."""
         self.consumers.append(consumer)
         self.had_consumer = True
         self.active = self.active or consumer
 
     def dismiss(self, consumer):
-        """A consumer goes. The highest priority becomes active, then the oldest consumer."""
+        """Remove a consumer. If it was active, the oldest one with the highest priority takes
+        over."""
         self.consumers.remove(consumer)
         del consumer.channel.consumers[consumer.tag]
         if self.active is consumer:

@@ -1,7 +1,7 @@
-"""The options of queues: random arguments and policies, and the rules that follow from them.
+"""Queue options: random arguments and policies, and the effective rules that result from them.
 
-Time passes in ticks of 100 ms. No duration or delay here ends at a tick or just before one, so
-neither rounding nor the node's own short timers can decide whether something is due.
+Time advances in ticks of 100 ms. No duration here ends at or just before a tick, so neither
+rounding nor the node's own short timers can decide whether something is due.
 """
 
 import re
@@ -16,7 +16,7 @@ GROUP_HEADER = "customer"
 ID_HEADER = "x-deduplication-header"
 UNLIMITED = float("inf")
 
-# The options of each feature, and their values. None leaves an option out.
+# The options of each feature, with the values to choose from. None omits the option.
 FEATURES = {
     "ttl": {"message-ttl": [0, 150, 250, 650, 650]},
     "length": {"max-length": [0, 1, 2, 3, 5, 5, 8]},
@@ -45,14 +45,14 @@ OF_OPERATORS = {"message-ttl", "max-length", "max-length-bytes", "delivery-limit
 
 
 def draw_options(random, features, chance):
-    """Options of some of these features, each with this chance."""
+    """Return random options, including each of `features` with probability `chance`."""
     chosen = [FEATURES[name] for name in features if random.random() < chance]
     drawn = {key: random.choice(values) for each in chosen for key, values in each.items()}
     return {key: value for key, value in drawn.items() if value is not None}
 
 
 def make_valid(name, options):
-    """Leave out the options that do not go together, and those that let dead letters travel on."""
+    """Remove incompatible options, and keep dead-letter queues from dead-lettering in turn."""
     unwanted = set()
     if name in DEAD_QUEUES:
         unwanted |= set(FEATURES["dead letters"])
@@ -64,13 +64,13 @@ def make_valid(name, options):
 
 
 def as_arguments(options):
-    """Options as the arguments of a queue."""
+    """Convert options to queue arguments."""
     return {f"x-{key}": value for key, value in options.items()}
 
 
 @dataclass(frozen=True)
 class Policy:
-    """A policy of users or of operators."""
+    """A user policy or an operator policy."""
 
     name: str
     pattern: str
@@ -79,15 +79,18 @@ class Policy:
 
 
 def definition_for(queue_name, policies):
-    """The options of the one policy that applies: the highest priority, then the first name."""
+    """Return the options of the matching policy with the highest priority; the name breaks ties."""
     matching = [each for each in policies.values() if re.search(each.pattern, queue_name)]
     best = min(matching, key=lambda each: (-each.priority, each.name), default=None)
     return best.definition if best else {}
 
 
 class Rules:
-    """The rules of a queue. Of several numbers the smallest applies, of other values the
-    argument."""
+    """The effective settings of a queue.
+
+    For numbers, the smallest of argument, policy and operator policy applies. For most other values
+    the argument overrides the policy.
+    """
 
     def __init__(self, arguments, policy, operator_policy):
         def smallest(key, default=UNLIMITED):
@@ -123,13 +126,14 @@ class Rules:
         self.counts_returns = self.is_quorum or self.retries or self.delivery_limit < UNLIMITED
 
     def delay(self, returns, how):
-        """How long a message waits that came back so often, last as "failed" or "returned"."""
+        """Return the retry delay after `returns` requeues, the last of kind `how` (FAILED or
+        RETURNED)."""
         if self.retry_type not in ("all", how):
             return 0
         factor = self.retry_multiplier ** (returns - 1) if self.retry_multiplier else returns
         return min(self.retry_min * factor, self.retry_max)
 
     def shortens_delays_of(self, before):
-        """Whether any message would wait less than under the rules before."""
+        """Return whether any retry delay is shorter than under the rules `before`."""
         cases = [(returns, how) for returns in range(1, 30) for how in ("failed", "returned")]
         return any(self.delay(*case) < before.delay(*case) for case in cases)

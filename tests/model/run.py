@@ -1,7 +1,7 @@
-"""One run: a real node and the model side by side, compared after each step.
+"""One run: a real node and the model, compared after each step.
 
-A step does something to both, and then calls `follow`. A queue called `witness` gets a copy of
-every dead letter, so the run knows which messages died, why, and in which order.
+A step applies an operation to both and then calls `follow`. A queue named `witness` receives a copy
+of every dead letter, which shows which messages were dead-lettered, why, and in which order.
 """
 
 from contextlib import contextmanager
@@ -21,11 +21,11 @@ WITNESS = "witness"
 
 
 class Run:
-    """The node, the model, and the connections between the test and the node."""
+    """The node, the model, and the test's connections to the node."""
 
     def __init__(self, random):
         self.random = random
-        # Each run has only some features, so that these meet often.
+        # Each run has only some features, so that they interact often.
         share = random.choice([0.3, 0.5, 0.8])
         main = random.sample(["retries", "groups", "dead letters"], 2)
         self.features = [name for name in FEATURES if random.random() < share or name in main]
@@ -33,30 +33,33 @@ class Run:
         self.node = Node(pages=self.pages)
         self.model = Broker(pages=self.pages)
         self.view = View()
-        self.peers = {}  # by the number of the connection
+        self.peers = {}  # by connection number
         self.wires = {}  # the real channel of each channel of the model
-        self.answers = {}  # by channel: all that came, except deliveries, cancels and confirms
+        self.answers = {}  # by channel: everything received except deliveries, cancels and confirms
         self.confirms = {}  # by channel: whether each publish was acknowledged
-        self.reports = None, None, None  # the last figures of ctl, the API and the metrics
+        self.reports = None, None, None  # the last statistics from ctl, the API and the metrics
         self.numbers = 0
         self.story = [f"features: {self.features}; {'no' if self.pages else 'enough'} memory"]
         self.watch()
 
     def tell(self, line):
-        """Add a line to the story of the run."""
+        """Add a line to the trace of the run."""
         self.story.append(line)
 
     def number(self):
-        """A number that no other connection, consumer or message has."""
+        """Return a new unique number for a connection, consumer or message."""
         self.numbers += 1
         return self.numbers
 
     def chance(self, share):
-        """True in this share of the cases."""
+        """Return True with probability `share`."""
         return self.random.random() < share
 
     def pick(self, things):
-        """One of these, or None. The first ones are more likely, so that steps meet."""
+        """Return a random item, or None if there is none.
+
+        Early items are more likely, so that successive steps tend to act on the same objects.
+        """
         things = list(things)
         return things[int(len(things) * self.random.random() ** 1.5)] if things else None
 
@@ -83,13 +86,14 @@ class Run:
 
     @contextmanager
     def one_turn(self):
-        """The node gets everything that is sent meanwhile in one turn."""
+        """Make the node process everything sent inside the block in a single turn."""
         self.node.house.paused = True
         yield
         self.node.house.paused = False
 
     def call(self, channel, method, *kinds):
-        """Send a method; its answer, which is of one of these kinds. Without any, none may come."""
+        """Send a method and return its reply, which must be one of `kinds`. Without `kinds`, expect
+        no reply."""
         self.tell(f"{channel}: {show(method)}")
         self.wires[channel].send(method)
         self._hear()
@@ -100,7 +104,7 @@ class Run:
         return answers[0] if kinds else None
 
     def ctl(self, command, **arguments):
-        """Run a command of the control socket."""
+        """Run a control command and add it to the trace."""
         self.tell(f"ctl {command} {arguments}")
         return self.node.ctl(command, **arguments)
 
@@ -126,8 +130,10 @@ class Run:
     # The comparison.
 
     def follow(self, *actions):
-        """Let the model follow the node, and compare the two. Each action is a part of the step
-        that needs the view of the node."""
+        """Observe the node, bring the model up to date, and compare the two.
+
+        Each of `actions` is a part of the step that can only be modelled with the node's `View`.
+        """
         self._hear()
         view, self.view = self.view, View()
         view.look(self.node)
@@ -149,7 +155,7 @@ class Run:
     def _compare(self, view):
         assert sorted(view.rows) == sorted(self.model.queues), f"the queues are {list(view.rows)}"
         if view.rows != self.reports[0]:
-            # These take longer than all the rest of a step.
+            # The API and the metrics are slow, so query them only after a change.
             self.reports = view.rows, self.node.api_queues(), self.node.metrics()
         _, api, metrics = self.reports
         for name, queue in self.model.queues.items():
@@ -161,15 +167,15 @@ class Run:
                 counts = len(queue.having(WAITING)), len(queue.consumers)
                 assert (ok.message_count, ok.consumer_count) == counts, f"{name}: {show(ok)}"
         self._hear()
-        assert self.view == View(), f"a look at the queues woke one up: {self.view}"
-        assert not self.answers, f"nobody asked for {self.answers}"
+        assert self.view == View(), f"inspecting the queues changed them: {self.view}"
+        assert not self.answers, f"unexpected replies: {self.answers}"
         for channel in self.model.channels:
             confirms = self.confirms.get(channel, [])
             assert confirms == (channel.confirms or []), f"{channel} has the confirms {confirms}"
         self._check_memory()
 
     def _check_memory(self):
-        """The node's account of memory is right, and it keeps no segment that no queue needs."""
+        """Check the node's memory accounting, and that it keeps no unused segment."""
         broker = self.node.node.broker
         lines, memory = broker.all_lines(), broker.memory
         segments = sum(len(line.backlog.segments) for line in lines if line.backlog)

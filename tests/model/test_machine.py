@@ -1,6 +1,6 @@
-"""The node does what its model does, in the same runs each time.
+"""Compare the node with its model on a fixed set of seeds.
 
-`python -m tests.model` plays others, and `--replay SEED` shortens one that fails here.
+`python -m tests.model` plays other seeds, and `--replay SEED` shrinks a run that fails here.
 """
 
 import pytest
@@ -8,19 +8,22 @@ import pytest
 from tests.model.machine import play
 
 RUNS = 36
-# One ack for two consumers: the first gets a message while an older one is still blocked.
+# One ack for two consumers: the first receives a message while an older one is still blocked.
 ACK_IN_PARTS = 1000798
 # The last consumer of an auto-delete queue times out with a message at its delivery limit.
 LAST_TIMEOUT = 1001498
-# A commit's publishes are dropped before its return makes room under the limit of the channel.
+# A commit's publishes are dropped before its requeue frees capacity under the channel's limit.
 ROOM_COMES_LAST = 3000547
-# An expired message behind blocked ones makes room in a full queue.
+# An expired message after blocked ones frees space in a full queue.
 EXPIRED_BEHIND_BLOCKED = 3000970
-# A dead letter with a time to live of 0 expires just before its group gets a slot.
+# A dead letter with a TTL of 0 expires just before its group gets a slot.
 SLOT_COMES_LATE = 3001021
-# A full deduplicating queue takes the dead letters that its consumer has room for.
+# A full deduplicating queue accepts the dead letters that its consumer has capacity for.
 ROOM_AT_CONSUMERS = 3001159
+# A requeued message must not keep an older message of its group blocked.
+OLDER_STAYS_BLOCKED = 3000559
 RARE_CASES = [
+    OLDER_STAYS_BLOCKED,
     ACK_IN_PARTS,
     LAST_TIMEOUT,
     ROOM_COMES_LAST,

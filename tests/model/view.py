@@ -1,4 +1,4 @@
-"""All that the real node shows after a step, and its comparison with the model."""
+"""The observable state of the real node after a step, and its comparison with the model."""
 
 from collections import Counter
 from dataclasses import dataclass, field
@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from tests.model.queue import DEAD_LETTERING, DELAYED, STATES, UNACKNOWLEDGED, WAITING
 
 BLOCKED = "blocked"
-# The figures of a queue by their columns in ctl and the API, and the names of their metrics.
+# The metric name for each queue column of ctl and the API.
 METRICS = {
     "messages": "messages",
     "messages_ready": "messages_ready",
@@ -25,7 +25,7 @@ COLUMNS = [*METRICS, "consumers"]
 
 @dataclass
 class Shown:
-    """A message as a delivery or a command shows it. `returns` is None if it does not say."""
+    """A message as seen in a delivery or in command output. `returns` is None if not reported."""
 
     body: str
     death: tuple[str, str] | None
@@ -36,31 +36,31 @@ class Shown:
 
     @classmethod
     def of_row(cls, row):
-        """A row of `ctl peek` or `ctl get`."""
+        """Convert a row of `ctl peek` or `ctl get`."""
         death = _last_death(row["properties"].get("headers") or {})
         return cls(row["payload"], death, row["redelivered"], row["delivery_count"])
 
     @classmethod
     def of_delivery(cls, message):
-        """A message of basic.deliver or basic.get-ok."""
+        """Convert a basic.deliver or basic.get-ok."""
         headers, consumer = message.headers, getattr(message.method, "consumer_tag", "")
         marks = message.redelivered, headers.get("x-delivery-count")
         return cls(message.body.decode(), _last_death(headers), *marks, message.tag, consumer)
 
     def identity(self):
-        """The same as `Content.identity`."""
+        """Return the value that `Content.identity` has for this message."""
         return self.body, self.death
 
     def is_of(self, message):
-        """Whether this is that message or dead letter of the model."""
+        """Return whether this is the given message or dead letter of the model."""
         return message is not None and self.identity() == message.content.identity()
 
     def check(self, message, rules):
-        """Assert that this is that message of the model, with its marks."""
+        """Assert that this is `message`, with the right redelivered flag and delivery count."""
         assert self.is_of(message), f"got {self}, not {message}"
-        assert self.redelivered == message.redelivered, f"{self} has the wrong mark"
+        assert self.redelivered == message.redelivered, f"{self} has the wrong redelivered flag"
         if rules.counts_returns or self.returns is not None:
-            assert (self.returns or 0) == message.returns, f"{self} came back {message.returns}x"
+            assert (self.returns or 0) == message.returns, f"{self} was requeued {message.returns}x"
 
 
 def _last_death(headers):
@@ -70,7 +70,8 @@ def _last_death(headers):
 
 @dataclass
 class View:
-    """The events of one step, which the model takes out one by one, and the state after it."""
+    """The events of one step and the state after it. The model removes each event that it
+    explains."""
 
     deliveries: list = field(default_factory=list)  # pairs of a channel and a message
     cancels: list[str] = field(default_factory=list)
@@ -96,38 +97,38 @@ class View:
     # For the model.
 
     def next_deliveries(self):
-        """The first delivery that is left of each channel."""
+        """Return the first unexplained delivery of each channel."""
         firsts = {}
         for channel, shown in self.deliveries:
             firsts.setdefault(channel, shown)
         return firsts.items()
 
     def holds_back(self, letter):
-        """Whether the message of a dead letter is still in its old queue."""
+        """Return whether a dead letter is still waiting in its source queue."""
         return self.find(letter.source, DEAD_LETTERING, letter.message) is not None
 
     def has(self, queue, letter):
-        """Whether a dead letter is in a queue, or is among the deliveries that are left."""
+        """Return whether a dead letter is in `queue` or among the unexplained deliveries."""
         shown = [each for state in STATES for each in self.messages[queue.name, state]]
         return any(each.is_of(letter) for each in shown) or self.delivers(letter)
 
     def delivers(self, message):
-        """Whether a message or a dead letter is among the deliveries that are left."""
+        """Return whether a message or dead letter is among the unexplained deliveries."""
         return any(shown.is_of(message) for _, shown in self.deliveries)
 
     def find(self, queue, state, message):
-        """A message of the model as the node shows it in this state, or None."""
+        """Return the node's version of a model message in this state, or None."""
         shown = self.messages.get((queue.name, state), [])
         return next((each for each in shown if each.is_of(message)), None)
 
     def blocked(self, queue):
-        """The waiting messages of the model that the node shows as blocked."""
+        """Return the model's waiting messages that the node reports as blocked."""
         return [message for message in queue.having(WAITING) if self.find(queue, BLOCKED, message)]
 
     # The comparison.
 
     def check_messages(self, queue):
-        """Each message is in the state that the model says, and in no other."""
+        """Check that each message is in the state that the model expects, and in no other."""
         for state in STATES:
             wanted = [message.content.identity() for message in queue.having(state)]
             found = [shown.identity() for shown in self.messages[queue.name, state]]
@@ -138,8 +139,11 @@ class View:
                 self.find(queue, state, message).check(message, queue.rules)
 
     def check_blocked(self, queue):
-        """Blocked messages wait for their groups, and are listed by them. A queue finds out which
-        ones are blocked when it looks for one to deliver."""
+        """Check that blocked messages really wait for their groups, and are listed by group.
+
+        A queue blocks messages only while it searches for one to deliver, so the set must be
+        complete only if a consumer has capacity.
+        """
         blocked, waiting = self.blocked(queue), queue.having(WAITING)
         assert len(blocked) == len(self.messages[queue.name, BLOCKED]), "a blocked one is not ready"
         unblocked = queue.unblocked(message.content for message in waiting)
@@ -153,7 +157,7 @@ class View:
         assert self.groups[queue.name] == groups, f"the groups are {self.groups[queue.name]}"
 
     def check_figures(self, queue, api, metrics):
-        """The model, ctl, the HTTP API and the metrics have the same figures."""
+        """Check that the model, ctl, the HTTP API and the metrics report the same counters."""
         by_state = {state: queue.having(state) for state in STATES}
         by_state[BLOCKED] = self.blocked(queue)
         expected = {"consumers": len(queue.consumers)}
