@@ -400,11 +400,11 @@ class Node:
         turn.work = 0
         done = 0
         for queue in queues:
-            if queue.waiting_gets:
+            if queue.consumers.waiting_gets:
                 queue.answer_gets()
             if queue.deliver() and not queue.deleted:
                 queue.wake()
-            if queue.is_awaited:
+            if broker.dead_letters.blocked:
                 broker.dead_letters.look_at(queue)
             if queue.levels is None:
                 memory.look_at(queue.line)
@@ -506,8 +506,7 @@ class Node:
                 redelivered.extend([entry for entry in holder.held() if entry.redelivered])
         redelivered.extend(self._broker.dead_letters.entries())
         for queue in self._broker.all_queues():
-            if queue.reloading is not None:
-                redelivered.extend(queue.reloading.entries())
+            redelivered.extend(queue.loading_dead_letters())
         self._journal.stop(redelivered)
         return True
 

@@ -1,10 +1,11 @@
-"""The rules of the house, read off the source with `ast`.
+"""Architecture rules, checked on the source with `ast`.
 
-A floor names only floors below it, or its own package; all but the highest are pure: no tasks,
-sockets, files, threads, clock or randomness of their own. Each third-party package has its places.
-Every module says what it is for, has tests and is used; functions and files stay readable.
+A module may import only from lower layers and from its own package. Every layer below the I/O
+layer is pure: no tasks, sockets, files, threads, clock or randomness. Each third-party package is
+confined to listed modules. Every module has a docstring, tests and an importer. Functions, files
+and the state of the largest classes are limited in size.
 
-The checks are functions on source text, and the last tests here prove that each can fail.
+Each check is a function of source text, and the tests at the end show that each can fail.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ ROOT = Path(__file__).parents[1]
 PACKAGE = "amqbroker"
 CLUSTER = "amqbroker.cluster"
 
-# The floors from the lowest, with what is on each. A module that is not named is where its package
-# is. Those of the highest floor, the edges, may import each other.
-FLOORS = (
+# The layers, lowest first. An unlisted module belongs to the layer of its package. Modules of the
+# top layer, the I/O layer, may import each other.
+LAYERS = (
     (
         *("amqbroker", "amqbroker.errors", "amqbroker.message", "amqbroker.patterns"),
         *("amqbroker.config", "amqbroker.redaction", "amqbroker.log", "amqbroker.timers"),
@@ -50,18 +51,18 @@ FLOORS = (
         "amqbroker.cluster.membership.zookeeper_session",
     ),
 )
-FLOOR_OF = {name: floor for floor, names in enumerate(FLOORS) for name in names}
-EDGES = len(FLOORS) - 1
+LAYER_OF = {name: layer for layer, names in enumerate(LAYERS) for name in names}
+IO_LAYER = len(LAYERS) - 1
 
-# The layers of the cluster from the lowest. A module uses those below its own, and its folder.
-LAYERS = (
+# The cluster layers, lowest first. A module may import from its own and from lower cluster layers.
+CLUSTER_LAYERS = (
     *("links", "membership", "definitions", "replication", "clients"),
     *("new_leader", "claims", "failover", "handover", "cluster", "gateway", "broker", "join"),
 )
 
-# What a module names of a floor above its own, for type checkers only: the broker has the lists of
-# what is connected to it.
-UPWARDS = {
+# Permitted imports from a higher layer, for type annotations only: the broker keeps lists of its
+# connections, channels and reply consumers.
+UPWARD_IMPORTS = {
     "amqbroker.core.broker": {
         "amqbroker.sessions.channel.Channel",
         "amqbroker.sessions.client.Client",
@@ -69,10 +70,10 @@ UPWARDS = {
     }
 }
 
-# Where a third-party module may be imported: by these modules, and what is in them.
+# The modules and packages that may import each third-party module.
 THIRD_PARTY = {
     "pamqp": ["amqbroker.wire"],
-    # What the parser hands to a connection: a decoded method, by its base class alone.
+    # The base class of the decoded methods that the parser passes to a connection.
     "pamqp.base": [
         *("amqbroker.wire", "amqbroker.sessions", "amqbroker.management.session"),
         "amqbroker.admin.commands.topology",
@@ -100,23 +101,35 @@ THIRD_PARTY = {
     "mypy_extensions": ["amqbroker"],
 }
 
-# Modules that reach out of the process, or differ from run to run.
+# Standard modules that perform I/O or are nondeterministic.
 IMPURE = {
     *("asyncio", "concurrent", "contextvars", "multiprocessing", "queue", "sched", "threading"),
     *("ctypes", "fcntl", "mmap", "os", "pathlib", "shutil", "subprocess", "sys", "tempfile"),
     *("select", "selectors", "signal", "socket", "socketserver", "ssl"),
     *("calendar", "datetime", "random", "secrets", "time", "uuid"),
 }
-# Timestamps as values; `random.Random` as the type of a generator that the caller made.
+# Exceptions: timestamp values, and `random.Random` as the type of a generator that is passed in.
 PURE_NAMES = {"datetime.datetime", "datetime.timedelta", "datetime.UTC", "random.Random"}
 IMPURE_CALLS = {"open", "input", "breakpoint", "getLogger", "now", "utcnow", "today", "Random"}
 
-NOTES = re.compile(r"\b(FIXME|TODO|XXX|HACK)\b")
+TODO_MARKERS = re.compile(r"\b(FIXME|TODO|XXX|HACK)\b")
 FUNCTION_LINES_MAX = 70
 FILE_LINES_MAX = 900
 
-# Modules that no module imports: they are started, or imported by their names.
-STARTED = {
+# The number of instance attributes of the largest classes. A line limit splits files but not
+# objects, so state has its own limit. A new feature may add one attribute, and raise the number
+# here by one: a component that holds the feature's state and behaviour, and is None while the
+# feature is unused (like `Queue.retries`). It may not add loose flags or counters.
+ATTRIBUTE_COUNTS = {
+    "queues/queue.py:Queue": 35,
+    "store/journal.py:Journal": 50,
+    "sessions/client.py:Client": 46,
+    "core/broker.py:Broker": 44,
+    "sessions/channel.py:Channel": 36,
+}
+
+# Entry points and dynamically imported modules, which no import statement mentions.
+ENTRY_POINTS = {
     *("amqbroker.api.server", "amqbroker.cli.rabbitmqadmin"),
     *("amqbroker.__main__", "amqbroker.pytest_plugin"),
     *("amqbroker.cli.ctl.group", "amqbroker.cli.rabbitmq.tool", "amqbroker.cli.journal"),
@@ -132,6 +145,9 @@ TESTED_BY = {
     "api/routes.py": "api/test_access.py",
     "api/samples.py": "api/test_nodes.py",
     "api/http.py": "api/test_server.py",
+    "queues/dead_letter_backlog.py": "core/test_dead_lettering.py",
+    "queues/idle_timeout.py": "core/test_broker.py",
+    "queues/pruner.py": "queues/test_limits.py",
     "queues/state_names.py": "queues/test_states.py",
     "queues/watermark.py": "cluster/test_watermark.py",
     "sessions/commit_wait.py": "cluster/test_watermark.py",
@@ -198,12 +214,12 @@ TESTED_BY = {
 }
 
 
-def sources(*folders: str) -> list[Path]:
-    """Every Python file in these folders of the repository."""
+def sources(*directories: str) -> list[Path]:
+    """Return every Python file in these directories of the repository."""
     return [
         file
-        for folder in folders
-        for file in sorted((ROOT / folder).rglob("*.py"))
+        for directory in directories
+        for file in sorted((ROOT / directory).rglob("*.py"))
         if not {"node_modules", "build", ".venv"}.intersection(file.parts)
     ]
 
@@ -212,43 +228,45 @@ MODULES = sources(PACKAGE)
 
 
 def module_name(file: Path) -> str:
-    """`amqbroker/wire/frames.py` is amqbroker.wire.frames."""
+    """Convert a path such as `amqbroker/wire/frames.py` to a dotted module name."""
     parts = file.relative_to(ROOT).with_suffix("").parts
     return ".".join(part for part in parts if part != "__init__")
 
 
-def floor_of(module: str) -> int:
-    """The floor of a module of ours."""
-    while module not in FLOOR_OF:
-        module = module.rpartition(".")[0]
-    return FLOOR_OF[module]
-
-
 def layer_of(module: str) -> int:
-    """The layer of a module of the cluster; all others are below."""
+    """Return the index of the layer that a module of the package belongs to."""
+    while module not in LAYER_OF:
+        module = module.rpartition(".")[0]
+    return LAYER_OF[module]
+
+
+def cluster_layer_of(module: str) -> int:
+    """Return the index of a module's cluster layer, or -1 outside the cluster package."""
     parts = module.split(".")
-    return LAYERS.index(parts[2]) if parts[1:2] == ["cluster"] and len(parts) > 2 else -1
+    return CLUSTER_LAYERS.index(parts[2]) if parts[1:2] == ["cluster"] and len(parts) > 2 else -1
 
 
-def room_of(module: str) -> str:
-    """The package in which a module lies, or the module itself at the top."""
+def package_of(module: str) -> str:
+    """Return the top-level subpackage that contains a module, or the module if it has none."""
     return ".".join(module.split(".")[:2])
 
 
 @lru_cache(maxsize=1)
 def parsed(text: str) -> ast.Module:
-    """The same file is looked through for several rules."""
+    """Parse source text. The result is cached because several rules inspect the same file."""
     return ast.parse(text)
 
 
 @lru_cache(maxsize=1)
 def nodes_of(tree: ast.Module) -> list[ast.AST]:
-    """All that is in a file."""
     return list(ast.walk(tree))
 
 
 def imports_of(tree: ast.Module, *, for_types: bool = False) -> Iterator[tuple[str, int]]:
-    """Every imported name, `a.b` for `from a import b`; those for type checkers only if asked."""
+    """Yield each imported name (`a.b` for `from a import b`) with its line number.
+
+    Imports under `if TYPE_CHECKING` are included only with `for_types`.
+    """
     skipped: set[ast.AST] = set()
     for node in nodes_of(tree):
         if isinstance(node, ast.If) and "TYPE_CHECKING" in ast.unparse(node.test):
@@ -263,36 +281,40 @@ def imports_of(tree: ast.Module, *, for_types: bool = False) -> Iterator[tuple[s
 
 
 def within(name: str, package: str) -> bool:
-    """Whether `name` is `package` or in it."""
+    """Return whether `name` is `package` or lies inside it."""
     return name == package or name.startswith(f"{package}.")
 
 
 def import_problems(module: str, text: str) -> list[str]:
-    """Imports upwards, across, and of third-party packages out of their place.
+    """Report imports from a higher layer, a sibling package or a restricted third-party package.
 
-    Of our own those for type checkers count, too: who names a class has to know it.
+    Type-only imports of our own modules count too, since an annotation is also a dependency.
     """
     problems = []
     tree = parsed(text)
     for name, line in imports_of(tree, for_types=True):
-        if within(name, PACKAGE) and name not in UPWARDS.get(module, ()):
-            here, there = floor_of(module), floor_of(name)
-            same_room = room_of(module) == room_of(name) or there == here == EDGES
-            if there > here or (there == here != 0 and not same_room):
-                problems.append(f"line {line}: floor {here} imports {name}, floor {there}")
-            elif there < EDGES and here < EDGES and layer_of(name) > layer_of(module) >= 0:
-                problems.append(f"line {line}: imports {name}, a higher layer of the cluster")
+        if within(name, PACKAGE) and name not in UPWARD_IMPORTS.get(module, ()):
+            here, there = layer_of(module), layer_of(name)
+            same_package = package_of(module) == package_of(name) or there == here == IO_LAYER
+            if there > here or (there == here != 0 and not same_package):
+                problems.append(f"line {line}: layer {here} imports {name}, layer {there}")
+            elif (
+                there < IO_LAYER
+                and here < IO_LAYER
+                and cluster_layer_of(name) > cluster_layer_of(module) >= 0
+            ):
+                problems.append(f"line {line}: imports {name}, a higher cluster layer")
     for name, line in imports_of(tree):
         known = [package for package in THIRD_PARTY if within(name, package)]
         if known:
-            places = THIRD_PARTY[max(known, key=len)]
-            if not any(within(module, place) for place in places):
-                problems.append(f"line {line}: {name} is only for {', '.join(places)}")
+            importers = THIRD_PARTY[max(known, key=len)]
+            if not any(within(module, importer) for importer in importers):
+                problems.append(f"line {line}: {name} is only for {', '.join(importers)}")
     return problems
 
 
 def purity_problems(text: str) -> list[str]:
-    """What a pure module must not do."""
+    """Report I/O, concurrency and nondeterminism, which a pure module must avoid."""
     tree = parsed(text)
     problems = [
         f"line {line}: imports {name}"
@@ -320,7 +342,7 @@ def _is_attribute_of_self(function: ast.expr) -> bool:
 
 
 def size_problems(text: str) -> list[str]:
-    """Functions and files that are too long to be read at one go."""
+    """Report functions and files that exceed their line limits."""
     problems = []
     lines = text.count("\n")
     if lines > FILE_LINES_MAX:
@@ -333,19 +355,19 @@ def size_problems(text: str) -> list[str]:
     return problems
 
 
-def word_problems(text: str) -> list[str]:
-    """Notes to oneself, and modules that do not say what they are for."""
+def comment_problems(text: str) -> list[str]:
+    """Report to-do comments and a missing module docstring."""
     problems = [] if ast.get_docstring(parsed(text)) else ["no docstring"]
-    if NOTES.search(text) is None:
+    if TODO_MARKERS.search(text) is None:
         return problems
     for token in tokenize.generate_tokens(io.StringIO(text).readline):
-        if token.type == tokenize.COMMENT and NOTES.search(token.string):
+        if token.type == tokenize.COMMENT and TODO_MARKERS.search(token.string):
             problems += [f"line {token.start[0]}: {token.string}"]
     return problems
 
 
 def print_problems(text: str) -> list[str]:
-    """Output that is neither the log nor the command line's."""
+    """Report calls of `print`: output belongs in the log or goes through click."""
     return [
         f"line {node.lineno}: print"
         for node in nodes_of(parsed(text))
@@ -355,33 +377,66 @@ def print_problems(text: str) -> list[str]:
     ]
 
 
+def attributes_of(text: str, name: str) -> set[str]:
+    """Return the attributes that a class lists in `__slots__` or assigns through `self`."""
+    (body,) = [n for n in parsed(text).body if isinstance(n, ast.ClassDef) and n.name == name]
+    found = set()
+    for node in ast.walk(body):
+        if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store):
+            if ast.unparse(node.value) == "self":
+                found.add(node.attr)
+        elif isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__slots__":
+            found.update(ast.literal_eval(node.value))
+    return found
+
+
+def state_problems(text: str, name: str, recorded: int) -> list[str]:
+    """Report a class whose number of attributes differs from the recorded one."""
+    count = len(attributes_of(text, name))
+    if count > recorded:
+        return [
+            f"{name} grew from {recorded} to {count} attributes. A feature may add one component "
+            "(then raise ATTRIBUTE_COUNTS by one), but no loose flags or counters"
+        ]
+    if count < recorded:
+        return [f"{name} shrank from {recorded} to {count} attributes: lower ATTRIBUTE_COUNTS"]
+    return []
+
+
 def by_path(file: Path) -> str:
     return str(file.relative_to(ROOT))
 
 
-def test_every_package_has_a_floor() -> None:
-    """One without would be taken for a part of the lowest."""
-    assert {room_of(module_name(file)) for file in MODULES} - FLOOR_OF.keys() == set()
+def test_every_package_has_a_layer() -> None:
+    """An unlisted package would silently count as part of the lowest layer."""
+    assert {package_of(module_name(file)) for file in MODULES} - LAYER_OF.keys() == set()
 
 
 def module_problems(file: Path, text: str) -> list[str]:
-    """What a module of the package must not do."""
+    """Report violations of the rules that apply only to modules of the package."""
     name = module_name(file)
     problems = import_problems(name, text) + print_problems(text)
-    return problems + purity_problems(text) if floor_of(name) < EDGES else problems
+    return problems + purity_problems(text) if layer_of(name) < IO_LAYER else problems
 
 
 @pytest.mark.parametrize(
     "file", sources(PACKAGE, "tests", "interop", "fuzz", "benchmarks", "examples"), ids=by_path
 )
-def test_files_keep_the_rules(file: Path) -> None:
+def test_files_follow_the_rules(file: Path) -> None:
     text = file.read_text(encoding="utf-8")
     if text or file.name != "__init__.py":
-        assert size_problems(text) + word_problems(text) == []
+        assert size_problems(text) + comment_problems(text) == []
         assert file not in MODULES or module_problems(file, text) == []
 
 
-def test_no_modules_of_the_cluster_import_each_other() -> None:
+@pytest.mark.parametrize(("where", "recorded"), ATTRIBUTE_COUNTS.items())
+def test_large_classes_have_their_recorded_attribute_counts(where: str, recorded: int) -> None:
+    path, name = where.split(":")
+    text = (ROOT / PACKAGE / path).read_text(encoding="utf-8")
+    assert state_problems(text, name, recorded) == []
+
+
+def test_the_cluster_has_no_import_cycles() -> None:
     known = {module_name(file): file for file in MODULES if within(module_name(file), CLUSTER)}
     graph: dict[str, set[str]] = {}
     for module, file in known.items():
@@ -404,14 +459,19 @@ def test_every_module_has_its_tests() -> None:
     assert missing == []
 
 
-def test_the_table_of_exceptions_names_modules_that_exist() -> None:
+def test_exception_tables_list_only_existing_modules() -> None:
     assert [path for path in TESTED_BY if not (ROOT / PACKAGE / path).exists()] == []
-    assert [name for name in STARTED if not (ROOT / f"{name.replace('.', '/')}.py").exists()] == []
+    assert [
+        name for name in ENTRY_POINTS if not (ROOT / f"{name.replace('.', '/')}.py").exists()
+    ] == []
 
 
 def test_comments_name_files_that_exist() -> None:
-    folders = [PACKAGE, "tests", "benchmarks", "interop", "fuzz"]
-    files = [ROOT / "setup.py", *(file for each in folders for file in (ROOT / each).rglob("*.py"))]
+    directories = [PACKAGE, "tests", "benchmarks", "interop", "fuzz"]
+    files = [
+        ROOT / "setup.py",
+        *(file for each in directories for file in (ROOT / each).rglob("*.py")),
+    ]
     known = [f"/{file.relative_to(ROOT)}" for file in files]
     for module in MODULES:
         for name in re.findall(r"[\w/]+\.py\b", module.read_text(encoding="utf-8")):
@@ -419,7 +479,7 @@ def test_comments_name_files_that_exist() -> None:
 
 
 def test_every_module_is_used() -> None:
-    used = set(STARTED)
+    used = set(ENTRY_POINTS)
     for file in MODULES:
         for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
             if isinstance(node, ast.Import):
@@ -455,7 +515,7 @@ def test_every_module_is_used() -> None:
         ),
     ],
 )
-def test_a_wrong_import_is_found(module: str, text: str) -> None:
+def test_a_forbidden_import_is_reported(module: str, text: str) -> None:
     assert len(import_problems(module, text)) == 1
 
 
@@ -476,7 +536,7 @@ def test_a_wrong_import_is_found(module: str, text: str) -> None:
         ),
     ],
 )
-def test_a_right_import_passes(module: str, text: str) -> None:
+def test_a_permitted_import_passes(module: str, text: str) -> None:
     assert import_problems(module, text) == []
 
 
@@ -493,16 +553,30 @@ def test_a_right_import_passes(module: str, text: str) -> None:
         "generator = Random(1)",
     ],
 )
-def test_impurity_is_found(text: str) -> None:
+def test_impurity_is_reported(text: str) -> None:
     assert len(purity_problems(text)) == 1
 
 
-def test_length_words_and_print_are_found() -> None:
+def test_long_code_todo_comments_and_print_are_reported() -> None:
     body = "    pass\n" * FUNCTION_LINES_MAX
     assert size_problems(f"def f():\n{body}") == ["line 1: f has 71 lines"]
     assert size_problems("\n" * (FILE_LINES_MAX + 1)) == ["901 lines"]
-    assert word_problems("x = 1  # TO" + "DO later\n") == [
+    assert comment_problems("x = 1  # TO" + "DO later\n") == [
         "no docstring",
         "line 1: # TO" + "DO later",
     ]
     assert print_problems("print('x')") == ["line 1: print"]
+
+
+def test_a_changed_attribute_count_is_reported() -> None:
+    text = (
+        "class A:\n"
+        "    __slots__ = ('a', 'b')\n"
+        "    def f(self, other):\n"
+        "        self.b, self.c = self.method(), 0\n"
+        "        self.d: int = 0\n"
+        "        other.e = self.a.f = 0\n"
+    )
+    assert state_problems(text, "A", 4) == []
+    assert "grew from 3 to 4" in state_problems(text, "A", 3)[0]
+    assert "lower ATTRIBUTE_COUNTS" in state_problems(text, "A", 5)[0]

@@ -214,8 +214,7 @@ class Failover:
         found.extend(
             [entry for entry in self._broker.dead_letters.entries() if entry.line.queue is queue]
         )
-        if queue.reloading is not None:
-            found.extend(queue.reloading.entries())
+        found.extend(queue.loading_dead_letters())
         return found
 
     def _stop_leading(self, queue: Queue) -> None:

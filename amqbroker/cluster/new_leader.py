@@ -420,7 +420,7 @@ class NewLeader:
                 claim.arguments,
             )
             channel.consumers[claim.tag] = consumer
-            queue.had_consumer = True
+            queue.consumers.had_consumer = True
             queue.consumers.add(consumer)
             self._sessions.reservations.resume(claim.node, claim.client_id, claim.number, consumer)
         refused: list[tuple[int, int]] = []

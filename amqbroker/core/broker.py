@@ -30,6 +30,7 @@ from amqbroker.exchanges.base import Table
 from amqbroker.log import LogLine
 from amqbroker.queues.consumers import consumer_tag_of
 from amqbroker.queues.discard import DISCARDED_MAX
+from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.line import Line
 from amqbroker.queues.memory import Memory
 from amqbroker.queues.placement import ALONE, ELSEWHERE
@@ -39,7 +40,6 @@ from amqbroker.queues.turn import Turn
 from amqbroker.queues.unacked import Holder, Lender
 from amqbroker.sessions.reply_to import ReplyConsumer
 from amqbroker.store.journal import Journal
-from amqbroker.timers import TimerTarget
 from amqbroker.traffic import Churn, History
 from amqbroker.wire.handshake import Offer
 
@@ -309,9 +309,6 @@ class Broker:
             del owned[queue.id]
             if not owned:
                 del self.exclusive[queue.owner]
-        if queue.expiry is not None:
-            self.timers.cancel(queue.expiry)
-            queue.expiry = None
         count = queue.delete()
         # Each channel hears of its own in the order of their tags, as from RabbitMQ.
         for consumer in sorted(queue.consumers.all, key=consumer_tag_of):
@@ -325,15 +322,16 @@ class Broker:
         """A consumer was cancelled: an auto-delete queue goes with its last one."""
         if queue.deleted:
             return
-        queue.used_at = self.now
-        if queue.auto_delete and queue.had_consumer and not queue.consumers.all:
+        self.queue_used(vhost, queue)
+        if queue.auto_delete and queue.consumers.had_consumer and not queue.consumers.all:
             self.delete_queue(vhost, queue)
         else:
             queue.wake()
 
     def queue_used(self, vhost: VirtualHost, queue: Queue) -> None:
         """Declare, passive declare and get count as use."""
-        queue.used_at = self.now
+        if queue.expiry is not None:
+            queue.expiry.used_at = self.now
 
     def limit_publishes(self, limit: PublishLimit, messages: int, size: int) -> None:
         """Let a user, or clients of a virtual host, publish so many messages and bytes a second."""
@@ -356,43 +354,25 @@ class Broker:
             self.others.rules_changed(queue)
         for consumer in queue.consumers.all:
             consumer.rules_changed()
-        if rules.expires_ms == before.expires_ms:
-            return
-        if queue.expiry is not None:
-            self.timers.cancel(queue.expiry)
-            queue.expiry = None
-        self.start_expiry(vhost, queue)
+        if rules.expires_ms != before.expires_ms:
+            self.start_expiry(vhost, queue)
 
     def start_expiry(self, vhost: VirtualHost, queue: Queue) -> None:
-        """Delete the queue when it was unused for its x-expires."""
-        expires_ms = queue.rules.expires_ms
-        if expires_ms != NO_LIMIT:
-            queue.used_at = self.now
-            target = QueueExpiry(self, vhost, queue)
-            queue.expiry = self.timers.set(self.now + expires_ms / 1000, target, 0)
+        """Start or restart the queue's idle timeout, if its rules have one."""
+        if queue.expiry is not None:
+            queue.expiry.cancel()
+        if queue.rules.expires_ms != NO_LIMIT:
+            queue.expiry = QueueExpiry(self, vhost, queue)
 
 
 @final
-class QueueExpiry(TimerTarget):
-    """Deletes one queue when it was unused for its x-expires: no consumer, no declare, no get. A
-    paused queue stays."""
+class QueueExpiry(IdleTimeout):
+    """Deletes a queue when its idle timeout elapses."""
 
     def __init__(self, broker: Broker, vhost: VirtualHost, queue: Queue) -> None:
-        self.broker = broker
-        self.vhost = vhost
-        self.queue = queue
+        super().__init__(queue, broker.now)
+        self._broker = broker
+        self._vhost = vhost
 
-    def on_timer(self, kind: int, now: float) -> None:
-        """Delete the queue, or look again when it could have expired next."""
-        queue = self.queue
-        if queue.role == ELSEWHERE:
-            # Its leader knows who uses it, and deletes it.
-            queue.expiry = None
-            return
-        if queue.consumers.all or queue.consumers.is_paused:
-            queue.used_at = now
-        expires_at = queue.used_at + queue.rules.expires_ms / 1000
-        if expires_at <= now:
-            self.broker.delete_queue(self.vhost, queue)
-        else:
-            queue.expiry = self.broker.timers.set(expires_at, self, kind)
+    def expire(self) -> None:
+        self._broker.delete_queue(self._vhost, self.queue)

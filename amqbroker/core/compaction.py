@@ -51,8 +51,7 @@ def _entries_in(broker: Broker, number: int, lines: list[Line]) -> list[Entry]:
             found.extend(_in_file(_copied(line), number))
     found.extend(_in_file(broker.dead_letters.entries(), number))
     for queue in broker.all_queues():
-        if queue.reloading is not None:
-            found.extend(_in_file(queue.reloading.entries(), number))
+        found.extend(_in_file(queue.loading_dead_letters(), number))
         if queue.seen is not None:
             found.extend(_in_file(queue.seen.entries(), number))
     for holder in broker.holders():

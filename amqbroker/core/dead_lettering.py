@@ -13,7 +13,7 @@ No dead letter is lost on its way: what outlives a restart leaves its queue only
 have it on disk. Until then, and while a target is full and refuses (overflow `reject-publish`), the
 message belongs to its old queue, neither ready nor outstanding, and a crash brings it back there.
 A queue that has too many like that (`Queue.holds_back`), or too many that were not sent on yet
-(`Queue.has_many_dying`), gives its consumers no more. Two kinds are dropped when they are refused:
+(`DeadLetterBacklog.is_full`), stops its deliveries. Two kinds are dropped when they are refused:
 of a queue whose strategy is `at-most-once`, and what a length limit dropped, since to keep it would
 break the limit. RabbitMQ drops all that are refused, but those of quorum queues with the strategy
 `at-least-once`.
@@ -127,8 +127,8 @@ class DeadLettering(TimerTarget):
         self._broker = broker
         self._letters = LetterMaker()
         self._barrier = DeadLetterBarrier(broker)
-        # The letters that wait for room, by the id of the full queue.
-        self._full: dict[int, list[Sending]] = {}
+        # Dead letters that wait for a full or unreachable target, by the id of that queue.
+        self.blocked: dict[int, list[Sending]] = {}
         self._timer_is_set = False
         # Letters to full queues that send on what they refuse.
         self._turned_away: list[Sending] = []
@@ -164,7 +164,7 @@ class DeadLettering(TimerTarget):
             entry = discard.entries[discard.place]
             discard.place += 1
             turn.discarded -= 1
-            discard.queue.sends_on(entry)
+            discard.queue.ensure_dead_letters().mark_routed(entry)
             dying = PendingDeadLetter(discard.queue, entry)
             left -= self._send(discard.queue, entry.message, discard.reason, dying)
             if discard.place == len(discard.entries):
@@ -187,8 +187,8 @@ class DeadLettering(TimerTarget):
         return len(self._unsynced) >= self.unsynced_max or self._broker.is_disk_behind()
 
     def look_at(self, queue: Queue) -> None:
-        """A queue was served for which letters wait."""
-        letters = self._full.get(queue.id)
+        """Check whether a queue that was just served can now accept its blocked dead letters."""
+        letters = self.blocked.get(queue.id)
         if (
             letters is not None
             and not self._must_ask(queue)
@@ -213,7 +213,7 @@ class DeadLettering(TimerTarget):
         for discard in self._broker.turn.discards:
             found.extend(discard.entries[discard.place :])
         found.extend([held.dying.entry for held in self._turned_away])
-        for letters in self._full.values():
+        for letters in self.blocked.values():
             found.extend([held.dying.entry for held in letters])
         return found
 
@@ -238,18 +238,17 @@ class DeadLettering(TimerTarget):
             if dying.queue is queue:
                 found.append(dying.entry)
                 self._forget_sent(dying)
-        for letters in [self._turned_away, *self._full.values()]:
+        for letters in [self._turned_away, *self.blocked.values()]:
             found.extend([held.dying.entry for held in letters if held.dying.queue is queue])
             letters[:] = [held for held in letters if held.dying.queue is not queue]
-        self._full = {target: letters for target, letters in self._full.items() if letters}
-        if queue.reloading is not None:
-            found.extend(queue.reloading.entries())
+        self.blocked = {target: letters for target, letters in self.blocked.items() if letters}
+        found.extend(queue.loading_dead_letters())
         # One entry may have several letters.
         return list({id(entry): entry for entry in found}.values())
 
     def forget(self) -> None:
         """The broker is done with, its messages are not."""
-        self._full = {}
+        self.blocked = {}
         self._turned_away = []
         self._unsynced = []
         self._broker.turn.discards = []
@@ -387,10 +386,10 @@ class DeadLettering(TimerTarget):
             return 0
         if must_ask and may_wait and not self._refuses(target, message):
             dying.open += 1
-            self.has_room = self.has_room or target.id not in self._full
+            self.has_room = self.has_room or target.id not in self.blocked
             self._keep(letter)
             return 0
-        if is_short or must_ask or target.id not in self._full:
+        if is_short or must_ask or target.id not in self.blocked:
             if self._refuses(target, message):
                 # Consumers may take, and time may have taken, what is in the way.
                 target.catch_up()
@@ -490,7 +489,7 @@ class DeadLettering(TimerTarget):
 
     def found_full(self, target: Queue) -> None:
         """Another node has said that this queue has no room for the next letter."""
-        letters = self._full.get(target.id)
+        letters = self.blocked.get(target.id)
         if letters is not None:
             self._warn_held(letters[0])
 
@@ -504,12 +503,10 @@ class DeadLettering(TimerTarget):
         if queue.groups is not None:
             # The room that it waits for may be taken by the blocked messages of its own group.
             queue.groups.free_slot(held.dying.entry)
-        queue.held += 1
-        queue.held_bytes += held.message.cost
+        queue.ensure_dead_letters().block(held.message)
         if self._has_too_many(queue):
             queue.holds_back = True
-        target.is_awaited = True
-        self._full.setdefault(target.id, []).append(held)
+        self.blocked.setdefault(target.id, []).append(held)
         self._set_timer()
 
     def _warn_held(self, held: Sending) -> None:
@@ -524,14 +521,12 @@ class DeadLettering(TimerTarget):
         )
 
     def _has_too_many(self, queue: Queue) -> bool:
-        return (
-            queue.held >= self.held_max
-            or queue.held_bytes >= self.held_bytes_max
-            or (queue.retries is not None and queue.retries.is_full)
-        )
+        if queue.ensure_dead_letters().has_blocked(self.held_max, self.held_bytes_max):
+            return True
+        return queue.retries is not None and queue.retries.is_full
 
     def _set_timer(self) -> None:
-        if self._full and not self._timer_is_set:
+        if self.blocked and not self._timer_is_set:
             self._timer_is_set = True
             self._broker.timers.set(self._broker.now + RETRY_S, self, 0)
 
@@ -539,7 +534,7 @@ class DeadLettering(TimerTarget):
         """Give full queues what they have room for, in its order; how much was given."""
         self.has_room = False
         given: i64 = 0
-        for target_id, letters in list(self._full.items()):
+        for target_id, letters in list(self.blocked.items()):
             target = letters[0].target
             is_short = self._is_short(target)
             allowed = -1
@@ -561,8 +556,7 @@ class DeadLettering(TimerTarget):
                 given += 1
             del letters[:done]
             if not letters:
-                target.is_awaited = False
-                del self._full[target_id]
+                del self.blocked[target_id]
         self._set_timer()
         return given
 
@@ -576,8 +570,7 @@ class DeadLettering(TimerTarget):
     def _give(self, held: Sending) -> None:
         """The queue takes it, or is gone."""
         queue = held.dying.queue
-        queue.held -= 1
-        queue.held_bytes -= held.message.cost
+        queue.ensure_dead_letters().unblock(held.message)
         if queue.holds_back and not self._has_too_many(queue):
             queue.holds_back = False
             queue.wake()

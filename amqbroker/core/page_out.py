@@ -113,8 +113,7 @@ def _bounds(broker: Broker, holders: list[Holder]) -> dict[int, list[int]]:
     found: dict[int, list[int]] = {}
     entries = broker.dead_letters.entries()
     for queue in broker.all_queues():
-        if queue.reloading is not None:
-            entries.extend(queue.reloading.entries())
+        entries.extend(queue.loading_dead_letters())
     for loaded in _loaded(holders).values():
         entries.extend(loaded)
     for entry in entries:

@@ -199,8 +199,11 @@ class Consumers:
         "_waiting",
         "active",
         "all",
+        "had_consumer",
+        "had_direct_delivery",
         "is_paused",
         "single_active",
+        "waiting_gets",
     )
 
     def __init__(self, single_active: bool, is_paused: bool = False) -> None:
@@ -215,6 +218,12 @@ class Consumers:
         self._sole: Consumer | None = None
         # None until all consumers are busy for the first time.
         self._capacity: Capacity | None = None
+        # An auto-delete queue is deleted only after it has had a consumer.
+        self.had_consumer = False
+        # A published message went straight to a consumer since the queue was last served.
+        self.had_direct_delivery = False
+        # Requests for a single message that wait for the head of the queue to become available.
+        self.waiting_gets: list[WaitingGet] = []
 
     def pause(self, is_paused: bool) -> None:
         """Serve nobody, or go on with the consumer whose turn it was."""

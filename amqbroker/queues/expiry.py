@@ -20,13 +20,12 @@ Source: RabbitMQ's `rabbit_amqqueue_process` (`calculate_msg_expiry`, `drop_expi
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, final
+from typing import TYPE_CHECKING
 
 from mypy_extensions import i64
 
 from amqbroker.queues.discard import EXPIRED
 from amqbroker.queues.rules import NO_LIMIT
-from amqbroker.timers import TimerTarget
 from amqbroker.wire import properties
 
 if TYPE_CHECKING:
@@ -55,7 +54,7 @@ def drop_expired(queue: Queue, drops_max: i64, with_new: bool) -> i64:
     """Remove what has expired from the head; how much was done, at most `drops_max`.
 
     Without `with_new` what was not offered to consumers yet stays. If the head is on disk and may
-    have expired, the queue's `wants_head` is set; if more has to go, `is_overdue`.
+    have expired, the pruner's `wants_head` is set; if more has to go, `is_overdue`.
     """
     wall_ms = queue.turn.wall_ms()
     expired: list[QueueEntry] = []
@@ -78,7 +77,7 @@ def drop_expired(queue: Queue, drops_max: i64, with_new: bool) -> i64:
             if not with_new and entry.index >= line.seen_index:
                 break
         if drops == drops_max:
-            queue.is_overdue = True
+            queue.ensure_pruner().is_overdue = True
             break
         if on_disk:
             line.drop_segment()
@@ -95,7 +94,7 @@ def _take_expired_aside(queue: Queue, wall_ms: i64, count_max: i64) -> list[Queu
     expired: list[QueueEntry] = []
     while (entry := _next_expiring_aside(queue)) is not None and entry.expires_at <= wall_ms:
         if len(expired) >= count_max:
-            queue.is_overdue = True
+            queue.ensure_pruner().is_overdue = True
             break
         if queue.skipped is not None and entry is queue.skipped.entries.first():
             queue.skipped.take(entry)
@@ -130,7 +129,7 @@ def _segment_has_expired(queue: Queue, line: Line, wall_ms: i64, with_new: bool)
         and (with_new or segment.last < line.seen_index)
     ):
         return True
-    queue.wants_head = True
+    queue.ensure_pruner().wants_head = True
     return False
 
 
@@ -144,48 +143,21 @@ def _head_expiry(queue: Queue) -> i64:
     backlog = line.backlog
     assert backlog is not None, queue.name
     # A head that is being read wakes the queue when it is there.
-    return 0 if queue.wants_head else backlog.next_segment().expires_from
+    return 0 if queue.ensure_pruner().wants_head else backlog.next_segment().expires_from
 
 
-def set_head_timer(queue: Queue) -> None:
-    """See to it that the queue is looked at when its next message expires."""
+def next_expiry(queue: Queue) -> i64:
+    """Return the wall time in milliseconds at which the next message expires, or 0 for never."""
     expires_at = _head_expiry(queue)
     aside = _next_expiring_aside(queue)
     if aside is not None and (expires_at == 0 or aside.expires_at < expires_at):
-        expires_at = aside.expires_at
-    if expires_at == 0:
-        return
-    turn = queue.turn
-    # A millisecond later it has passed, whatever was rounded.
-    deadline = turn.now + (expires_at + 1 - turn.wall_ms()) / 1000
-    timer = queue.head_timer
-    if timer is not None:
-        # One that is too early finds out.
-        if timer.deadline <= deadline:
-            return
-        turn.timers.cancel(timer)
-    queue.head_timer = turn.timers.set(deadline, HeadTimer(queue), 0)
+        return aside.expires_at
+    return expires_at
 
 
 def clock_was_set(queue: Queue, step_s: float) -> None:
     """Look at the queue now: its timers were set before the time of day jumped by this much."""
     if queue.retries is not None and step_s > 0:
         queue.retries.pass_time(step_s)
-    if queue.head_timer is not None:
-        queue.turn.timers.cancel(queue.head_timer)
-        queue.head_timer = None
+    if queue.pruner is not None and queue.pruner.cancel_timer():
         queue.wake()
-
-
-@final
-class HeadTimer(TimerTarget):
-    """Wakes a queue when its first message may have expired."""
-
-    def __init__(self, queue: Queue) -> None:
-        self._queue = queue
-
-    def on_timer(self, kind: int, now: float) -> None:
-        """The time has come."""
-        self._queue.head_timer = None
-        if not self._queue.deleted:
-            self._queue.wake()

@@ -9,7 +9,7 @@ What comes back is never refused, and what is too much by that goes before consu
 A limit on bytes of a queue that was on disk at a start may be based on an estimate, until the
 segment that was settled in part is read (store/backlog.py). A head that must go and is on disk is
 read first: until then the queue is longer than it may be, and after a requeue it gives nobody
-anything (`Queue.surplus`).
+anything (`Pruner.surplus`).
 
 What new messages push out stays on disk until they are there: a crash leaves the one or the other.
 
@@ -150,7 +150,7 @@ def drop_head(queue: Queue, drops_max: i64, one_by_one: bool) -> i64:
     `drops_max`.
 
     With `one_by_one` they came one after the other: what had expired was dropped as such as soon as
-    there was nothing in front of it. If the head is on disk and must go, the queue's `wants_head`
+    there was nothing in front of it. If the head is on disk and must go, the pruner's `wants_head`
     is set; if more has to go, `is_overdue`.
     """
     rules = queue.rules
@@ -165,28 +165,29 @@ def came_back(queue: Queue, entries: list[QueueEntry], drops_max: i64) -> i64:
     size: i64 = 0
     for entry in entries:
         size += entry.message.body_bytes()
-    queue.surplus += len(entries)
-    queue.surplus_bytes += size
+    pruner = queue.ensure_pruner()
+    pruner.surplus += len(entries)
+    pruner.surplus_bytes += size
     return drop_surplus(queue, drops_max)
 
 
 def drop_surplus(queue: Queue, drops_max: i64) -> i64:
     """Remove from the head what is too much since messages came back; as `drop_head`. What must
-    wait for the disk, or for another turn, stays the queue's `surplus`: nobody gets anything
+    wait for the disk, or for another turn, stays the pruner's `surplus`: nobody gets anything
     before."""
     rules = queue.rules
+    pruner = queue.ensure_pruner()
     drops: i64 = 0
     if rules.overflow == DROP_HEAD:
         count = _committed_count(queue)
         size = _committed_bytes(queue)
-        keep = _floor(count - queue.surplus, rules.max_length)
-        keep_bytes = _floor(size - queue.surplus_bytes, rules.max_length_bytes)
+        keep = _floor(count - pruner.surplus, rules.max_length)
+        keep_bytes = _floor(size - pruner.surplus_bytes, rules.max_length_bytes)
         drops = _drop_down_to(queue, keep, keep_bytes, drops_max, False)
-        queue.surplus = _excess(_committed_count(queue), keep)
-        queue.surplus_bytes = _excess(_committed_bytes(queue), keep_bytes)
+        pruner.surplus = _excess(_committed_count(queue), keep)
+        pruner.surplus_bytes = _excess(_committed_bytes(queue), keep_bytes)
     else:
-        queue.surplus = 0
-        queue.surplus_bytes = 0
+        pruner.clear_surplus()
     return drops
 
 
@@ -213,11 +214,11 @@ def _drop_down_to(
         if before == 0 or line.is_head_uncommitted():
             break
         if drops == drops_max:
-            queue.is_overdue = True
+            queue.ensure_pruner().is_overdue = True
             break
         if not line.is_loaded():
             if not _drop_whole_segment(queue, line, excess, excess_bytes):
-                queue.wants_head = True
+                queue.ensure_pruner().wants_head = True
                 break
         else:
             entry = ready.take()

@@ -592,7 +592,7 @@ class Line:
         ready = self.ready
         queue = self.queue
         length = min(self.memory.read_length(), self.window)
-        if not queue.waiting_gets and not queue.consumers.can_any_take():
+        if not queue.consumers.waiting_gets and not queue.consumers.can_any_take():
             if not head_only:
                 return
             if not drops:

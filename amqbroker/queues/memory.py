@@ -335,6 +335,6 @@ def idle_cost(line: Line) -> int:
     it, nor one that a rule looks at: it would be read again at once."""
     cost = line.ready.head_cost()
     queue = line.queue
-    if queue.has_rules or queue.waiting_gets or queue.consumers.can_any_take():
+    if queue.has_rules or queue.consumers.waiting_gets or queue.consumers.can_any_take():
         return cost if cost > HEAD_BYTES_MAX else 0
     return cost

@@ -21,7 +21,7 @@ from amqbroker.store.backlog import SegmentPiece
 from amqbroker.store.segments import SegmentReader
 
 if TYPE_CHECKING:
-    from amqbroker.queues.queue import Queue
+    from amqbroker.queues.dead_letter_backlog import DeadLetterBacklog
     from amqbroker.queues.turn import Turn
     from amqbroker.store.segment import Segment
 
@@ -33,8 +33,9 @@ WANTED_MAX: Final = 4096
 class DeadLetterLoader(Reader):
     """The dead letters of one queue that wait for the disk, or behind those."""
 
-    def __init__(self, queue: Queue) -> None:
-        self._queue = queue
+    def __init__(self, backlog: DeadLetterBacklog) -> None:
+        self._backlog = backlog
+        self._queue = backlog.queue
         self._discards: list[Discard] = []
         self._is_reading = False
 
@@ -51,7 +52,7 @@ class DeadLetterLoader(Reader):
         """Send on what is there, and ask for what is not, until there is enough to do."""
         queue = self._queue
         while self._discards and not self._is_reading:
-            if queue.holds_back or queue.has_many_dying():
+            if queue.holds_back or self._backlog.is_full():
                 return
             if queue.turn.discarded >= DISCARDED_MAX:
                 queue.turn.stalled[queue.id] = queue
@@ -59,7 +60,7 @@ class DeadLetterLoader(Reader):
             first = self._discards[0]
             loaded = self._take_loaded(first)
             if loaded:
-                queue.send_on(loaded, first.reason)
+                self._backlog.schedule(loaded, first.reason)
             elif first.place == len(first.entries):
                 del self._discards[0]
             else:
@@ -67,12 +68,12 @@ class DeadLetterLoader(Reader):
                 segment = _copy_of(entry)
                 self._ask(entry, segment, segment.offset_of(entry.index), SMALL_READ_BYTES)
         if not self._discards:
-            queue.reloading = None
+            self._backlog.loader = None
 
     def let_go(self) -> None:
         """Another node has these messages now: what is being read is not wanted any more."""
         self._discards = []
-        self._queue.reloading = None
+        self._backlog.loader = None
 
     def give_up(self) -> None:
         """The queue is deleted."""

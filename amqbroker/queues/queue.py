@@ -19,22 +19,22 @@ from amqbroker.exchanges.base import Table
 from amqbroker.message import Message
 from amqbroker.queues import delays, limits
 from amqbroker.queues.arguments import QUORUM, queue_type
-from amqbroker.queues.consumers import Consumers, WaitingGet
+from amqbroker.queues.consumers import Consumers
+from amqbroker.queues.dead_letter_backlog import DeadLetterBacklog
 from amqbroker.queues.deduplication import see_ids
-from amqbroker.queues.discard import DISCARDED_MAX, Discard
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.expiry import drop_expired, set_head_timer
+from amqbroker.queues.expiry import drop_expired
 from amqbroker.queues.groups import groups_for
+from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.line import Line
-from amqbroker.queues.page_in import DeadLetterLoader, has_absent
 from amqbroker.queues.placement import ALONE, Placement
+from amqbroker.queues.pruner import DROPS_A_TURN, Pruner
 from amqbroker.queues.replicator import Replicator
 from amqbroker.queues.retries import count_returns, is_shorter
 from amqbroker.queues.rules import Rules
-from amqbroker.queues.settings import UNCHANGED, Settings
+from amqbroker.queues.settings import Settings
 from amqbroker.queues.watermark import Watermark, update_watermark
 from amqbroker.store.journal import Journal
-from amqbroker.timers import Timer
 from amqbroker.traffic import Traffic
 from amqbroker.wire.properties import priority_of
 
@@ -43,10 +43,8 @@ if TYPE_CHECKING:
     from amqbroker.queues.skipped import Skipped
     from amqbroker.queues.turn import Turn
 
-# Messages that one queue may send in one turn, so that others and the sockets get theirs, and those
-# that may expire or be dropped.
+# Maximum deliveries from one queue in a turn, so that other queues and the sockets are not starved.
 DELIVERIES_A_TURN: Final = 4096
-DROPS_A_TURN: Final = 1024
 # A queue that keeps so many messages, with all its consumers at their limits, is outrun.
 OUTRUN_MIN: Final = 1024
 
@@ -60,50 +58,37 @@ class QueueHost:
 
 @final
 class Queue:
-    """One queue. `owner` is the connection that it is exclusive to, 0 for none. With `delays`,
-    delayed messages wait in it (delays.py).
+    """A queue: its messages, its consumers and the delivery loop.
 
-    `line` is the only line, or that of priority 0. `levels` has all lines of a queue with
-    priorities, the highest first; it is None for one without. `retries` are the messages that
-    returned, and wait for their next attempt. `groups` are the keys of messages of which only some
-    may be out at once. `skipped` are the ready messages that a move has passed. states.py lists the
-    states of a message.
+    Each optional feature keeps its state in one component, which is None while the feature is
+    unused. A few flags summarise the components, so that the per-message path tests one field.
+    states.py lists the states of a message.
     """
 
     __slots__ = (
-        "_journal",
         "_settings",
-        "arguments",
         "auto_delete",
         "consumers",
         "copier",
+        "dead_letters",
         "delays",
         "deleted",
         "dirty",
         "durable",
-        "dying",
-        "dying_bytes",
         "edits",
         "expiry",
         "groups",
-        "had_consumer",
         "has_bcc",
         "has_rules",
-        "head_timer",
-        "held",
-        "held_bytes",
         "holds_back",
         "id",
-        "is_awaited",
-        "is_overdue",
         "leader",
         "levels",
         "line",
         "name",
         "owner",
-        "passes",
         "placement",
-        "reloading",
+        "pruner",
         "retries",
         "role",
         "rules",
@@ -111,15 +96,10 @@ class Queue:
         "served",
         "serving",
         "skipped",
-        "surplus",
-        "surplus_bytes",
         "traffic",
         "turn",
         "unacked_count",
-        "used_at",
         "vhost",
-        "waiting_gets",
-        "wants_head",
         "watermark",
     )
 
@@ -139,60 +119,75 @@ class Queue:
         self.name = name
         self.durable = durable
         self.auto_delete = auto_delete
+        # The connection that an exclusive queue belongs to, or 0.
         self.owner = owner
-        # In a cluster: its leader, the part of this node (ALONE, LEADER, ELSEWHERE), and its nodes.
+        self._settings = Settings(arguments)
+        self.rules = Rules(arguments)
+        # True for the internal queues that store the messages of a delayed exchange (delays.py).
+        self.delays = False
+        self.deleted = False
+
+        # In a cluster: the leader's node id, this node's role (ALONE, LEADER or ELSEWHERE), the
+        # replica set, and the sender that keeps the mirrors up to date.
         self.leader = ""
         self.role: i64 = ALONE
         self.placement: Placement | None = None
         self.copier: Replicator | None = None
-        self.arguments = arguments
-        self._settings = UNCHANGED
-        self.rules = Rules(arguments)
-        self._journal: Journal | None = None
+
+        # The only line, or the line of priority 0.
         self.line = Line(self, queue_id, turn.memory)
         self.line.keeps_all = queue_type(arguments) == QUORUM
+        # All lines of a priority queue, highest priority first.
         self.levels: list[Line] | None = [self.line] if self.rules.max_priority > 0 else None
-        self.waiting_gets: list[WaitingGet] = []
         self.unacked_count: i64 = 0
         self.traffic = Traffic()
         self.consumers = Consumers(is_single_active(arguments))
-        self.had_consumer = False
-        self.delays = False
-        self.deleted = False
+
+        # Scheduling: the queue is listed in `turn.queues`; `_serve` is running; the value of
+        # `turn.served` at the last delivery or drop.
         self.dirty = False
-        self.dying: i64 = 0
-        self.dying_bytes: i64 = 0
-        # Beside unsent dead letters, those that full queues refuse; too many hold back deliveries.
-        self.held: i64 = 0
-        self.held_bytes: i64 = 0
-        self.holds_back = False
-        self.is_awaited = False  # It is full, and dead letters wait for room in it.
-        self.reloading: DeadLetterLoader | None = None
+        self.serving = False
+        self.served: i64 = 0
+
+        # Optional features.
+        self.dead_letters: DeadLetterBacklog | None = None
+        self.expiry: IdleTimeout | None = None
+        self.pruner: Pruner | None = None
         self.retries: Retries | None = None
         self.skipped: Skipped | None = None
         self.watermark: Watermark | None = None
         self.seen = see_ids(self, None)
         self.groups = groups_for(self, None)
-        # Whether a message went straight to a consumer since the queue was last served.
-        self.passes = False
-        # When this queue last sent or dropped anything, on the turn's count.
-        self.served: i64 = 0
-        # Whether messages may expire, or be too many; also while one may have its own expiry.
+
+        # Messages need individual checks: the rules require it, or one has its own expiration.
         self.has_rules = self.rules.limit_messages()
-        # Whether messages may have BCC keys, and whether any do not go out as they are.
+        # Deliveries are suspended, because too many dead letters are blocked or retries delayed.
+        self.holds_back = False
+        # Messages may have a BCC header.
         self.has_bcc = False
+        # Headers may need rewriting on delivery, to remove BCC or to add the delivery count.
         self.edits = self.rules.counts_deliveries
-        self.head_timer: Timer | None = None
-        # A rule needs to see a head that is on disk, or has more to drop than this turn allows.
-        self.wants_head = False
-        self.is_overdue = False
-        # Too much since messages came back: it goes from the head before anybody gets anything.
-        self.surplus: i64 = 0
-        self.surplus_bytes: i64 = 0
-        self.serving = False
-        # Of a queue that expires: its timer, and when it was last used.
-        self.expiry: Timer | None = None
-        self.used_at = 0.0
+
+    @property
+    def arguments(self) -> Table:
+        """The current arguments, which an administrator may have changed since the declaration."""
+        return self._settings.arguments
+
+    def ensure_pruner(self) -> Pruner:
+        """Return the pruner, creating it on first use."""
+        if self.pruner is None:
+            self.pruner = Pruner(self)
+        return self.pruner
+
+    def ensure_dead_letters(self) -> DeadLetterBacklog:
+        """Return the dead-letter backlog, creating it on first use."""
+        if self.dead_letters is None:
+            self.dead_letters = DeadLetterBacklog(self)
+        return self.dead_letters
+
+    def _journal(self) -> Journal | None:
+        log = self.line.log
+        return None if log is None else log.journal
 
     def set_rules(self, rules: Rules) -> None:
         """Other rules hold from now on: what they ask of the messages that are here is done at the
@@ -207,7 +202,7 @@ class Queue:
         if not is_same_id:
             if self.seen is not None:
                 self.seen.close()
-            self.seen = see_ids(self, self._journal)
+            self.seen = see_ids(self, self._journal())
         elif self.seen is not None:
             self.seen.rules_changed()
         update_watermark(self)
@@ -224,7 +219,6 @@ class Queue:
 
     def set_settings(self, settings: Settings) -> None:
         """Take over other settings. The rules that follow from them are for `set_rules`."""
-        self.arguments = settings.arguments
         self._settings = settings
         self.consumers.single_active = is_single_active(settings.arguments)
         self.consumers.pause(settings.is_paused)
@@ -250,7 +244,6 @@ class Queue:
 
     def open_log(self, journal: Journal) -> None:
         """A durable queue gets its log, and those of priorities that a start found."""
-        self._journal = journal
         self.line.log = journal.open_queue(self.id)
         if self.seen is not None:
             self.seen.open_log(journal)
@@ -279,8 +272,9 @@ class Queue:
             place += 1
         made = Line(self, line_id, self.line.memory)
         made.keeps_all = self.line.keeps_all
-        if self._journal is not None:
-            made.log = self._journal.open_queue(line_id)
+        journal = self._journal()
+        if journal is not None:
+            made.log = journal.open_queue(line_id)
         if self.copier is not None:
             self.copier.line_made(made)
         levels.insert(place, made)
@@ -329,7 +323,7 @@ class Queue:
             line.ready.count == 0
             and not self.has_rules
             and self.levels is None
-            and self.dying == 0
+            and (self.dead_letters is None or self.dead_letters.unrouted == 0)
             and not self.holds_back
             and self.watermark is None
         ):
@@ -338,7 +332,7 @@ class Queue:
                 self.consumers.pass_turn()
                 self.turn.served += 1
                 self.served = self.turn.served
-                self.passes = True
+                self.consumers.had_direct_delivery = True
                 return line.pass_on(message, consumer)
         return self.admit(message)
 
@@ -384,13 +378,14 @@ class Queue:
         """Send what consumers can take, and drop what rules want gone; True if there is more to do
         than one turn allows."""
         self.dirty = False
-        if self.reloading is not None:
-            self.reloading.go_on()
+        if self.dead_letters is not None and self.dead_letters.loader is not None:
+            self.dead_letters.loader.go_on()
         if self.holds_back and self.retries is not None:
             self.retries.check_full()
         goes_on = self._serve()
-        if self.is_overdue and self._drops_max() == 0:
-            # It goes on when dead letters do.
+        pruner = self.pruner
+        if pruner is not None and pruner.is_overdue and pruner.budget() == 0:
+            # Dead-letter routing wakes the queue when it has caught up.
             self.turn.stalled[self.id] = self
             return False
         return goes_on
@@ -428,26 +423,29 @@ class Queue:
     def _serve(self) -> bool:
         line = self.line
         has_levels = self.levels is not None
-        has_rules = self.has_rules
         consumers = self.consumers
         groups = self.groups
-        # With too many dead letters on its hands it makes no more of them.
-        holds_back = self.holds_back or (self.dying > 0 and self.has_many_dying())
+        # A delivery can be rejected, so none is made while the dead-letter backlog is full.
+        backlog = self.dead_letters
+        holds_back = self.holds_back or (backlog is not None and backlog.is_full())
         limit: i64 = 0 if holds_back else DELIVERIES_A_TURN
         self.serving = True
-        self.wants_head = self.is_overdue = False
-        drops_max = self._drops_max()
+        if self.pruner is not None:
+            self.pruner.wants_head = self.pruner.is_overdue = False
+        # Below, a pruner also stands for `has_rules` as it was when the pass began.
+        pruner = self.ensure_pruner() if self.has_rules else None
+        drops_max: i64 = 0 if pruner is None else pruner.budget()
         drops: i64 = 0
-        if has_rules and self._has_surplus():
+        if pruner is not None and pruner.has_surplus():
             drops = limits.drop_surplus(self, drops_max)
-            if self._has_surplus():
+            if pruner.has_surplus():
                 limit = 0
         sent: i64 = 0
         awaits_head = False
         while sent < limit:
-            if has_rules:
+            if pruner is not None:
                 drops += drop_expired(self, drops_max - drops, False)
-                if self.is_overdue:
+                if pruner.is_overdue:
                     break
                 if groups is None:
                     if self.skipped is not None and self._restore_for_consumer():
@@ -471,29 +469,35 @@ class Queue:
             consumer = consumers.first()
             if consumer is None:
                 consumers.are_busy(self.turn)
-                if (sent > 0 or self.passes) and ready.count > OUTRUN_MIN:
+                if (sent > 0 or consumers.had_direct_delivery) and ready.count > OUTRUN_MIN:
                     self.turn.outrun_at = self.turn.now
                 break
             consumers.pass_turn()
-            if has_rules and groups is not None:
+            if pruner is not None and groups is not None:
                 groups.goes_out(ready.head())
             consumer.send(ready.take())
             sent += 1
-        if has_rules:
-            if sent < DELIVERIES_A_TURN and not awaits_head and not self._has_surplus():
-                drops += self._drop_rest(drops_max - drops)
-            self._prepare_next_look()
-        self.passes = False
+        if pruner is not None:
+            if sent < DELIVERIES_A_TURN and not awaits_head and not pruner.has_surplus():
+                drops += pruner.drop_undelivered(drops_max - drops)
+            self._prepare_next_pass(pruner)
+        return self._finish_pass(sent, drops)
+
+    def _finish_pass(self, sent: i64, drops: i64) -> bool:
+        """Account for one run of `_serve` and start read-ahead. Return whether work remains."""
+        self.consumers.had_direct_delivery = False
         if sent > 0 or drops > 0:
             self.turn.served += 1
             self.served = self.turn.served
-        if has_levels:
-            line = self.first_line()
+        pruner = self.pruner
+        line = self.line if self.levels is None else self.first_line()
         if line.ready.paged:
-            line.read_ahead(self.wants_head, drops > 0)
+            line.read_ahead(pruner is not None and pruner.wants_head, drops > 0)
         self.turn.work += 1 + sent + drops
         self.serving = False
-        return self.is_overdue or (sent >= DELIVERIES_A_TURN and self.ready_count() > 0)
+        if pruner is not None and pruner.is_overdue:
+            return True
+        return sent >= DELIVERIES_A_TURN and self.ready_count() > 0
 
     def _restore_for_consumer(self) -> bool:
         return self.consumers.first() is not None and self.restore_skipped()
@@ -502,88 +506,38 @@ class Queue:
         """Put skipped messages back if they precede the ready list; False if there are none."""
         return self.skipped is not None and self.skipped.restore_head()
 
-    def _prepare_next_look(self) -> None:
+    def _prepare_next_pass(self, pruner: Pruner) -> None:
         """Replace released messages that rules have dropped, and set the timer for expiry."""
         if self.ready_count() == 0 and not self.rules.limit_messages():
             # The last message that could expire is gone.
             self.has_rules = False
         if self.groups is not None:
             self.groups.sweep()
-        if self.may_expire() and not self.is_overdue:
-            set_head_timer(self)
+        if self.may_expire() and not pruner.is_overdue:
+            pruner.set_timer()
 
     def may_expire(self) -> bool:
         """Whether messages expire now. They do not while too many dead letters are refused."""
         is_full_of_retries = self.retries is not None and self.retries.is_full
-        return not self.holds_back or (is_full_of_retries and self.held == 0)
+        return not self.holds_back or (is_full_of_retries and self.blocked_dead_letters() == 0)
 
-    def _drops_max(self) -> i64:
-        """How much rules may drop now: not more dead letters than are sent on."""
-        if self.rules.dead_letter_exchange is None:
-            return DROPS_A_TURN
-        return max(0, min(DROPS_A_TURN, DISCARDED_MAX - self.turn.discarded))
+    def blocked_dead_letters(self) -> i64:
+        """Return how many of this queue's dead letters wait for a full or unreachable target."""
+        return 0 if self.dead_letters is None else self.dead_letters.blocked_dead_letters
 
-    def _has_surplus(self) -> bool:
-        return self.surplus > 0 or self.surplus_bytes > 0
-
-    def _drop_rest(self, drops_max: i64) -> i64:
-        """No consumer takes any more: drop what is too much, and what lived for consumers that
-        wait; how much was done."""
-        come: i64 = 0
-        for line in self.lines():
-            offered = max(line.seen_index, min(line.next_index, line.uncommitted_from))
-            come += offered - line.seen_index
-            line.seen_index = offered
-        drops: i64 = 0
-        # As if each had come alone: what does not live on is in nobody's way.
-        rules = self.rules
-        lives = self.may_expire() and rules.max_length != 0 and rules.max_length_bytes != 0
-        if lives:
-            drops = drop_expired(self, drops_max, True)
-        # What new messages push out goes at once: publishers wait if that is too much.
-        drops += limits.drop_head(self, max(drops_max - drops, come), lives)
-        if self.may_expire():
-            drops += drop_expired(self, max(drops_max - drops, 0), True)
-        return drops
+    def loading_dead_letters(self) -> list[QueueEntry]:
+        """Return the dead letters that wait for a read from disk, in order."""
+        backlog = self.dead_letters
+        return [] if backlog is None or backlog.loader is None else backlog.loader.entries()
 
     def discard(self, entries: list[QueueEntry], reason: int) -> None:
         """Entries that are neither ready nor outstanding leave for this reason: to the dead-letter
         exchange at the end of the turn (dead_lettering.py), or for ever."""
         if self.rules.dead_letter_exchange is not None and not self.deleted:
-            for entry in entries:
-                entry.line.add_dead_letter(entry)
-            if self.reloading is None and has_absent(entries):
-                self.reloading = DeadLetterLoader(self)
-            if self.reloading is not None:
-                self.reloading.add(entries, reason)
-            else:
-                self.send_on(entries, reason)
+            self.ensure_dead_letters().add(entries, reason)
             return
         for entry in entries:
             entry.line.settle(entry)
-
-    def send_on(self, entries: list[QueueEntry], reason: int) -> None:
-        """Send dead letters that are in memory to their exchange, at the end of the turn."""
-        self.turn.discards.append(Discard(self, entries, reason))
-        self.turn.discarded += len(entries)
-        self.turn.deaths[reason] += len(entries)
-        self.traffic.died += len(entries)
-        self.dying += len(entries)
-        for entry in entries:
-            self.dying_bytes += entry.message.cost
-
-    def has_many_dying(self) -> bool:
-        """Whether so much is discarded and was not sent on that no more may be."""
-        turn = self.turn
-        return self.dying >= turn.dying_max or self.dying_bytes >= turn.dying_bytes_max
-
-    def sends_on(self, entry: QueueEntry) -> None:
-        """This entry, which was discarded, is not in the way of others any more."""
-        had_many = self.has_many_dying()
-        self.dying -= 1
-        self.dying_bytes -= entry.message.cost
-        if had_many and not self.has_many_dying():
-            self.wake()
 
     def is_head_known(self, takes_all: bool = False) -> bool:
         """Whether `take` can answer now: it may have to wait for the disk, or for rules."""
@@ -644,15 +598,15 @@ class Queue:
 
     def answer_gets(self) -> None:
         """Messages came from disk, or there are none any more: answer who waits for them."""
-        waiting = self.waiting_gets
-        self.waiting_gets = []
+        waiting = self.consumers.waiting_gets
+        self.consumers.waiting_gets = []
         for get in waiting:
             if not get.is_wanted():
                 continue
             if get.can_be_answered(self):
                 get.answer()
             else:
-                self.waiting_gets.append(get)
+                self.consumers.waiting_gets.append(get)
 
     def refuses(self, message: Message) -> bool:
         """Whether this queue has no room for this message, and would not make any."""
@@ -697,29 +651,19 @@ class Queue:
 
     def lie_down(self) -> None:
         """Another node serves this queue: no rule acts here, and nothing is on its way."""
-        if self.head_timer is not None:
-            self.turn.timers.cancel(self.head_timer)
-            self.head_timer = None
+        if self.pruner is not None:
+            self.pruner.reset()
         if self.expiry is not None:
-            self.turn.timers.cancel(self.expiry)
-            self.expiry = None
-        if self.reloading is not None:
-            self.reloading.let_go()
+            self.expiry.cancel()
+        if self.dead_letters is not None:
+            self.dead_letters.reset()
         if self.groups is not None:
             self.groups.let_go()
         for line in self.lines():
             line.forget_states()
         if self.watermark is not None:
             self.watermark.reset()
-        self.surplus = 0
-        self.surplus_bytes = 0
-        self.dying = 0
-        self.dying_bytes = 0
-        self.held = 0
-        self.held_bytes = 0
         self.holds_back = False
-        self.wants_head = False
-        self.is_overdue = False
 
     def retrying_count(self) -> i64:
         """How many messages wait for their next attempt."""
@@ -734,12 +678,12 @@ class Queue:
         count = self.spare_count() + self.retrying_count()
         if count == 0:
             return 0
-        self.surplus = 0
-        self.surplus_bytes = 0
+        if self.pruner is not None:
+            self.pruner.clear_surplus()
         self._drop_held_back()
         for line in self.lines():
             line.purge()
-        if self.waiting_gets or self.groups is not None:
+        if self.consumers.waiting_gets or self.groups is not None:
             self.wake()
         return count
 
@@ -762,11 +706,12 @@ class Queue:
         """Drop everything, for ever; how many messages were ready, blocked or delayed. Outstanding
         ones settle into nothing."""
         self.deleted = True
-        if self.head_timer is not None:
-            self.turn.timers.cancel(self.head_timer)
-            self.head_timer = None
-        if self.reloading is not None:
-            self.reloading.give_up()
+        if self.expiry is not None:
+            self.expiry.cancel()
+        if self.pruner is not None:
+            self.pruner.cancel_timer()
+        if self.dead_letters is not None and self.dead_letters.loader is not None:
+            self.dead_letters.loader.give_up()
         if self.watermark is not None:
             self.watermark.reset()
         count = self.waiting_count()
@@ -775,7 +720,7 @@ class Queue:
         self._drop_held_back()
         if self.seen is not None:
             self.seen.close()
-        if self.waiting_gets:
+        if self.consumers.waiting_gets:
             self.wake()
         return count
 

@@ -153,7 +153,10 @@ class Retries(Waiting):
         if is_full == self.is_full:
             return
         self.is_full = is_full
-        queue.holds_back = is_full or queue.held >= HELD_MAX or queue.held_bytes >= HELD_BYTES_MAX
+        backlog = queue.dead_letters
+        queue.holds_back = is_full or (
+            backlog is not None and backlog.has_blocked(HELD_MAX, HELD_BYTES_MAX)
+        )
         queue.wake()
         if is_full and not self._has_warned:
             self._has_warned = True

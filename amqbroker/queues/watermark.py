@@ -151,7 +151,7 @@ class Watermark:
             self._list()
         else:
             self._last = None
-        if self._queue.waiting_gets and not self.is_pending():
+        if self._queue.consumers.waiting_gets and not self.is_pending():
             self._queue.wake()
         waiting = self._waiting
         while waiting and (not self.is_pending() or waiting[0][0] < runs[0].position):

@@ -80,7 +80,7 @@ def consume(channel: Channel, frame: Frame) -> None:
     # The messages that were published before are for the older consumers.
     queue.catch_up()
     channel.consumers[tag] = consumer
-    queue.had_consumer = True
+    queue.consumers.had_consumer = True
     if not method.nowait:
         # Before anything else: that it is there is an event, which may come back by this queue.
         channel.send(m.BasicConsumeOk(tag))
@@ -187,7 +187,7 @@ def get(channel: Channel, frame: Frame) -> None:
         held = HeldGet(channel, queue, method.no_ack)
         channel.waiting_get = held
         channel.waiting_position = ON_DISK
-        queue.waiting_gets.append(held)
+        queue.consumers.waiting_gets.append(held)
         queue.wake()
         return
     _answer_get(channel, queue, method.no_ack)

@@ -66,10 +66,10 @@ def leave(broker: Broker, queue: Queue) -> list[QueueEntry]:
     for leases in broker.lenders:
         found.extend(leases.leave(queue))
     found.extend(queue.take_held_back())
-    for get in queue.waiting_gets:
+    for get in queue.consumers.waiting_gets:
         if get.is_wanted():
             get.give_up()
-    queue.waiting_gets = []
+    queue.consumers.waiting_gets = []
     queue.consumers = Consumers(queue.consumers.single_active, queue.consumers.is_paused)
     queue.unacked_count = 0
     return found
@@ -161,7 +161,7 @@ def settle_in(claim: Claim, places: dict[tuple[int, int], QueueEntry]) -> None:
     consumer = claim.consumer
     if consumer is not None:
         channel.consumers[consumer.tag] = consumer
-        claim.queue.had_consumer = True
+        claim.queue.consumers.had_consumer = True
         claim.queue.consumers.add(consumer)
     real: dict[int, QueueEntry] = {}
     for held in claim.held:

@@ -225,7 +225,7 @@ class Move(Lender):
         self.is_done = outcome == END
         if outcome == HEAD:
             self.awaits_head = True
-            self.queue.waiting_gets.append(HeadWanted(self))
+            self.queue.consumers.waiting_gets.append(HeadWanted(self))
             self.queue.wake()
         elif outcome == FOUND:
             found = self.walk.found

@@ -37,9 +37,9 @@ def test_letters_wait_for_a_queue_below_min_in_sync(overflow):
     for tag in tags:
         ch.reject(tag, requeue=False)
     cluster.advance(3.0)
-    assert (ch.get_bodies("dead"), queue(cluster, "a").held) == ([], 2)
+    assert (ch.get_bodies("dead"), queue(cluster, "a").blocked_dead_letters()) == ([], 2)
     bring_back(cluster)
-    assert (ch.get_bodies("dead"), queue(cluster, "a").held) == ([b"1", b"2"], 0)
+    assert (ch.get_bodies("dead"), queue(cluster, "a").blocked_dead_letters()) == ([b"1", b"2"], 0)
 
 
 def replicate(cluster, name):

@@ -171,7 +171,7 @@ def test_a_dead_letter_behind_one_on_disk_keeps_no_old_file(house: House, ch: Ch
         ch.reject(tag, requeue=False)
     house.paused = False
     house.run()
-    assert house.queue("q").reloading is not None
+    assert house.queue("q").loading_dead_letters()
     broker.journal.file_bytes_max = 20_000
     ch.declare_queue("other", durable=True)
     for _ in range(60):

@@ -338,7 +338,7 @@ def test_with_too_much_refused_a_queue_holds_back(
     assert queue.ready_count() == 0
     assert len(ch.get_bodies("dead")) == 5
     assert not holds_back(house)
-    assert (queue.held, queue.held_bytes) == (0, 0)
+    assert not queue.ensure_dead_letters().has_blocked(1, 1)
     assert core(house.node).memory_bytes == 0
 
 

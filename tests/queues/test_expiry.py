@@ -6,7 +6,7 @@ import pytest
 from pamqp.commands import Basic, Queue, Tx
 
 from amqbroker.queues.discard import DEAD_LETTERS_A_TURN, DISCARDED_MAX
-from amqbroker.queues.queue import DROPS_A_TURN
+from amqbroker.queues.pruner import DROPS_A_TURN
 from amqbroker.queues.rules import Rules
 from tests.core.house import PERSISTENT, House, core, items
 from tests.queues.test_paging_model import SmallHouse

@@ -8,7 +8,7 @@ from pamqp.commands import Basic, Tx
 from pamqp.commands import Channel as ChannelMethods
 
 from amqbroker.exchanges.base import Table
-from amqbroker.queues.queue import DROPS_A_TURN
+from amqbroker.queues.pruner import DROPS_A_TURN
 from amqbroker.queues.rules import Rules
 from tests.core.at_end import check_end
 from tests.core.house import PERSISTENT, House, core

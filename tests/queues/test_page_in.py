@@ -90,7 +90,7 @@ def test_until_they_are_sent_on_a_crash_brings_them_back(house: House, ch: Chann
     ch.nack(tags[-1], multiple=True, requeue=False)
     house.hand_over()
     house.node.end_turn(house.now)
-    assert house.queue("q").reloading is not None
+    assert house.queue("q").loading_dead_letters()
     house.paused = False
     house.restart(clean=False)
     assert house.queue("q").ready_count() == COUNT
@@ -197,7 +197,7 @@ def test_one_that_waits_behind_those_on_disk_keeps_no_journal_file(
         ch.reject(tag, requeue=False)
     house.paused = False
     house.run()
-    assert house.queue("q").reloading is not None
+    assert house.queue("q").loading_dead_letters()
     broker.journal.file_bytes_max = 20_000
     ch.declare_queue("other", durable=True)
     for _ in range(60):

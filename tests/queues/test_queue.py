@@ -41,12 +41,13 @@ def test_dead_letters_under_way_are_limited_by_number_and_by_size() -> None:
     turn = Turn()
     queue = make_queue(turn=turn)
     entry = make_entry(queue, 0)
+    backlog = queue.ensure_dead_letters()
     for turn.dying_max, turn.dying_bytes_max in ((1, 1 << 30), (9, entry.message.cost)):
-        assert not queue.has_many_dying()
-        queue.send_on([entry], REJECTED)
-        assert queue.has_many_dying()
-        queue.sends_on(entry)
-    assert not queue.has_many_dying()
+        assert not backlog.is_full()
+        backlog.schedule([entry], REJECTED)
+        assert backlog.is_full()
+        backlog.mark_routed(entry)
+    assert not backlog.is_full()
 
 
 @pytest.mark.parametrize("no_ack", [True, False])

@@ -20,7 +20,7 @@ def test_a_refused_consume_leaves_nothing_behind(house: House, ch: Channel) -> N
         "PRECONDITION_FAILED - invalid arg 'x-priority' for queue 'q' in vhost '/': "
         '"expected integer, got longstr"',
     )
-    assert not house.queue("q").had_consumer
+    assert not house.queue("q").consumers.had_consumer
     ch.consume("q", "t")
     ch.cancel("t")
     assert not ch.queue_exists("q")

@@ -54,10 +54,13 @@ def test_letters_wait_for_a_full_queue_wherever_it_is_led(leader, limit):
     limited(cluster, leader, **limit)
     rejected(declared(cluster, "a", **TO_DEAD), BODIES)
     cluster.advance(0.5)
-    assert (queue(cluster, leader, "dead").ready_count(), queue(cluster, "a").held) == (5, 7)
+    assert (
+        queue(cluster, leader, "dead").ready_count(),
+        queue(cluster, "a").blocked_dead_letters(),
+    ) == (5, 7)
     found = drained(cluster, leader, 5)
     assert [(each.body, each.redelivered) for each in found] == [(body, False) for body in BODIES]
-    assert queue(cluster, "a").held == 0
+    assert queue(cluster, "a").blocked_dead_letters() == 0
 
 
 def test_delayed_messages_wait_for_a_full_queue_of_another_node():
@@ -104,7 +107,7 @@ def test_letters_leave_their_source_when_the_full_queue_is_deleted():
     rejected(ch, BODIES)
     ch.call(Queue.Delete(queue="dead"), Queue.DeleteOk)
     cluster.advance(1.5)
-    assert queue(cluster, "a").held == 0
+    assert queue(cluster, "a").blocked_dead_letters() == 0
 
 
 def test_a_leader_of_release_0_3_is_not_asked_for_room():

@@ -1,0 +1,106 @@
+"""Dead letters that still belong to their source queue.
+
+A discarded message passes through up to three stages before it leaves its queue:
+
+1. If it was paged out, it waits for the `DeadLetterLoader` to read it (page_in.py).
+2. It is *unrouted* until core/dead_lettering.py publishes it at the end of a turn.
+3. It is *blocked* while a target queue is full or unreachable.
+
+Too many unrouted or blocked dead letters stop deliveries from the source queue, so that consumers
+that reject everything cannot fill the memory.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.discard import Discard
+from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.page_in import DeadLetterLoader, has_absent
+
+if TYPE_CHECKING:
+    from amqbroker.message import Message
+    from amqbroker.queues.queue import Queue
+
+
+@final
+class DeadLetterBacklog:
+    """The pending dead letters of one queue. The queue creates it for its first dead letter."""
+
+    __slots__ = (
+        "blocked_dead_letter_bytes",
+        "blocked_dead_letters",
+        "loader",
+        "queue",
+        "unrouted",
+        "unrouted_bytes",
+    )
+
+    def __init__(self, queue: Queue) -> None:
+        self.queue = queue
+        self.loader: DeadLetterLoader | None = None
+        self.unrouted: i64 = 0
+        self.unrouted_bytes: i64 = 0
+        self.blocked_dead_letters: i64 = 0
+        self.blocked_dead_letter_bytes: i64 = 0
+
+    def add(self, entries: list[QueueEntry], reason: int) -> None:
+        """Dead-letter entries in order, after any that are still being read from disk."""
+        for entry in entries:
+            entry.line.add_dead_letter(entry)
+        if self.loader is None and has_absent(entries):
+            self.loader = DeadLetterLoader(self)
+        if self.loader is not None:
+            self.loader.add(entries, reason)
+        else:
+            self.schedule(entries, reason)
+
+    def schedule(self, entries: list[QueueEntry], reason: int) -> None:
+        """Schedule entries whose messages are in memory for routing at the end of the turn."""
+        queue = self.queue
+        turn = queue.turn
+        turn.discards.append(Discard(queue, entries, reason))
+        turn.discarded += len(entries)
+        turn.deaths[reason] += len(entries)
+        queue.traffic.died += len(entries)
+        self.unrouted += len(entries)
+        for entry in entries:
+            self.unrouted_bytes += entry.message.cost
+
+    def is_full(self) -> bool:
+        """Return whether the unrouted dead letters have reached their count or size limit."""
+        turn = self.queue.turn
+        return self.unrouted >= turn.dying_max or self.unrouted_bytes >= turn.dying_bytes_max
+
+    def mark_routed(self, entry: QueueEntry) -> None:
+        """Stop counting an entry as unrouted, and resume deliveries if that frees capacity."""
+        was_full = self.is_full()
+        self.unrouted -= 1
+        self.unrouted_bytes -= entry.message.cost
+        if was_full and not self.is_full():
+            self.queue.wake()
+
+    def block(self, letter: Message) -> None:
+        """Count a dead letter that its target queue cannot accept yet."""
+        self.blocked_dead_letters += 1
+        self.blocked_dead_letter_bytes += letter.cost
+
+    def unblock(self, letter: Message) -> None:
+        """Stop counting a dead letter as blocked."""
+        self.blocked_dead_letters -= 1
+        self.blocked_dead_letter_bytes -= letter.cost
+
+    def has_blocked(self, count: i64, size: i64) -> bool:
+        """Return whether at least `count` dead letters, or `size` bytes of them, are blocked."""
+        return self.blocked_dead_letters >= count or self.blocked_dead_letter_bytes >= size
+
+    def reset(self) -> None:
+        """Forget all pending dead letters, because the queue's next leader will route them."""
+        if self.loader is not None:
+            self.loader.let_go()
+        self.unrouted = 0
+        self.unrouted_bytes = 0
+        self.blocked_dead_letters = 0
+        self.blocked_dead_letter_bytes = 0

@@ -1,0 +1,112 @@
+"""Incremental removal of messages that have expired or exceed a length limit.
+
+expiry.py and limits.py decide which messages to drop. The work can outlast a turn: there may be
+too many messages, the head of the queue may be on disk, or the next deadline lies in the future.
+The `Pruner` budgets each turn and remembers where to resume.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues import limits
+from amqbroker.queues.discard import DISCARDED_MAX
+from amqbroker.queues.expiry import drop_expired, next_expiry
+from amqbroker.timers import Timer, TimerTarget
+
+if TYPE_CHECKING:
+    from amqbroker.queues.queue import Queue
+
+# Maximum number of messages that one queue expires or drops in a turn.
+DROPS_A_TURN: Final = 1024
+
+
+@final
+class Pruner(TimerTarget):
+    """The unfinished expiry and length-limit work of one queue."""
+
+    def __init__(self, queue: Queue) -> None:
+        self._queue = queue
+        self._timer: Timer | None = None
+        # The head message is on disk and must be read before pruning can continue.
+        self.wants_head = False
+        # More messages must be dropped than this turn's budget allowed.
+        self.is_overdue = False
+        # How far requeued messages have pushed the queue over its length limits. Deliveries stop
+        # until this excess has been dropped from the head.
+        self.surplus: i64 = 0
+        self.surplus_bytes: i64 = 0
+
+    def budget(self) -> i64:
+        """Return how many messages may be dropped now without outrunning dead-letter routing."""
+        queue = self._queue
+        if queue.rules.dead_letter_exchange is None:
+            return DROPS_A_TURN
+        return max(0, min(DROPS_A_TURN, DISCARDED_MAX - queue.turn.discarded))
+
+    def has_surplus(self) -> bool:
+        """Return whether messages must be dropped before the next delivery."""
+        return self.surplus > 0 or self.surplus_bytes > 0
+
+    def clear_surplus(self) -> None:
+        self.surplus = 0
+        self.surplus_bytes = 0
+
+    def drop_undelivered(self, drops_max: i64) -> i64:
+        """Apply expiry and length limits after consumers have taken all they can, and return the
+        number of drops. New messages are spared until now, so that a TTL or a limit of 0 still
+        lets them reach a waiting consumer."""
+        queue = self._queue
+        arrived: i64 = 0
+        for line in queue.lines():
+            offered = max(line.seen_index, min(line.next_index, line.uncommitted_from))
+            arrived += offered - line.seen_index
+            line.seen_index = offered
+        drops: i64 = 0
+        # Expire first, as if the messages had arrived one at a time: an expired message must not
+        # push a live one out of the queue.
+        rules = queue.rules
+        expires_first = queue.may_expire() and rules.max_length != 0 and rules.max_length_bytes != 0
+        if expires_first:
+            drops = drop_expired(queue, drops_max, True)
+        # Each new message may evict an old one regardless of the budget. Backpressure on the
+        # publishers bounds that work.
+        drops += limits.drop_head(queue, max(drops_max - drops, arrived), expires_first)
+        if queue.may_expire():
+            drops += drop_expired(queue, max(drops_max - drops, 0), True)
+        return drops
+
+    def set_timer(self) -> None:
+        """Arrange to wake the queue when its next message expires."""
+        expires_at = next_expiry(self._queue)
+        if expires_at == 0:
+            return
+        turn = self._queue.turn
+        # The extra millisecond absorbs rounding between the two clocks.
+        deadline = turn.now + (expires_at + 1 - turn.wall_ms()) / 1000
+        # An earlier timer can stay: it wakes the queue, which sets the next one.
+        if self._timer is None or self._timer.deadline > deadline:
+            self.cancel_timer()
+            self._timer = turn.timers.set(deadline, self, 0)
+
+    def cancel_timer(self) -> bool:
+        """Cancel the expiry timer, and return whether it was set."""
+        if self._timer is None:
+            return False
+        self._queue.turn.timers.cancel(self._timer)
+        self._timer = None
+        return True
+
+    def on_timer(self, kind: int, now: float) -> None:
+        self._timer = None
+        if not self._queue.deleted:
+            self._queue.wake()
+
+    def reset(self) -> None:
+        """Abandon all unfinished work, because another node now leads the queue."""
+        self.cancel_timer()
+        self.clear_surplus()
+        self.wants_head = False
+        self.is_overdue = False
