@@ -1,62 +1,70 @@
-# Everything that one does here. `make` alone lists it; needs Python 3.11 and, to compile, a C compiler.
-# ARGS goes to the tool: make test ARGS="tests/wire -k parser", make run ARGS="--bind 0.0.0.0:5672".
+# Development tasks; `make` lists them. Requires Python 3.11 or later, and a C compiler to compile.
+# ARGS is passed to the tool: make test ARGS="tests/wire -k parser", make run ARGS="--bind 0.0.0.0:5672".
+
+SUITES := clients management ansible puppet beside
 
 .DEFAULT_GOAL := help
-.PHONY: help run cluster demo test check compile wheels interop failures management ansible puppet beside fuzz crash bench clean
+.PHONY: help run cluster demo test check compile compiled sdist wheels interop failures fuzz crash bench clean $(SUITES)
 
-# Many a container sets it. Tests and benchmarks start many a Python, and each would compile its modules anew.
+# Container images often set this. Tests and benchmarks start many interpreters, which need cached bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
 PYTHON ?= $(shell for p in python3 python3.14 python3.13 python3.12 python3.11; do \
 	$$p -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$p && break; done)
-# What `make wheels` builds for: what is on the PATH, and pyenv's.
+# The interpreters that `make wheels` builds for. Missing and unsupported ones are skipped.
 PYTHONS ?= $(PYTHON) python3.11 python3.12 python3.13 python3.14 $(wildcard $(HOME)/.pyenv/versions/*/bin/python)
 ARGS ?=
+# The suites that `make interop` runs: one or more of SUITES.
+SUITE = clients
 
-# Development is done in .venv, where the package is installed in place; what users get is
-# installed in .venv-run, and the examples run in .venv-demo.
+# Virtual environments: an editable install for development, a regular install for `make run`,
+# and one for the examples.
 DEV := .venv
 RUN := .venv-run
 DEMO := .venv-demo
-# The RabbitMQ that the broker is compared with, and its Erlang.
+# The reference RabbitMQ installation for the side-by-side comparison.
 REFERENCE := .rabbitmq
 PIP := python -m pip --disable-pip-version-check -q -q
-# Pika 1.5 says so of what the examples use, which every pika up to now has.
+INSTALL := $(DEV)/bin/$(PIP) install -c constraints.txt
+# Pins the compiler in pip's isolated build environment. pip before 25.3 reads only the first variable.
+PINNED_BUILD := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
+# Pika 1.5 deprecates BlockingConnection, which the examples use because every pika version has it.
 QUIET := -W 'ignore:BlockingConnection is deprecated:DeprecationWarning'
 BENCHMARKS := $(patsubst benchmarks/%.py,%,$(wildcard benchmarks/[a-z]*.py))
 SOURCES := setup.py pyproject.toml $(shell find amqbroker -name '*.py')
 
-# Why the modules in a wheel are interpreted.
+# Prints the reason why a wheel was not compiled.
 READ_REASON := 'import sys, zipfile; \
 	print(zipfile.ZipFile(sys.argv[1]).read("amqbroker/interpreted.txt").decode().strip())'
 
-# An environment without pip was interrupted while it was made, or the system had no ensurepip.
+# Recreates an environment that has no pip: its creation was interrupted, or ensurepip was missing.
 environment = $(1)/bin/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv --clear $(1)
-# The work queue comes first: it is what most people need.
 EXAMPLES := work_queue publish_subscribe celery_task administration
 
 help:
-	@echo 'make run      install the broker (compiled, if there is a C compiler) and start it on 127.0.0.1:5672'
-	@echo 'make cluster  start ZooKeeper and three nodes that are one broker, on loopback'
-	@echo 'make demo     run the examples: a work queue, publish and subscribe, a Celery task, administration'
-	@echo 'make test     run the tests, several at once'
-	@echo 'make check    formatting, lint, types, and the rules of the house'
-	@echo 'make compile  compile the package in place; make clean goes back to interpreted'
-	@echo 'make wheels   build wheels in dist/ for every Python on this machine that the broker runs on'
-	@echo 'make interop  clients in seven languages against the broker; skips what is not installed'
-	@echo 'make failures break a cluster of real processes again and again, with real clients; as root'
-	@echo 'make beside   RabbitMQ and the broker side by side: where do clients see a difference?'
-	@echo "make management  rabbitmqadmin, Flower and a web browser against the broker, and its HTTP API beside RabbitMQ's"
-	@echo "make ansible  Ansible's modules for RabbitMQ against the broker"
-	@echo "make puppet   Puppet's module for RabbitMQ against the broker"
-	@echo 'make fuzz     damaged and random bytes against the broker'
-	@echo 'make crash    kill a loaded broker again and again; nothing that it confirmed may be lost'
-	@echo 'make bench    measure; one benchmark: make bench ARGS="end_to_end --workloads W1"'
-	@echo 'make clean    remove what the others made'
+	@echo 'make run       install the broker and start it on 127.0.0.1:5672 (compiled, given a C compiler)'
+	@echo 'make cluster   start ZooKeeper and a three-node cluster on loopback'
+	@echo 'make demo      run the examples: work queue, publish/subscribe, Celery task, administration'
+	@echo 'make test      run the tests in parallel'
+	@echo 'make check     check formatting, lint, types, architecture rules and documentation'
+	@echo 'make compile   compile the package in place (make clean reverts this)'
+	@echo 'make sdist     build the source distribution in dist/'
+	@echo 'make wheels    build the sdist, and a wheel for each supported Python on this machine'
+	@echo 'make interop   test with third-party software; select it with SUITE=...'
+	@echo '                 clients     client libraries in seven languages, if installed (default)'
+	@echo '                 management  rabbitmqadmin, Flower, the web UI and the HTTP API'
+	@echo "                 ansible     Ansible's RabbitMQ modules"
+	@echo "                 puppet      Puppet's RabbitMQ module"
+	@echo '                 beside      the same scenarios on RabbitMQ and amqbroker, compared'
+	@echo 'make failures  inject faults into a real cluster under client load (requires root)'
+	@echo 'make fuzz      send corrupt and random input to the broker'
+	@echo 'make crash     kill a loaded broker repeatedly and check that no confirmed message is lost'
+	@echo 'make bench     compile and run all benchmarks, or one: ARGS="end_to_end --workloads W1"'
+	@echo 'make clean     remove virtual environments and build output'
 
-# Nobody waits for the C compiler: the first broker is interpreted, and a compiled one is built meanwhile for
-# the next start. The build is a process group, which ends with the broker. The shell waits for the broker in
-# the background, so that it can pass SIGTERM on; Ctrl-C reaches the broker by itself.
+# The first run starts an interpreted broker at once and compiles in the background for the next run.
+# The build has its own process group, which is killed when the broker exits. The broker runs in the
+# background so that the shell can forward SIGTERM; Ctrl-C reaches it directly.
 run: | python
 	@if $(MAKE) -sq $(RUN)/.built; then $(MAKE) -s $(RUN)/.ready; else $(MAKE) -s $(RUN)/.started; fi
 	@$(RUN)/bin/amqbroker --version
@@ -85,47 +93,64 @@ check: $(DEV)/.ready
 	$(DEV)/bin/ruff check --output-format=concise .
 	$(DEV)/bin/mypy
 	$(DEV)/bin/mypy --platform darwin --cache-dir .mypy_cache/darwin
-	$(DEV)/bin/python -m pytest -q tests/test_architecture.py tests/test_docstrings.py tests/test_documents.py
+	$(DEV)/bin/python -m pytest -q tests/test_architecture.py tests/test_documents.py
 
 compile: $(DEV)/.ready
 	AMQBROKER_REQUIRE_COMPILED=1 $(DEV)/bin/python setup.py -q build_ext --inplace
 	cd / && $(CURDIR)/$(DEV)/bin/amqbroker --version
 
-# Wheels hold compiled modules, so each is for one version of Python. They need a C compiler.
-wheels: $(DEV)/.ready
-	rm -rf build/lib* dist
+# Compiles in place, unless the compiled modules are newer than all sources.
+compiled: $(DEV)/.ready
+	@module=$$($(DEV)/bin/python -c 'from amqbroker import errors; print(errors.__file__)'); \
+	case $$module in *.so) test -z "$$(find $(SOURCES) -newer "$$module")";; *) false;; esac || { \
+		echo 'Compiling in place, which takes a few minutes. `make clean` reverts this.'; \
+		$(MAKE) -s compile; } >&2
+
+# A stale egg-info directory would add its old file list to the archive.
+sdist: $(DEV)/.ready
+	rm -rf dist *.egg-info/SOURCES.txt
+	$(DEV)/bin/python -c 'from setuptools import build_meta; build_meta.build_sdist("dist", {"quiet": "1"})'
+
+# A compiled wheel is specific to one Python version. Building from the sdist proves that it is complete.
+wheels: sdist
 	@for each in $(PYTHONS); do \
 		version=$$($$each -c 'import sys; sys.exit(sys.version_info < (3, 11) or print("%d%d" % sys.version_info[:2]))' \
 			2>/dev/null) || continue; \
 		! ls dist/*-cp$$version-*.whl >/dev/null 2>&1 || continue; \
-		echo "for Python $$version, with $$each:"; \
-		AMQBROKER_REQUIRE_COMPILED=1 $(DEV)/bin/$(PIP) --python $$each wheel --no-deps -w dist . || exit 1; \
+		echo "Building a cp$$version wheel with $$each"; \
+		AMQBROKER_REQUIRE_COMPILED=1 $(PINNED_BUILD) $(DEV)/bin/$(PIP) --python $$each \
+			wheel --no-cache-dir --no-deps -w dist dist/*.tar.gz || exit 1; \
 	done
 	@ls dist
 
-interop: $(DEV)/.ready
-	$(DEV)/bin/$(PIP) install -r interop/requirements.txt
+interop: $(if $(filter-out $(SUITES),$(SUITE)),,$(SUITE))
+	@test -n '$(SUITE)' -a -z '$(filter-out $(SUITES),$(SUITE))' || { \
+		echo 'unknown SUITE "$(SUITE)"; choose from: $(SUITES)' >&2; exit 2; }
+
+# Each suite is also an unlisted target: `make ansible` is `make interop SUITE=ansible`.
+clients: $(DEV)/.ready
+	$(INSTALL) -r interop/requirements.txt
 	$(DEV)/bin/python -m interop $(ARGS)
 
-failures: $(DEV)/.ready
-	$(DEV)/bin/$(PIP) install -r interop/requirements.txt
-	$(DEV)/bin/python $(QUIET) -m interop.failures $(ARGS)
-
 beside: $(DEV)/.ready $(REFERENCE)/.ready
-	$(DEV)/bin/$(PIP) install -r interop/requirements.txt
+	$(INSTALL) -r interop/requirements.txt
 	$(DEV)/bin/python -m interop.beside $(ARGS)
 	$(DEV)/bin/python $(QUIET) -m interop.definitions
 
 management: $(DEV)/.ready
-	$(DEV)/bin/$(PIP) install -r interop/requirements.txt
+	$(INSTALL) -r interop/requirements.txt
 	$(DEV)/bin/python $(QUIET) -m interop.management $(ARGS)
 
 ansible: $(DEV)/.ready
-	$(DEV)/bin/$(PIP) install -r interop/rabbitmqctl/requirements.txt
+	$(INSTALL) -r interop/rabbitmqctl/requirements.txt
 	$(DEV)/bin/python -m interop.rabbitmqctl
 
 puppet: $(DEV)/.ready
 	$(DEV)/bin/python -m interop.rabbitmqctl.puppet $(ARGS)
+
+failures: $(DEV)/.ready
+	$(INSTALL) -r interop/requirements.txt
+	$(DEV)/bin/python $(QUIET) -m interop.failures $(ARGS)
 
 fuzz: $(DEV)/.ready
 	$(DEV)/bin/python -m fuzz $(ARGS)
@@ -133,25 +158,25 @@ fuzz: $(DEV)/.ready
 crash: $(DEV)/.ready
 	$(DEV)/bin/python -m tests.durability $(ARGS)
 
-bench: $(DEV)/.ready
+bench: compiled
 	@set -e -- $(ARGS); export PYTHONPATH=.; if [ $$# = 0 ]; then \
 		for each in benchmarks/[a-z]*.py; do echo "$$each"; $(DEV)/bin/python $$each; done; \
 	elif [ -f "benchmarks/$$1.py" ]; then \
 		name=$$1; shift; $(DEV)/bin/python "benchmarks/$$name.py" "$$@"; \
 	else \
-		echo "ARGS begins with the name of a benchmark, not with $$1:" $(BENCHMARKS) >&2; exit 2; \
+		echo "unknown benchmark $$1; ARGS must start with one of:" $(BENCHMARKS) >&2; exit 2; \
 	fi
 
 clean:
 	rm -rf build dist *.egg-info *__mypyc*.so $(DEV) $(RUN) $(DEMO) $(REFERENCE)
 	find amqbroker -name '*.so' -delete
 
-$(DEV)/.ready: pyproject.toml setup.py | python
+$(DEV)/.ready: pyproject.toml setup.py constraints.txt | python
 	$(call environment,$(DEV))
-	AMQBROKER_PURE=1 $(DEV)/bin/$(PIP) install --config-settings editable_mode=compat -e '.[dev,fast]'
+	AMQBROKER_PURE=1 $(INSTALL) --config-settings editable_mode=compat -e '.[dev,fast]'
 	touch $@
 
-# Else each of the processes that test would compile all tests, the first time.
+# Caches the tests' bytecode once. Otherwise every pytest worker would compile all tests on the first run.
 $(DEV)/.collected: $(DEV)/.ready
 	@for each in 'tests/[!s]*' 'tests/s*'; do \
 		$(DEV)/bin/python -m pytest --collect-only -q -p no:cacheprovider $$each >/dev/null 2>&1 & done; wait
@@ -166,20 +191,20 @@ $(REFERENCE)/.ready:
 	@if command -v micromamba >/dev/null; then \
 		micromamba create -y -q -p $(CURDIR)/$(REFERENCE) -c conda-forge rabbitmq-server=3.13.7 && touch $@; \
 	else \
-		echo "micromamba is not installed, so this is the system's RabbitMQ instead of 3.13.7"; \
+		echo "micromamba is not installed; using the system's RabbitMQ instead of 3.13.7"; \
 	fi
 
-# Without `python`, which is never up to date: `run` asks whether all is built.
+# No dependency on the phony target `python`: it would make the `make -q` checks in `run` always fail.
 $(RUN)/.started: $(SOURCES)
-	@echo "$$(date +%T) Installing the broker and its packages in $(RUN)"
+	@echo "$$(date +%T) Installing the broker and its dependencies in $(RUN)"
 	@$(call environment,$(RUN))
 	@$(RUN)/bin/$(PIP) install 'setuptools>=77'
 	@AMQBROKER_PURE=$${AMQBROKER_PURE:-first} PIP_NO_COMPILE=1 $(RUN)/bin/$(PIP) install --no-build-isolation '.[fast]'
 	@touch $@
 	@echo "$$(date +%T) Installed: $(CURDIR)/$(RUN)/bin/amqbroker"
 
-# build/lib would bring back modules that are gone. Without a C compiler the wheel is interpreted, and the next
-# `make run` tries again.
+# A stale build/lib would put deleted modules into the wheel. Without a C compiler the wheel is interpreted,
+# and the next `make run` tries again.
 $(RUN)/.built: $(SOURCES) | $(RUN)/.started
 	@echo "$$(date +%T) Compiling the broker for the next start, which takes one to three minutes"
 	@rm -rf build/lib* $(RUN)/wheel
@@ -197,5 +222,5 @@ $(RUN)/.ready: $(RUN)/.built
 
 .PHONY: python
 python:
-	@test -n '$(PYTHON)' || { echo 'Python 3.11 or newer is needed. On Debian and Ubuntu: apt install python3-dev python3-venv'; \
-		echo 'If it is somewhere else: make PYTHON=/path/to/python3'; exit 1; }
+	@test -n '$(PYTHON)' || { echo 'Python 3.11 or newer is required. On Debian and Ubuntu: apt install python3-dev python3-venv'; \
+		echo 'To select an interpreter: make PYTHON=/path/to/python3'; exit 1; }

@@ -1,7 +1,7 @@
-"""The conditions of every test: hypothesis profiles, and no compiled module older than its source.
+"""Suite-wide setup: Hypothesis profiles, the stale-build check and the summary of skipped tests.
 
-Profiles: `dev` (default) 50 examples; `ci` the same ones each time; `night` 10,000. Choose one with
-`HYPOTHESIS_PROFILE=night`.
+Select a profile with HYPOTHESIS_PROFILE: `dev` (the default) runs 50 random examples, `ci` the same
+50 each time, and `night` 10,000.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ PACKAGE = Path(amqbroker.__file__).parent
 
 
 def _compiled() -> list[tuple[Path, Path]]:
-    """Each compiled module of the package beside its source."""
+    """Return (compiled module, source file) pairs for the package."""
     pairs = []
     for source in sorted(PACKAGE.rglob("*.py")):
         for suffix in EXTENSION_SUFFIXES:
@@ -40,24 +40,24 @@ def _compiled() -> list[tuple[Path, Path]]:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Two processes for each core, as many tests wait. A broker on the network is for one alone."""
+    """Use two workers per core, since many tests wait. Workers cannot share an external broker."""
     return 0 if config.getoption("--broker-url", default=None) else 2 * (os.cpu_count() or 1)
 
 
 def pytest_report_header() -> str:
-    """Say which of the two builds is being tested."""
+    """Report whether the compiled or the interpreted build is under test."""
     return f"amqbroker: {'compiled' if _compiled() else 'interpreted'}, from {PACKAGE}"
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Ten thousand examples take as long as they take."""
+    """Disable timeouts in the `night` profile."""
     if PROFILE == "night":
         for item in items:
             item.add_marker(pytest.mark.timeout(0), append=False)
 
 
 def pytest_collection_finish() -> None:
-    """Spare collections of garbage the look at thousands of tests, each time."""
+    """Freeze the collected tests, so that the garbage collector does not keep traversing them."""
     gc.collect()
     gc.freeze()
 
@@ -71,9 +71,23 @@ def pytest_configure() -> None:
             )
 
 
+def pytest_unconfigure(config: pytest.Config) -> None:
+    """End the output with one line about the skipped tests."""
+    reporter = config.pluginmanager.get_plugin("terminalreporter")
+    if reporter is None or hasattr(config, "workerinput"):
+        return
+    reasons = [str(report.longrepr[2]).lower() for report in reporter.stats.get("skipped", [])]
+    if not reasons:
+        return
+    line = f"Skipped {len(reasons)}"
+    if zookeeper := sum("zookeeper" in reason for reason in reasons):
+        line += f", {zookeeper} for lack of ZooKeeper (apt install zookeeper default-jre-headless)"
+    reporter.write_line(f"{line}; `make test ARGS=-rs` lists the reasons.")
+
+
 @pytest.fixture(autouse=True)
-def _no_thread_is_left() -> Iterator[None]:
-    """A test's own thread that goes on would slow down all tests after it."""
+def _no_leaked_threads() -> Iterator[None]:
+    """Fail a test that leaks a thread, which would slow down all later tests."""
     before = set(threading.enumerate())
     yield
     for each in set(threading.enumerate()) - before:

@@ -148,8 +148,8 @@ def test_make_runs_one_with_its_options() -> None:
     folder = sys.prefix
 
     def bench(arguments: str) -> subprocess.CompletedProcess[str]:
-        # What is installed stays as it is.
-        make = ["make", "-s", "-o", f"{folder}/.ready", f"DEV={folder}", "bench"]
+        # Test the current build: -o stops make from installing or compiling.
+        make = ["make", "-s", "-o", "compiled", f"DEV={folder}", "bench"]
         return subprocess.run(
             [*make, f"ARGS={arguments}"],
             capture_output=True,
@@ -161,7 +161,7 @@ def test_make_runs_one_with_its_options() -> None:
     assert "step_us" in json.loads(bench("pipeline --reads 1 --rounds 1 --json").stdout)
     wrong = bench("--workloads W1")
     assert wrong.returncode == 2
-    assert "begins with the name of a benchmark, not with --workloads: " in wrong.stderr
+    assert "unknown benchmark --workloads; ARGS must start with one of: " in wrong.stderr
     assert "end_to_end" in wrong.stderr
 
 

@@ -1,0 +1,29 @@
+# The quick checks. `.ci/run` is the complete suite.
+name: Test
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14"]
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - name: Install ZooKeeper for the cluster tests
+        run: |
+          sudo apt-get update
+          sudo apt-get install -y --no-install-recommends zookeeper default-jre-headless
+      - run: make check test
