@@ -207,7 +207,7 @@ class Node:
         self._broker.now = now
         client = self._broker.clients.get(check.connection_id)
         if client is not None:
-            connection_methods.password_checked(client, check.stored, right)
+            connection_methods.password_checked(client, check, right)
 
     def journal_synced(self, position: int) -> None:
         """The batch of this position is durable, and all before it."""
@@ -629,7 +629,7 @@ class Node:
         `password_checked`."""
         checks: list[PasswordCheck] = []
         while len(checks) < count:
-            check = self._broker.logins.take()
+            check = self._broker.authenticators.pending.take()
             if check is None:
                 break
             # A client that is gone, or has waited too long, costs nothing.

@@ -14,12 +14,12 @@ from base64 import b64decode
 from typing import Final, final
 
 import anyio
-import anyio.to_thread
 
 from amqbroker.api.http import ApiError, not_authorised
-from amqbroker.auth.passwords import verify
+from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import ADMINISTRATOR, User
 from amqbroker.core.broker import Broker
+from amqbroker.server.authentication import authenticate
 
 MANAGEMENT: Final = "management"
 POLICYMAKER: Final = "policymaker"
@@ -42,6 +42,7 @@ class Logins:
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._limiter = anyio.CapacityLimiter(1)
+        self._checks_in_flight = 0
 
     async def user(self, header: str, host: str, *, is_page: bool) -> User:
         """Find the user that an Authorization header names. Raises 401, and 503 if too many ask."""
@@ -60,27 +61,24 @@ class Logins:
         if not users.may_come_from(user_name, host):
             churn.count_login("http", True)
             raise ApiError(401, "not_authorised", "User can only log in via localhost", **ask)
-        is_right = users.recall(user_name, password) or await self._verify(user_name, password)
-        churn.count_login("http", not is_right)
-        if not is_right:
-            logger.warning("HTTP API: login refused for user '%s' at %s", user_name, host)
-            raise refused
-        user = users.get(user_name)
+        user = await self._authenticate(Credentials(user_name, password))
+        churn.count_login("http", user is None)
         if user is None:
+            logger.warning("HTTP API: login refused for user '%s' at %s", user_name, host)
             raise refused
         if not any(tag in user.tags for tag in TAGS):
             raise not_authorised("Not management user")
         return user
 
-    async def _verify(self, name: str, password: bytes) -> bool:
-        if self._limiter.statistics().tasks_waiting >= CHECKS_MAX:
+    async def _authenticate(self, credentials: Credentials) -> User | None:
+        authenticators = self._broker.authenticators
+        if self._checks_in_flight > CHECKS_MAX and authenticators.cached_user(credentials) is None:
             raise ApiError(503, "busy", "too many logins at a time: try again")
-        users = self._broker.users
-        stored = users.password_hash(name)
-        is_right = await anyio.to_thread.run_sync(verify, stored, password, limiter=self._limiter)
-        if is_right and stored is not None:
-            users.remember(name, stored, password)
-        return is_right
+        self._checks_in_flight += 1
+        try:
+            return await authenticate(authenticators, credentials, self._limiter)
+        finally:
+            self._checks_in_flight -= 1
 
 
 def has(user: User, *tags: str) -> bool:

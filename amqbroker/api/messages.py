@@ -215,7 +215,7 @@ async def move(api: Api, request: Request) -> Answer:
             count=asked.number("count", 0),
             where=asked.table("where"),
             wait=asked.flag("wait", True),
-            user=request.user.name,
+            user=request.user.qualified_name(),
         )
     )
 

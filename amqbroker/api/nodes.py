@@ -485,7 +485,7 @@ async def aliveness(api: Api, request: Request) -> Answer:
     """Declare a queue, publish a message and take it."""
     await probe(api, LIVE)
     vhost = request.name("vhost")
-    user = request.user.name
+    user = request.user.qualified_name()
     await api.run("declare_queue", vhost=vhost, name=ALIVENESS, durable=False, user=user)
     body = {"exchange": "", "routing_key": ALIVENESS, "body_base64": "dGVzdF9tZXNzYWdl"}
     await api.run("publish", vhost=vhost, **body)

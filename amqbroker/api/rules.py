@@ -14,6 +14,7 @@ from amqbroker.api.columns import with_columns
 from amqbroker.api.http import Answer, Fields, Item, Request, bad_request, created, done, not_found
 from amqbroker.api.lists import listed
 from amqbroker.api.samples import lengths, stats, together, vhost_totals, with_totals
+from amqbroker.auth.users import INTERNAL
 from amqbroker.management.definitions.export import user_item
 from amqbroker.management.statistics import OF_CHANNELS
 
@@ -89,7 +90,8 @@ async def put_vhost(api: Api, request: Request) -> Answer:
     )
     if asked.has("tracing"):
         await api.run("trace_on" if asked.flag("tracing") else "trace_off", vhost=name)
-    if is_new:
+    # An external user's permissions come from the back end.
+    if is_new and request.user.source == INTERNAL:
         everything = dict.fromkeys(("configure", "write", "read"), EVERYTHING)
         await api.run("set_permissions", vhost=name, name=request.user.name, **everything)
     return _made(is_new)

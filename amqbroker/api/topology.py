@@ -100,7 +100,7 @@ async def declare_exchange(api: Api, request: Request) -> Answer:
         auto_delete=asked.flag("auto_delete"),
         internal=asked.flag("internal"),
         arguments=asked.table("arguments"),
-        user=request.user.name,
+        user=request.user.qualified_name(),
     )
     return created() if is_new else done()
 
@@ -115,7 +115,7 @@ async def delete_exchange(api: Api, request: Request) -> Answer:
         vhost=vhost,
         name=name,
         if_unused=request.flag("if-unused"),
-        user=request.user.name,
+        user=request.user.qualified_name(),
     )
     return done()
 
@@ -227,7 +227,7 @@ async def bind(api: Api, request: Request) -> Answer:
         destination_kind=ends["destination_type"],
         routing_key=key,
         arguments=arguments,
-        user=request.user.name,
+        user=request.user.qualified_name(),
     )
     names = (vhost, "e", request.name("source"), request.name("kind"), ends["destination"])
     path = "/".join(quote(name, safe="") for name in names)
@@ -259,7 +259,7 @@ async def unbind(api: Api, request: Request) -> Answer:
         destination_kind=found["destination_type"],
         routing_key=found["routing_key"],
         arguments=found["arguments"],
-        user=request.user.name,
+        user=request.user.qualified_name(),
     )
     return done()
 

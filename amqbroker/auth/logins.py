@@ -9,21 +9,39 @@ as one.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Awaitable, Callable
 from ipaddress import IPv6Address, ip_address
 from typing import Final, final
+
+from amqbroker.auth.users import INTERNAL, User
 
 SITE_BITS: Final = 64
 
 
 @final
 class PasswordCheck:
-    """A login that waits for a slow hash: verify `password` against `stored`, then call
-    `Node.password_checked`."""
+    """The slow step of a login, which the I/O layer runs.
 
-    def __init__(self, connection_id: int, stored: str | None, password: bytes) -> None:
+    The check passes if `password` matches the hash `stored`; None never matches. A back end that
+    consults an external service supplies `request` instead of a hash. The I/O layer awaits it on
+    the event loop and assigns the result to `user`; None refuses the login. The request must
+    enforce its own timeout, because only a few checks run at a time.
+    """
+
+    def __init__(
+        self,
+        connection_id: int,
+        stored: str | None,
+        password: bytes,
+        request: Callable[[], Awaitable[User | None]] | None = None,
+    ) -> None:
         self.connection_id = connection_id
         self.stored = stored
         self.password = password
+        self.request = request
+        self.user: User | None = None
+        # The name of the back end that created this check.
+        self.source = INTERNAL
 
 
 @final

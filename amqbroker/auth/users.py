@@ -32,6 +32,10 @@ ADMINISTRATOR: Final = "administrator"
 # May publish with another user's name in `user_id`.
 IMPERSONATOR: Final = "impersonator"
 NO_LIMIT: Final = -1
+# The `User.source` of users that the broker stores itself.
+INTERNAL: Final = "internal"
+# Separates the source from the name in a qualified name.
+SOURCE_SEPARATOR: Final = "\x00"
 
 
 @final
@@ -54,6 +58,8 @@ class User:
         if password_hash is not None:
             check_hash(password_hash)
         self.name = name
+        # The name of the back end that authenticates this user.
+        self.source = INTERNAL
         self.password_hash = password_hash
         self.tags = tags
         self.permissions = permissions
@@ -67,6 +73,16 @@ class User:
         self.connections_elsewhere = 0
         self.channels_elsewhere = 0
         self._digest = b""
+
+    def qualified_name(self) -> str:
+        """Return the name that identifies this user to commands and to other nodes.
+
+        An internal user's is the plain name. An external user's includes the source, so a node
+        without that back end finds no user rather than a namesake.
+        """
+        if self.source == INTERNAL:
+            return self.name
+        return self.source + SOURCE_SEPARATOR + self.name
 
     def set_password_hash(self, stored: str | None) -> None:
         """Another password, or none. ValueError if this is no hash."""

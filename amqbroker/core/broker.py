@@ -14,7 +14,7 @@ from librt.strings import BytesWriter
 from mypy_extensions import i64
 
 from amqbroker import log
-from amqbroker.auth.logins import Logins
+from amqbroker.auth.backends import Authenticators
 from amqbroker.auth.publish_limits import PublishLimit
 from amqbroker.auth.users import UserStore
 from amqbroker.config import Config
@@ -124,8 +124,7 @@ class Broker:
         # Connections that the broker does not read now, and that may be dead.
         self.unheard: list[int] = []
         self.reply_consumers: dict[str, ReplyConsumer] = {}
-        # Who waits for a password to be checked.
-        self.logins = Logins()
+        self.authenticators = Authenticators(users)
         # Why publishers are blocked; empty if they are not. It is what `alarms` says.
         self.alarm = ""
         self.alarms = Alarms()

@@ -4,8 +4,8 @@ Names, values and texts are those of `rabbitmqctl`. Every change acts on open co
 and is a record in the data folder. A user that the configuration names is an exception: a change
 holds until the next start, when the configuration has the last word; `note` says so.
 
-Passwords come as hashes, for making one is slow: `auth.passwords.hash_password` in a thread. So
-does a check: `auth.passwords.verify(password_hash(broker, name), password)`.
+Callers pass password hashes, because hashing is slow: they run `auth.passwords.hash_password` in a
+thread. Only internal users can be administered; auth/backends.py handles logins.
 
 Source: RabbitMQ's `rabbit_auth_backend_internal` and `rabbitmq_cli`.
 """
@@ -49,9 +49,17 @@ def note(broker: Broker, name: str) -> str:
     )
 
 
-def find_user(broker: Broker, name: str) -> User:
-    """The user of this name. Raises ManagementError."""
-    user = broker.users.get(name)
+def find_user(broker: Broker, qualified_name: str) -> User:
+    """Return the user that a command acts for, from any back end. Raises ManagementError."""
+    return _require(broker.authenticators.find_user(qualified_name), qualified_name)
+
+
+def _internal_user(broker: Broker, name: str) -> User:
+    """Return a user that the broker stores; others cannot be administered here."""
+    return _require(broker.users.get(name), name)
+
+
+def _require(user: User | None, name: str) -> User:
     if user is None:
         raise ManagementError(NO_SUCH_USER, f'User "{name}" does not exist')
     return user
@@ -75,7 +83,7 @@ def add_user(broker: Broker, name: str, password_hash: str | None, tags: Sequenc
 
 def delete_user(broker: Broker, name: str) -> int:
     """The end of a user, and of the user's connections."""
-    user = find_user(broker, name)
+    user = _internal_user(broker, name)
     broker.users.remove(name)
     for client in list(broker.clients.values()):
         if client.user is user:
@@ -89,7 +97,7 @@ def delete_user(broker: Broker, name: str) -> int:
 
 def change_password(broker: Broker, name: str, password_hash: str) -> int:
     """Another password. Open connections stay."""
-    user = find_user(broker, name)
+    user = _internal_user(broker, name)
     try:
         user.set_password_hash(password_hash)
     except ValueError as error:
@@ -100,7 +108,7 @@ def change_password(broker: Broker, name: str, password_hash: str) -> int:
 
 def clear_password(broker: Broker, name: str) -> int:
     """No password: the user cannot log in with one any more."""
-    user = find_user(broker, name)
+    user = _internal_user(broker, name)
     user.set_password_hash(None)
     broker.events.emit("user.password.cleared", {"name": name})
     return _changed(broker, user, "has no password any more")
@@ -113,7 +121,7 @@ def password_hash(broker: Broker, name: str) -> str | None:
 
 def set_user_tags(broker: Broker, name: str, tags: Sequence[str]) -> int:
     """Replace the tags of a user."""
-    user = find_user(broker, name)
+    user = _internal_user(broker, name)
     check_tags(tags)
     user.tags = tuple(tags)
     broker.events.emit("user.tags.set", {"name": name, "tags": list(tags)})
@@ -132,7 +140,7 @@ def set_permissions(
     broker: Broker, vhost: str, name: str, configure: str, write: str, read: str
 ) -> int:
     """Set the permissions of a user in a virtual host: three regular expressions on names."""
-    user = find_user(broker, name)
+    user = _internal_user(broker, name)
     place = find_vhost(broker, vhost)
     try:
         user.permissions[vhost] = Permissions(configure, write, read)
@@ -155,7 +163,7 @@ def set_permissions(
 def clear_permissions(broker: Broker, vhost: str, name: str) -> int:
     """The user may not enter the virtual host any more. Connections that are in it stay, and may do
     nothing."""
-    user = find_user(broker, name)
+    user = _internal_user(broker, name)
     find_vhost(broker, vhost).permissions_changed()
     user.permissions.pop(vhost, None)
     broker.events.emit("permission.deleted", {"user": name, "vhost": vhost})
@@ -174,7 +182,7 @@ def list_permissions(broker: Broker, vhost: str) -> list[dict[str, object]]:
 
 def list_user_permissions(broker: Broker, name: str) -> list[dict[str, object]]:
     """`vhost`, `configure`, `write` and `read` of all that a user may enter."""
-    permissions = find_user(broker, name).permissions
+    permissions = _internal_user(broker, name).permissions
     return [{"vhost": vhost, **_shown(permissions[vhost])} for vhost in sorted(permissions)]
 
 
@@ -194,7 +202,7 @@ def set_topic_permissions(
 ) -> int:
     """Set the permissions of a user for a topic exchange: two regular expressions on keys. The
     exchange need not exist."""
-    user = find_user(broker, name)
+    user = _internal_user(broker, name)
     place = find_vhost(broker, vhost)
     if exchange:
         check_name("an exchange", exchange)
@@ -223,7 +231,7 @@ def clear_topic_permissions(
     broker: Broker, vhost: str, name: str, exchange: str | None = None
 ) -> int:
     """No restriction on the keys of an exchange any more, or of all exchanges of a virtual host."""
-    user = find_user(broker, name)
+    user = _internal_user(broker, name)
     find_vhost(broker, vhost).permissions_changed()
     exchanges = user.topic_permissions.get(vhost, {})
     if exchange is not None:
@@ -250,7 +258,7 @@ def list_topic_permissions(broker: Broker, vhost: str) -> list[dict[str, object]
 
 def list_user_topic_permissions(broker: Broker, name: str) -> list[dict[str, object]]:
     """`vhost`, `exchange`, `write` and `read`, all of a user."""
-    permissions = find_user(broker, name).topic_permissions
+    permissions = _internal_user(broker, name).topic_permissions
     return [
         {"vhost": vhost, "exchange": exchange, **_shown_topic(allowed)}
         for vhost in sorted(permissions)
@@ -267,7 +275,7 @@ def _shown_topic(allowed: TopicPermission) -> dict[str, object]:
 
 def set_user_limits(broker: Broker, name: str, limits: Mapping[str, object]) -> int:
     """Set any of the LIMITS; below zero is no limit, others stay."""
-    user = find_user(broker, name)
+    user = _internal_user(broker, name)
     checked = checked_limits("user-limits", limits, LIMITS)
     check_nodes(broker, shown_limits(checked))
     user.max_connections = checked.get(MAX_CONNECTIONS, user.max_connections)
@@ -281,14 +289,14 @@ def set_user_limits(broker: Broker, name: str, limits: Mapping[str, object]) -> 
 
 def clear_user_limits(broker: Broker, name: str, limit: str = ALL) -> int:
     """One limit, or `all`."""
-    user = find_user(broker, name)
+    user = _internal_user(broker, name)
     cleared = LIMITS if limit == ALL else (limit,)
     return set_user_limits(broker, user.name, dict.fromkeys(cleared, NO_LIMIT))
 
 
 def list_user_limits(broker: Broker, name: str | None = None) -> list[dict[str, object]]:
     """`user` and `limits`, of one user or of all who have any."""
-    users = _by_name(broker) if name is None else [find_user(broker, name)]
+    users = _by_name(broker) if name is None else [_internal_user(broker, name)]
     shown: list[dict[str, object]] = [
         {"user": user.name, "limits": limits_of(user)} for user in users
     ]

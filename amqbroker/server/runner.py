@@ -24,12 +24,12 @@ import anyio.to_thread
 from anyio.abc import TaskGroup
 
 from amqbroker.auth.logins import PasswordCheck
-from amqbroker.auth.passwords import verify
 from amqbroker.core.broker import Broker
 from amqbroker.core.work import TurnOver
 from amqbroker.errors import CONTROLLER_CHANGED, DiskError, DiskFullError, GivenUpError
 from amqbroker.node import Node, PeerInfo
 from amqbroker.queues.memory import ReadRequest
+from amqbroker.server.authentication import run_check
 from amqbroker.server.connection import READ_BYTES, YIELD_S
 from amqbroker.server.file_limit import FileLimit
 from amqbroker.server.tasks import start
@@ -411,9 +411,7 @@ class Runner:
         self._run_turn()
 
     async def _check_password(self, check: PasswordCheck) -> None:
-        right = await anyio.to_thread.run_sync(
-            verify, check.stored, check.password, limiter=self._passwords
-        )
+        right = await run_check(check, self._passwords)
         self._password_checks -= 1
         self.node.password_checked(check, right, self.now)
         self.end_turn()

@@ -12,7 +12,7 @@ from pamqp.base import Frame
 from amqbroker import log
 from amqbroker.auth.logins import PasswordCheck
 from amqbroker.auth.sasl import EXTERNAL, Credentials, read_response
-from amqbroker.auth.users import NO_LIMIT
+from amqbroker.auth.users import INTERNAL, NO_LIMIT, User
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import AmqpError, not_allowed
 from amqbroker.sessions import events
@@ -66,16 +66,17 @@ def _start_ok(client: Client, frame: Frame) -> None:
         _log_in_by_certificate(client)
         return
     credentials = read_response(mechanism, client.introduction.response, decode_table)
-    users = client.broker.users
-    user = credentials.user
-    # Who may not come from there is told so after the same work as anybody else, and never learns
-    # whether the password was right.
-    if users.may_come_from(user, client.host) and users.recall(user, credentials.password):
-        _login_accepted(client, credentials)
-    else:
-        client.credentials = credentials
-        check = PasswordCheck(client.id, users.password_hash(user), credentials.password)
-        client.broker.logins.add(client.host, user, check)
+    authenticators = client.broker.authenticators
+    # A loopback-only user who connects remotely always pays for the full check, so that timing does
+    # not reveal whether the password was correct.
+    if client.broker.users.may_come_from(credentials.user, client.host):
+        user = authenticators.cached_user(credentials)
+        if user is not None:
+            _login_accepted(client, user)
+            return
+    client.credentials = credentials
+    check = authenticators.create_check(credentials, client.id)
+    authenticators.pending.add(client.host, credentials.user, check)
 
 
 def _log_in_by_certificate(client: Client) -> None:
@@ -85,23 +86,24 @@ def _log_in_by_certificate(client: Client) -> None:
     assert client.tls.has_certificate
     credentials = Credentials(client.tls.user, b"")
     users = client.broker.users
+    user = users.get(credentials.user)
     if not credentials.user:
         _login_refused(client, credentials, "the client's certificate has no name of a user")
     elif not users.may_come_from(credentials.user, client.host):
         _login_refused(client, credentials, _loopback_only(credentials.user))
-    elif users.get(credentials.user) is None:
+    elif user is None:
         _login_refused(client, credentials, f"user '{credentials.user}' does not exist")
     else:
         client.credential_until = client.broker.now + client.tls.valid_s
-        _login_accepted(client, credentials)
+        _login_accepted(client, user)
 
 
 def _loopback_only(user: str) -> str:
     return f"user '{user}' can only connect from this host (loopback)"
 
 
-def password_checked(client: Client, stored: str | None, right: bool) -> None:
-    """Take the answer to a PasswordCheck: go on with the handshake, or refuse the login."""
+def password_checked(client: Client, check: PasswordCheck, passed: bool) -> None:
+    """Continue the handshake or refuse the login, depending on the result of the check."""
     credentials = client.credentials
     client.credentials = None
     if credentials is None or client.is_closing():
@@ -109,19 +111,25 @@ def password_checked(client: Client, stored: str | None, right: bool) -> None:
     users = client.broker.users
     if not users.may_come_from(credentials.user, client.host):
         _login_refused(client, credentials, _loopback_only(credentials.user))
-    elif right and stored is not None:
-        users.remember(credentials.user, stored, credentials.password)
-        _login_accepted(client, credentials)
+    elif passed:
+        _complete_login(client, credentials, check)
     else:
         _login_refused(client, credentials, f"user '{credentials.user}' - invalid credentials")
     client.held.run()
 
 
-def _login_accepted(client: Client, credentials: Credentials) -> None:
-    user = client.broker.users.get(credentials.user)
-    if user is None:
+def _complete_login(client: Client, credentials: Credentials, check: PasswordCheck) -> None:
+    user = client.broker.authenticators.complete(credentials, check)
+    if user is not None:
+        _login_accepted(client, user)
+    elif check.source == INTERNAL:
         _login_refused(client, credentials, f"user '{credentials.user}' was deleted")
-        return
+    else:
+        why = f"the user from back end '{check.source}' was deleted or has an internal user's name"
+        _login_refused(client, credentials, why)
+
+
+def _login_accepted(client: Client, user: User) -> None:
     client.user = user
     events.login(client, user.name)
     client.send(0, client.handshake.authenticated())

@@ -23,12 +23,14 @@ WINDOW_BYTES: Final = 1024 * 1024
 def open_proxy(
     broker: Broker, node: str, client_id: int, name: str, host: str, user_name: str, vhost: str
 ) -> Client | None:
-    """Open the proxy of a client that is connected to `node`. None if its user or virtual host has
-    gone meanwhile."""
+    """Open the proxy of a client that is connected to `node`. `user_name` is a qualified name.
+
+    Return None if the user or the virtual host is unknown on this node.
+    """
     place = broker.vhosts.get(vhost)
     if place is None:
         return None
-    user: User | None = broker.users.get(user_name)
+    user: User | None = broker.authenticators.find_user(user_name)
     if user is None:
         return None
     proxy = Client(broker, client_id, name, host, broker.now)

@@ -124,7 +124,12 @@ class RemoteSession:
         # What the client has not taken yet of what came for it.
         self.owed: i64 = 0
         others.open_session(
-            node, client.id, client.name, client.host, client.user.name, client.vhost_name
+            node,
+            client.id,
+            client.name,
+            client.host,
+            client.user.qualified_name(),
+            client.vhost_name,
         )
 
     def remote_channel(self, channel: Channel) -> RemoteChannel:

@@ -20,7 +20,7 @@ from pika.exceptions import ProbableAuthenticationError
 from amqbroker.auth.passwords import verify
 from amqbroker.cli.client import ControlClient
 from amqbroker.errors import DiskError
-from amqbroker.server import runner
+from amqbroker.server import authentication, runner
 from amqbroker.sessions.handlers import HANDLERS
 from amqbroker.testing import Broker
 from amqbroker.wire import methods
@@ -141,7 +141,7 @@ def test_a_password_check_holds_up_nobody_else(
         return verify(stored, password)
 
     other = peers.connect().open_channel()
-    monkeypatch.setattr(runner, "verify", slow_verify)
+    monkeypatch.setattr(authentication, "verify", slow_verify)
     logging_in = [peers.raw() for _ in range(5)]
     try:
         for number, peer in enumerate(logging_in):

@@ -1,0 +1,149 @@
+"""Authentication back ends, which turn credentials into a `User`.
+
+Verifying a password is slow (a hash or a network request) and the core must not wait, so a login
+has four steps. AMQP, the HTTP API and `authenticate_user` all follow them:
+
+1. `cached_user` returns the user at once if these credentials were verified before.
+2. Otherwise `create_check` describes the slow work as a `PasswordCheck`.
+3. The I/O layer runs the check (server/authentication.py).
+4. If the check passed, `complete` returns the user.
+
+Each login goes to exactly one back end. There is no fallback after a refusal, because it would send
+a mistyped internal password to an external service.
+
+Another node may have to act for a user: it opens a proxy, or executes a command for the HTTP API.
+It receives `User.qualified_name()`, which identifies the back end as well as the user, and resolves
+it with `find_user`. An external user therefore never gets the rights of an internal namesake.
+"""
+
+from __future__ import annotations
+
+from typing import final
+
+from mypy_extensions import mypyc_attr
+
+from amqbroker.auth.logins import Logins, PasswordCheck
+from amqbroker.auth.sasl import Credentials
+from amqbroker.auth.users import INTERNAL, SOURCE_SEPARATOR, User, UserStore
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Authenticator:
+    """The interface of an authentication back end.
+
+    The core calls these methods, so they must not block or do I/O. Slow work belongs in the
+    `PasswordCheck`.
+    """
+
+    def handles(self, credentials: Credentials) -> bool:
+        """Return whether this back end is responsible for the login."""
+        raise NotImplementedError
+
+    def cached_user(self, credentials: Credentials) -> User | None:
+        """Return the user if the credentials are known to be valid without a check."""
+        raise NotImplementedError
+
+    def create_check(self, credentials: Credentials, connection_id: int) -> PasswordCheck:
+        """Return the check that verifies the credentials, even if the user is unknown."""
+        raise NotImplementedError
+
+    def complete(self, credentials: Credentials, check: PasswordCheck) -> User | None:
+        """Return the user whose check passed, or None if the user was deleted in the meantime."""
+        raise NotImplementedError
+
+    def find_user(self, name: str) -> User | None:
+        """Return a user who has already logged in, possibly on another node."""
+        raise NotImplementedError
+
+
+@final
+class InternalAuthenticator(Authenticator):
+    """The back end for users that the broker stores itself."""
+
+    def __init__(self, users: UserStore) -> None:
+        self._users = users
+
+    def handles(self, credentials: Credentials) -> bool:
+        return self._users.get(credentials.user) is not None
+
+    def cached_user(self, credentials: Credentials) -> User | None:
+        if self._users.recall(credentials.user, credentials.password):
+            return self._users.get(credentials.user)
+        return None
+
+    def create_check(self, credentials: Credentials, connection_id: int) -> PasswordCheck:
+        stored = self._users.password_hash(credentials.user)
+        return PasswordCheck(connection_id, stored, credentials.password)
+
+    def complete(self, credentials: Credentials, check: PasswordCheck) -> User | None:
+        if check.stored is None:
+            return None
+        self._users.remember(credentials.user, check.stored, credentials.password)
+        return self._users.get(credentials.user)
+
+    def find_user(self, name: str) -> User | None:
+        return self._users.get(name)
+
+
+@final
+class Authenticators:
+    """The back ends of a node. Routes each step of a login to the responsible `Authenticator`."""
+
+    def __init__(self, users: UserStore) -> None:
+        self._internal = InternalAuthenticator(users)
+        # Keyed by source name, in order of precedence.
+        self._backends: dict[str, Authenticator] = {INTERNAL: self._internal}
+        # Password checks of AMQP clients that the I/O layer has not started yet.
+        self.pending = Logins()
+
+    def add(self, source: str, backend: Authenticator) -> None:
+        """Register a back end after the existing ones. All nodes must use the same `source`."""
+        assert source not in self._backends, f"duplicate back end {source!r}"
+        assert SOURCE_SEPARATOR not in source, f"invalid back end name {source!r}"
+        self._backends[source] = backend
+
+    def cached_user(self, credentials: Credentials) -> User | None:
+        """Return the user if the credentials are known to be valid without a check."""
+        source = self._source_of(credentials)
+        return self._admit(source, self._backends[source].cached_user(credentials))
+
+    def create_check(self, credentials: Credentials, connection_id: int = 0) -> PasswordCheck:
+        """Return the check that verifies the credentials. Only AMQP logins have a connection id."""
+        source = self._source_of(credentials)
+        check = self._backends[source].create_check(credentials, connection_id)
+        check.source = source
+        return check
+
+    def complete(self, credentials: Credentials, check: PasswordCheck) -> User | None:
+        """Return the user whose check passed, or None if the login must still be refused."""
+        # Do not route again: a user may have been added or deleted while the check ran.
+        return self._admit(check.source, self._backends[check.source].complete(credentials, check))
+
+    def find_user(self, qualified_name: str) -> User | None:
+        """Return the user with this `User.qualified_name()`, if its back end knows the user."""
+        user = self._internal.find_user(qualified_name)
+        source, separator, name = qualified_name.partition(SOURCE_SEPARATOR)
+        if user is not None or not separator or source == INTERNAL:
+            return user
+        backend = self._backends.get(source)
+        return None if backend is None else self._admit(source, backend.find_user(name))
+
+    def _source_of(self, credentials: Credentials) -> str:
+        for source, backend in self._backends.items():
+            if backend.handles(credentials):
+                return source
+        # The internal back end refuses an unknown user at the cost of one hash.
+        return INTERNAL
+
+    def _admit(self, source: str, user: User | None) -> User | None:
+        """Record the source of an external user, or reject one that has an internal user's name.
+
+        The `user_id` property and the ownership of connections compare plain names, so a namesake
+        could impersonate the internal user.
+        """
+        if user is None or source == INTERNAL:
+            return user
+        if self._internal.find_user(user.name) is not None:
+            return None
+        user.source = source
+        return user

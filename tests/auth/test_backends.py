@@ -1,0 +1,86 @@
+"""Routing of logins to back ends, and the lookup of external users on other nodes."""
+
+import pytest
+
+from amqbroker.auth.backends import Authenticators
+from amqbroker.auth.passwords import rabbit_hash
+from amqbroker.auth.sasl import Credentials
+from amqbroker.auth.users import INTERNAL, User, UserStore
+from amqbroker.management import users
+from amqbroker.management.errors import ManagementError
+from amqbroker.sessions.proxies import open_proxy
+from tests.auth.directory import Directory
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_sessions import broker, channel
+from tests.core.house import core
+from tests.semantics.peer import Peer
+
+
+@pytest.fixture
+def store():
+    return UserStore([User("ann", rabbit_hash(b"secret", b"salt"), (), {})], [])
+
+
+@pytest.fixture
+def authenticators(store):
+    authenticators = Authenticators(store)
+    authenticators.add("directory", Directory("ann", "bob", cached=True))
+    return authenticators
+
+
+@pytest.mark.parametrize(
+    ("name", "source"), [("ann", INTERNAL), ("bob", "directory"), ("unknown", INTERNAL)]
+)
+def test_each_login_goes_to_one_back_end(authenticators, name, source):
+    assert authenticators.create_check(Credentials(name, b"x")).source == source
+
+
+def test_an_external_user_cannot_take_an_internal_name(authenticators):
+    assert authenticators.cached_user(Credentials("ann", b"ann")) is None
+    assert authenticators.cached_user(Credentials("bob", b"token:ann")) is None
+
+
+def test_a_namesake_created_during_the_check_is_not_logged_in(authenticators, store):
+    credentials = Credentials("bob", b"bob")
+    check = authenticators.create_check(credentials)
+    check.user = authenticators.cached_user(credentials)
+    store.put(User("bob", None, (), {}))
+    assert authenticators.complete(credentials, check) is None
+
+
+def test_a_qualified_name_never_resolves_to_a_namesake(authenticators, store):
+    bob = authenticators.cached_user(Credentials("bob", b"bob"))
+    assert authenticators.find_user(bob.qualified_name()) is bob
+    assert authenticators.find_user("bob") is None
+    namesake = User("bob", None, (), {})
+    store.put(namesake)
+    assert namesake.qualified_name() == "bob"
+    assert authenticators.find_user("bob") is namesake
+    assert authenticators.find_user(bob.qualified_name()) is None
+    assert Authenticators(store).find_user(bob.qualified_name()) is None
+
+
+def test_an_external_user_cannot_be_administered(house):
+    core(house.node).authenticators.add("directory", Directory("bob", cached=True))
+    bob = core(house.node).authenticators.cached_user(Credentials("bob", b"bob"))
+    assert users.find_user(core(house.node), bob.qualified_name()) is bob
+    with pytest.raises(ManagementError, match="does not exist"):
+        users.clear_password(core(house.node), bob.qualified_name())
+
+
+def test_an_external_user_reaches_a_queue_on_another_node():
+    cluster = MemoryCluster()
+    for node in "bc":
+        broker(cluster, node).authenticators.add("directory", Directory("bob", cached=True))
+    owner = channel(cluster, "b")
+    owner.declare_queue("ext")
+    owner.fill("ext", b"hello")
+    peer = Peer(cluster.nodes["c"].transport())
+    peer.handshake("bob", "bob")
+    assert peer.open_channel().must_get("ext").body == b"hello"
+    (proxy,) = (each for each in broker(cluster, "b").clients.values() if each.proxy_for)
+    assert proxy.user.source == "directory"
+    # Node "a" does not have the back end.
+    assert (
+        open_proxy(broker(cluster, "a"), "c", 1, "", "", proxy.user.qualified_name(), "/") is None
+    )
