@@ -93,6 +93,7 @@ class Values:
         pattern: str = "",
         accepts_list: bool = False,
         reason: str = "",
+        low_reason: str = "",
     ) -> None:
         self.kind = kind
         # Completes the error message "x-max-length is ...".
@@ -105,9 +106,10 @@ class Values:
         self.pattern = pattern
         # Whether a list of strings is valid too.
         self.accepts_list = accepts_list
-        # RabbitMQ's reason for rejecting an argument that is out of range or not among the choices.
-        # VALUE is replaced by the value.
+        # RabbitMQ's reasons for rejecting an argument that is too large or not among the choices,
+        # and one that is too small but not negative. VALUE is replaced by the value.
         self.reason = reason
+        self.low_reason = low_reason
 
 
 _OUT_OF_RANGE: Final = "{value_out_of_range,VALUE}"
@@ -117,8 +119,16 @@ def _integer(
     minimum: int, maximum: int | None = None, unit: str = "", reason: str = _OUT_OF_RANGE
 ) -> Values:
     noun = "a whole number of milliseconds" if unit == "milliseconds" else "a whole number"
-    description = f"{noun} from {minimum}" + ("" if maximum is None else f" to {maximum}")
-    return Values(INTEGER, description, minimum=minimum, maximum=maximum, unit=unit, reason=reason)
+    is_range = maximum is not None and reason == _OUT_OF_RANGE
+    return Values(
+        INTEGER,
+        f"{noun} from {minimum}" + ("" if maximum is None else f" to {maximum}"),
+        minimum=minimum,
+        maximum=maximum,
+        unit=unit,
+        reason=reason,
+        low_reason=_OUT_OF_RANGE if is_range else "{value_zero,0}",
+    )
 
 
 def _time(minimum: int) -> Values:
@@ -132,7 +142,8 @@ def _one_of(*choices: str, reason: str = "") -> Values:
 def _either(*choices: object, reason: str = "") -> Values:
     """Like `_one_of`, but described as "a, b or c"."""
     names = [str(choice) for choice in choices]
-    return Values(CHOICE, f"{', '.join(names[:-1])} or {names[-1]}", choices=choices, reason=reason)
+    description = f"{', '.join(names[:-1])} or {names[-1]}"
+    return Values(CHOICE, description, choices=choices, reason=reason)
 
 
 _STRING: Final = Values(STRING, "a text")
@@ -470,8 +481,8 @@ _TABLE: Final = [
         "Consumer timeout",
         CONSUMERS,
         _time(1),
-        "Requeue a message that its consumer has not settled within this many milliseconds. The "
-        "default is the setting `limits.consumer_timeout_ms`.",
+        "Cancel a consumer and requeue its messages if it leaves one unsettled for this many "
+        "milliseconds. The default is the setting `limits.consumer_timeout_ms`.",
         argument_types=QUEUE_TYPES,
         policy_noun="consumer timeout",
         merge=SMALLER,

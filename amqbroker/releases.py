@@ -1,7 +1,7 @@
-"""The releases of the broker, and the first one that knows an argument, a limit or a command.
+"""Release numbers, and the first release that supports each option, limit and command.
 
-Nodes of several releases may be in one cluster (core/older_nodes.py), and data folders outlive the
-release that wrote them (queues/settings.py). Both must know which arguments a release ignores.
+A cluster can mix releases (core/older_nodes.py), and a data directory outlives the release that
+wrote it (queues/settings.py). Both cases need to know which features an older release ignores.
 """
 
 from __future__ import annotations
@@ -9,23 +9,20 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from amqbroker.queue_options import ARGUMENTS, OPTIONS
+
 PUBLISH_LIMITS: Final = ("max-publish-rate", "max-publish-byte-rate")
-# Arguments of queues without their `x-`, settings of policies, limits, and commands. All others are
-# as old as the broker.
+# The first release by feature name; queue arguments appear without their `x-` prefix. Features that
+# are not listed exist in every release.
 SINCE: Final[dict[str, int]] = {
+    **{name: option.since for name, option in OPTIONS.items() if option.since},
     **dict.fromkeys(PUBLISH_LIMITS, 3),
-    **dict.fromkeys(("delayed-retry-type", "delayed-retry-min", "delayed-retry-max"), 3),
-    "delayed-retry-multiplier": 3,
-    **dict.fromkeys(("message-deduplication", "deduplication-header"), 3),
-    **dict.fromkeys(("cache-ttl", "cache-size"), 3),
-    **dict.fromkeys(("group-header", "group-limit"), 3),
-    "relaxed-checks-on-redeclaration": 3,
     **dict.fromkeys(("change_queue", "pause_queue", "resume_queue"), 3),
 }
 
 
 def release_of(version: str) -> int:
-    """The number of a version's release: 3 for 0.3.1, and 102 for 1.2.0; 0 if it is not known."""
+    """Return a version's release number: 3 for 0.3.1, 102 for 1.2.0, and 0 if it is malformed."""
     numbers = version.split(".")
     if len(numbers) < 2 or not (numbers[0].isdecimal() and numbers[1].isdecimal()):
         return 0
@@ -33,12 +30,13 @@ def release_of(version: str) -> int:
 
 
 def release_for(names: Iterable[str]) -> int:
-    """The first release that knows all of these; 0 if all do."""
+    """Return the first release that supports all these features; 0 if every release does."""
     return max([SINCE.get(name.removeprefix("x-"), 0) for name in names], default=0)
 
 
 def release_for_argument(name: str, value: object) -> int:
-    """The first release that knows this argument of a queue with this value; 0 if all do."""
-    if name == "x-deduplication-header" and isinstance(value, list):
-        return 4
-    return release_for([name])
+    """Return the first release that supports this queue argument with this value."""
+    release = release_for([name])
+    if isinstance(value, list) and name in ARGUMENTS:
+        return max(release, ARGUMENTS[name].list_since)
+    return release

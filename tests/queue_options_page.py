@@ -13,13 +13,13 @@ from amqbroker.queue_options import Option
 PAGE = Path(__file__).parents[1] / "docs" / "QUEUE_OPTIONS.md"
 
 INTRODUCTION = """\
-<!-- Generated from amqbroker/queue_options.py by `python -m tests.queue_options_page`. Do not edit. -->
+<!-- Do not edit: `python -m tests.queue_options_page` generates it from queue_options.py. -->
 
 # Queue arguments and policy keys
 
-An application sets **arguments** when it declares a queue. An administrator sets **policies** and **operator policies**, which
-match queues by name and can change at any time. Most options exist in both forms: `x-max-length` is the argument and `max-length`
-the policy key.
+An application sets **arguments** when it declares a queue. An administrator sets **policies** and
+**operator policies**, which match queues by name and can change at any time. Most options exist in
+both forms: `x-max-length` is the argument and `max-length` the policy key.
 
 ```python
 channel.queue_declare("orders", durable=True, arguments={"x-max-length": 10_000})
@@ -29,23 +29,27 @@ channel.queue_declare("orders", durable=True, arguments={"x-max-length": 10_000}
 amqbroker ctl set_policy limits '^orders$' '{"max-length": 5000}'
 ```
 
-A declaration with an invalid value, or with an argument that belongs to another queue type, fails with 406. Unknown arguments are
-stored and ignored; unknown policy keys are rejected. `amqbroker ctl change_queue` changes the arguments of an existing queue.
+A declaration with an invalid value, or with an argument that belongs to another queue type, fails
+with 406. Unknown arguments are stored and ignored; unknown policy keys are rejected. `amqbroker ctl
+change_queue` changes the arguments of an existing queue.
 
-In the tables, **origin** says whether RabbitMQ has the option or whether it is an extension of amqbroker. Options apply to both
-classic and quorum queues unless a queue type is named in parentheses. A policy does not match a queue at all if one of its keys is
-limited to another queue type. The upper limit of ten years on times applies only to arguments.
+In the tables, **origin** says whether RabbitMQ has the option or whether it is an extension of
+amqbroker. Options apply to both classic and quorum queues unless a queue type is named in
+parentheses. A policy does not match a queue at all if one of its keys is limited to another queue
+type. The upper limit of ten years on times applies only to arguments.
 
 ## How the three sources combine
 
-1. At most one policy and one operator policy apply to a queue: in each set, the matching one with the highest priority, or the
-   first by name if priorities are equal.
-2. The two are merged. If both set a key, the column **policy vs. operator policy** says which value applies. A dash means that
-   operator policies do not accept the key.
-3. The result is merged with the arguments. If both set an option, the column **argument vs. policy** says which value applies.
+1. At most one policy and one operator policy apply to a queue: in each set, the matching one with
+   the highest priority, or the first by name if priorities are equal.
+2. The two are merged. If both set a key, the column **policy vs. operator policy** says which value
+   applies. A dash means that operator policies do not accept the key.
+3. The result is merged with the arguments. If both set an option, the column **argument vs.
+   policy** says which value applies.
 
-Where the smaller value applies, -1 (unlimited) counts as the largest. For example, a queue with `x-max-length` 10000, a policy
-with `max-length` 5000 and an operator policy with `max-length` 8000 holds 5000 messages.
+Where the smaller value applies, -1 (unlimited) counts as the largest. For example, a queue with
+`x-max-length` 10000, a policy with `max-length` 5000 and an operator policy with `max-length` 8000
+holds 5000 messages.
 """
 HEADER = (
     "| argument | policy key | values | description | argument vs. policy "
@@ -54,7 +58,8 @@ HEADER = (
 NOTES = {
     table.REPLICATION: "These options have an effect only in a [cluster](CLUSTER.md).",
     table.IGNORED: "These options are validated and stored so that RabbitMQ's applications and "
-    "definitions work unchanged. Streams are not\nimplemented, so no queue accepts their arguments.",
+    "definitions work unchanged. Streams are not\nimplemented, "
+    "so no queue accepts their arguments.",
 }
 WINNERS = {
     table.SMALLER: "smaller",

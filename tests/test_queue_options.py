@@ -1,6 +1,10 @@
 """The table of queue options is consistent, and the reference page matches it."""
 
+import pytest
+
 from amqbroker import queue_options as table
+from amqbroker.queues.backoff import read_backoff
+from amqbroker.queues.policies import effective_value
 from tests.queue_options_page import PAGE, render
 
 
@@ -20,3 +24,22 @@ def test_every_option_is_complete():
             assert option.values.unit in option.help_text, name
         if option.argument_types and option.validate_argument and option.values.choices:
             assert option.values.reason, f"{name}: an invalid choice needs an error reason"
+
+
+@pytest.mark.parametrize(("declared", "from_policy"), [(2, 3), (3, 2)])
+def test_backoff_follows_the_merge_rules_of_the_table(declared, from_policy):
+    def retries(kind, number):
+        return {
+            "delayed-retry-type": kind,
+            "delayed-retry-min": number,
+            "delayed-retry-max": 100 * number,
+            "delayed-retry-multiplier": number,
+        }
+
+    arguments = {f"x-{name}": value for name, value in retries("failed", declared).items()}
+    definition = retries("returned", from_policy)
+    backoff = read_backoff(arguments, definition)
+    kind = "failed" if backoff.delays_failed else "returned"
+    assert [kind, backoff.min_ms, backoff.longest_ms, backoff.multiplier] == [
+        effective_value(name, arguments, definition, table.CLASSIC) for name in definition
+    ]

@@ -17,9 +17,9 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.terms import field_type
+from amqbroker.queue_options import ARGUMENTS
 from amqbroker.queues.arguments import (
-    KNOWN_ARGUMENTS,
-    LIKENESS,
+    MISSPELLING_SIMILARITY,
     QUORUM,
     check_queue_arguments,
     queue_type,
@@ -46,10 +46,10 @@ class Misspelt:
         """Lines for the log, once for each queue."""
         lines: list[str] = []
         for key in arguments:
-            if not key.startswith("x-") or key in KNOWN_ARGUMENTS:
+            if not key.startswith("x-") or key in ARGUMENTS:
                 continue
             if key not in self._hints and len(self._hints) < MISSPELT_MAX:
-                self._hints[key] = did_you_mean(key, KNOWN_ARGUMENTS, LIKENESS)
+                self._hints[key] = did_you_mean(key, ARGUMENTS, MISSPELLING_SIMILARITY)
             hint = self._hints.get(key, "")
             line = f"{resource}: the argument '{key}' is unknown and has no effect{hint}"
             if hint and line not in self._told and len(self._told) < MISSPELT_MAX:

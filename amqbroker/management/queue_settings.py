@@ -1,9 +1,8 @@
-"""Administrators change queues that are in use: their arguments and type, or they pause them."""
+"""Change the arguments or type of an existing queue, and pause or resume it."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
 
 from amqbroker import log
 from amqbroker.auth.users import User
@@ -18,22 +17,20 @@ from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError, 
 from amqbroker.management.session import administrator
 from amqbroker.management.users import find_user
 from amqbroker.management.values import problem_of
-from amqbroker.queues.arguments import KNOWN_ARGUMENTS, same_value
+from amqbroker.queue_options import ARGUMENTS
+from amqbroker.queues.arguments import same_value
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.settings import Settings
 from amqbroker.spelling import did_you_mean
 
-PRIORITIES: Final = "x-max-priority"
-
 
 def pause_queue(broker: Broker, vhost: str, name: str, is_paused: bool) -> int:
-    """Let the consumers of a queue get nothing until it is resumed, or resume it; the journal
-    position to wait for."""
+    """Pause or resume delivery from a queue. Return the journal position to wait for."""
     queue = find_queue(broker, vhost, name)
     before = decided_settings(broker, queue)
     if is_paused != before.is_paused:
         state = "paused: its consumers get nothing until resume_queue" if is_paused else "resumed"
-        _report(broker, queue, f"is {state}")
+        _log_change(broker, queue, f"is {state}")
     settings = Settings(before.arguments, before.declared, is_paused, before.history)
     return int(change_settings(broker, queue, settings))
 
@@ -41,42 +38,46 @@ def pause_queue(broker: Broker, vhost: str, name: str, is_paused: bool) -> int:
 def change_queue(
     broker: Broker, vhost: str, name: str, changes: Mapping[str, object], user_name: str = ""
 ) -> int:
-    """Give a queue other arguments; None removes one. The journal position to wait for. With a user
-    they are checked as if that user declared the queue."""
+    """Change a queue's arguments, and return the journal position to wait for.
+
+    A value of None removes an argument. With `user_name`, permissions are checked as if that user
+    declared the queue.
+    """
     queue = find_queue(broker, vhost, name)
     before = decided_settings(broker, queue)
-    arguments = _changed(queue_resource(name, vhost), before.arguments, changes)
+    arguments = _apply_changes(queue_resource(name, vhost), before.arguments, changes)
     user = find_user(broker, user_name) if user_name else administrator(vhost)
-    _check(broker, user, queue, arguments)
+    _validate(broker, user, queue, arguments)
     if same_value(arguments, before.arguments):
         return int(change_settings(broker, queue, before))
-    _report(broker, queue, f"has other arguments: {arguments}, before {before.arguments}")
+    _log_change(broker, queue, f"has other arguments: {arguments}, before {before.arguments}")
     return int(change_settings(broker, queue, before.with_arguments(arguments)))
 
 
-def _changed(resource: str, before: Table, changes: Mapping[str, object]) -> Table:
-    """The arguments after these changes. Raises ManagementError for those that cannot change."""
+def _apply_changes(resource: str, before: Table, changes: Mapping[str, object]) -> Table:
+    """Return the changed arguments. Raise ManagementError for an unknown or immutable one."""
     arguments: Table = dict(before)
     for key, value in changes.items():
-        if key not in KNOWN_ARGUMENTS:
-            what = f"unknown argument '{key}'{did_you_mean(key, KNOWN_ARGUMENTS)}"
-            raise ManagementError(BAD_ARGUMENT, what)
+        if key not in ARGUMENTS:
+            text = f"unknown argument '{key}'{did_you_mean(key, ARGUMENTS)}"
+            raise ManagementError(BAD_ARGUMENT, text)
         problem = problem_of(value, key)
         if problem is not None:
             raise ManagementError(BAD_ARGUMENT, f"{problem[0]}: {problem[1]}")
         arguments.pop(key, None)
         if value is not None:
             arguments[key] = value
-    if arguments.get(PRIORITIES) != before.get(PRIORITIES):
-        what = (
-            f"{PRIORITIES} of {resource} cannot change: declare another queue, bind it, and move "
-            "the messages there"
-        )
-        raise ManagementError(REFUSED, what)
+    for key, option in ARGUMENTS.items():
+        if not option.changeable and arguments.get(key) != before.get(key):
+            text = (
+                f"{key} of {resource} cannot change: declare another queue, bind it, and move "
+                "the messages there"
+            )
+            raise ManagementError(REFUSED, text)
     return arguments
 
 
-def _check(broker: Broker, user: User, queue: Queue, arguments: Table) -> None:
+def _validate(broker: Broker, user: User, queue: Queue, arguments: Table) -> None:
     assert queue.vhost is not None, queue.name
     vhost = broker.vhosts[queue.vhost.name]
     is_exclusive = queue.owner != 0
@@ -95,7 +96,7 @@ def _check(broker: Broker, user: User, queue: Queue, arguments: Table) -> None:
         raise declined(error) from None
 
 
-def _report(broker: Broker, queue: Queue, what: str) -> None:
+def _log_change(broker: Broker, queue: Queue, text: str) -> None:
     assert queue.vhost is not None, queue.name
     resource = queue_resource(queue.name, queue.vhost.name)
-    broker.log(log.INFO, f"{resource} {what}", queue=queue.name, vhost=queue.vhost.name)
+    broker.log(log.INFO, f"{resource} {text}", queue=queue.name, vhost=queue.vhost.name)

@@ -13,18 +13,8 @@ from typing import final
 from mypy_extensions import i64
 
 from amqbroker.exchanges.base import Table
-from amqbroker.queues.arguments import (
-    ALL_RETURNS,
-    FAILED_RETURNS,
-    NO_RETRY,
-    OTHER_RETURNS,
-    RETRY_MAX,
-    RETRY_MIN,
-    RETRY_MULTIPLIER,
-    RETRY_TYPE,
-    RETRY_TYPES,
-    TIME_MS_MAX,
-)
+from amqbroker.queue_options import ARGUMENTS, TIME_MS_MAX
+from amqbroker.queues.arguments import NO_RETRY, RETRY_MAX, RETRY_MIN, RETRY_TYPE
 
 
 @final
@@ -34,8 +24,8 @@ class Backoff:
     __slots__ = ("delays_failed", "delays_returned", "longest_ms", "min_ms", "multiplier")
 
     def __init__(self, kind: str, min_ms: i64, max_ms: i64, multiplier: i64) -> None:
-        self.delays_failed = kind in (ALL_RETURNS, FAILED_RETURNS)
-        self.delays_returned = kind in (ALL_RETURNS, OTHER_RETURNS)
+        self.delays_failed = kind in ("all", "failed")
+        self.delays_returned = kind in ("all", "returned")
         self.min_ms: i64 = min(min_ms, TIME_MS_MAX)
         self.multiplier: i64 = multiplier
         # Without a maximum linear waits do not grow, as in RabbitMQ.
@@ -67,10 +57,11 @@ def read_backoff(arguments: Table, definition: Table) -> Backoff | None:
     none. The policy's type goes first. The smaller minimum and the smaller maximum hold."""
     kind = definition.get(RETRY_TYPE.removeprefix("x-"), arguments.get(RETRY_TYPE))
     shortest = min(_numbers(arguments, definition, RETRY_MIN), default=0)
-    if not isinstance(kind, str) or kind not in RETRY_TYPES or kind == NO_RETRY or shortest == 0:
+    kinds = ARGUMENTS[RETRY_TYPE].values.choices
+    if not isinstance(kind, str) or kind not in kinds or kind == NO_RETRY or shortest == 0:
         return None
     longest = min(_numbers(arguments, definition, RETRY_MAX), default=0)
-    multipliers = _numbers(arguments, definition, RETRY_MULTIPLIER)
+    multipliers = _numbers(arguments, definition, "x-delayed-retry-multiplier")
     return Backoff(kind, shortest, longest, multipliers[0] if multipliers else 0)
 
 

@@ -1,13 +1,12 @@
-"""Policies: rules for queues and exchanges by name, which can be changed while the broker runs.
+"""Policies: settings that match queues and exchanges by name and can change at run time.
 
-A virtual host has two sets, of users and of operators. At most one policy of each set holds for a
-queue or an exchange: among those whose pattern is found in the name, that apply to its kind and
-have no setting that its type of queue does not know, the one with the highest priority, and of
-equal ones the one whose name sorts first (RabbitMQ leaves that open). What the two define is
-merged. Both may limit a number, and the smaller one holds. Of what both say of copies on other
-nodes, the safer value holds.
+A virtual host has two sets: policies and operator policies. At most one of each set applies to a
+queue or exchange. A policy is a candidate if its pattern occurs in the name, its `apply-to` fits,
+and the queue's type supports all its keys. The candidate with the highest priority wins; ties go to
+the name that sorts first (RabbitMQ leaves ties unspecified). The two winners are merged with each
+other and with the queue's arguments by the rules in queue_options.py.
 
-Patterns are searched for when a policy or a queue changes, never for a message.
+Patterns are matched when a policy or a queue changes, never per message.
 
 Source: RabbitMQ's `rabbit_policy`, `rabbit_policies`, and `unsupported_policies` of the queue
 types.
@@ -21,7 +20,19 @@ from mypy_extensions import i64
 
 from amqbroker.exchanges.base import Table
 from amqbroker.patterns import Pattern, PatternError
-from amqbroker.queues.arguments import CLASSIC, QUORUM
+from amqbroker.queue_options import (
+    LARGER,
+    OPERATOR,
+    OPERATOR_POLICY_KEYS,
+    OPTIONS,
+    POLICY,
+    POLICY_IF_QUORUM,
+    POLICY_KEYS,
+    QUEUE_TYPES,
+    QUORUM,
+    SAFER,
+    SMALLER,
+)
 
 ALL: Final = "all"
 QUEUES: Final = "queues"
@@ -31,61 +42,17 @@ QUORUM_QUEUES: Final = "quorum_queues"
 STREAMS: Final = "streams"
 APPLY_TO: Final = (QUEUES, CLASSIC_QUEUES, QUORUM_QUEUES, STREAMS, EXCHANGES, ALL)
 
+# Policy keys and values that other modules act on.
 ALTERNATE_EXCHANGE: Final = "alternate-exchange"
-# A queue may be declared again with any arguments.
 RELAXED_CHECKS: Final = "relaxed-checks-on-redeclaration"
-
-_STREAM_SETTINGS: Final = ("initial-cluster-size", "max-age", "stream-max-segment-size-bytes")
-# Of RabbitMQ 3's mirrored queues.
-MIRRORING: Final = (
-    "ha-mode",
-    "ha-params",
-    "ha-promote-on-failure",
-    "ha-promote-on-shutdown",
-    "ha-sync-batch-size",
-    "ha-sync-mode",
-)
-# How many nodes must have all messages of a mirrored queue, or publishes are refused; and whether
-# confirms wait for the mirrors.
 MIN_IN_SYNC: Final = "min-in-sync"
 REPLICATION: Final = "replication"
 ASYNC: Final = "async"
-SYNC: Final = "sync"
-REPLICATIONS: Final = (ASYNC, SYNC)
-# A policy with one of these does not hold for queues of that type. Classic queues know
-# `delivery-limit` and `dead-letter-strategy` here, unlike RabbitMQ's.
-UNKNOWN_TO_CLASSIC: Final = (
-    *_STREAM_SETTINGS,
-    "max-in-memory-bytes",
-    "max-in-memory-length",
-    "target-group-size",
-)
-UNKNOWN_TO_QUORUM: Final = (
-    *_STREAM_SETTINGS,
-    *MIRRORING,
-    "queue-master-locator",
-    "queue-mode",
-)
-# Numbers of which the smaller one holds, wherever they are given.
-SMALLER_WINS: Final = (
-    "consumer-timeout",
-    "delayed-retry-max",
-    "delivery-limit",
-    "expires",
-    "group-limit",
-    "max-in-memory-bytes",
-    "max-in-memory-length",
-    "max-length",
-    "max-length-bytes",
-    "message-ttl",
-)
-# Numbers of which the larger one holds.
-LARGER_WINS: Final = ("delayed-retry-min", MIN_IN_SYNC)
 
 
 @final
 class Policy:
-    """One policy. ValueError if the pattern is not a regular expression."""
+    """A policy or operator policy. Raises ValueError if the pattern is not a regular expression."""
 
     def __init__(
         self, name: str, pattern: str, apply_to: str, priority: int, definition: Table
@@ -98,48 +65,48 @@ class Policy:
         try:
             self._pattern = Pattern(pattern)
         except PatternError as error:
-            # In Erlang's form.
+            # Formatted as an Erlang tuple, like RabbitMQ's error.
             raise ValueError(f'{{"{error.reason}",{error.position}}}') from None
         self._for_exchanges = apply_to in (ALL, EXCHANGES)
-        # The types of queue that it can hold for.
-        self._for_types: list[str] = []
-        if apply_to in (ALL, QUEUES, CLASSIC_QUEUES) and not _has_any(
-            definition, UNKNOWN_TO_CLASSIC
-        ):
-            self._for_types.append(CLASSIC)
-        if apply_to in (ALL, QUEUES, QUORUM_QUEUES) and not _has_any(definition, UNKNOWN_TO_QUORUM):
-            self._for_types.append(QUORUM)
+        self._for_types = [
+            kind
+            for kind in QUEUE_TYPES
+            if apply_to in (ALL, QUEUES, f"{kind}_queues") and _supports(kind, definition)
+        ]
 
     def matches_queue(self, name: str, queue_type: str) -> bool:
-        """Whether this policy can hold for a queue of this name and type."""
+        """Return whether this policy is a candidate for a queue with this name and type."""
         return queue_type in self._for_types and self._pattern.is_in(name)
 
     def matches_exchange(self, name: str) -> bool:
-        """Whether this policy can hold for an exchange of this name."""
+        """Return whether this policy is a candidate for an exchange with this name."""
         return self._for_exchanges and self._pattern.is_in(name)
 
     def precedes(self, other: Policy) -> bool:
-        """Whether this policy holds if both match."""
+        """Return whether this policy takes precedence when both match."""
         if self.priority != other.priority:
             return self.priority > other.priority
         return self.name < other.name
 
 
-def _has_any(definition: Table, settings: tuple[str, ...]) -> bool:
-    return any(setting in definition for setting in settings)
+def _supports(queue_type: str, definition: Table) -> bool:
+    """Return whether the queue type supports every known key of the definition."""
+    return all(
+        queue_type in POLICY_KEYS[key].policy_types for key in definition if key in POLICY_KEYS
+    )
 
 
 @final
 class Policies:
-    """The policies of users, or those of operators, of one virtual host."""
+    """The policies, or the operator policies, of one virtual host."""
 
     def __init__(self) -> None:
         self.by_name: dict[str, Policy] = {}
-        # The one that holds first.
+        # In order of precedence, highest first.
         self._ranked: list[Policy] = []
 
     def put(self, policy: Policy) -> Policy | None:
-        """Add a policy; the one of its name that it replaces."""
+        """Add a policy, and return the policy of the same name that it replaces, if any."""
         replaced = self.remove(policy.name)
         self.by_name[policy.name] = policy
         place: i64 = 0
@@ -149,38 +116,37 @@ class Policies:
         return replaced
 
     def remove(self, name: str) -> Policy | None:
-        """Remove the policy of this name, and return it; None if there is none."""
+        """Remove and return the named policy, or return None if it does not exist."""
         removed = self.by_name.pop(name, None)
         if removed is not None:
             self._ranked = [policy for policy in self._ranked if policy is not removed]
         return removed
 
     def ranked(self) -> list[Policy]:
-        """All of them, the one that holds first at the front."""
+        """Return all policies in order of precedence, highest first."""
         return self._ranked.copy()
 
     def for_queue(self, name: str, queue_type: str) -> Policy | None:
-        """The policy that holds for this queue."""
+        """Return the policy that applies to this queue, if any."""
         for policy in self._ranked:
             if policy.matches_queue(name, queue_type):
                 return policy
         return None
 
     def for_exchange(self, name: str) -> Policy | None:
-        """The policy that holds for this exchange."""
+        """Return the policy that applies to this exchange, if any."""
         for policy in self._ranked:
             if policy.matches_exchange(name):
                 return policy
         return None
 
     def sets_alternates(self) -> bool:
-        """Whether any of them names an alternate exchange."""
+        """Return whether any policy sets an alternate exchange."""
         return any(ALTERNATE_EXCHANGE in policy.definition for policy in self._ranked)
 
 
 def effective_definition(policy: Policy | None, operator_policy: Policy | None) -> Table:
-    """The definition that two policies make together. Smaller limits and safer copies win, for all
-    else the operator's policy does."""
+    """Merge the definitions of a policy and an operator policy. Do not modify the result."""
     if operator_policy is None:
         return {} if policy is None else policy.definition
     if policy is None:
@@ -188,14 +154,38 @@ def effective_definition(policy: Policy | None, operator_policy: Policy | None) 
     merged: Table = dict(policy.definition)
     for key, value in operator_policy.definition.items():
         given = merged.get(key)
-        if key in SMALLER_WINS and isinstance(given, int) and isinstance(value, int):
-            # A negative one is no limit.
-            merged[key] = min(given, value) if min(given, value) >= 0 else max(given, value)
-        elif key in LARGER_WINS and isinstance(given, int) and isinstance(value, int):
+        option = OPERATOR_POLICY_KEYS.get(key)
+        rule = OPERATOR if option is None else option.operator_merge
+        if rule == SMALLER and isinstance(given, int) and isinstance(value, int):
+            merged[key] = _stricter_limit(given, value)
+        elif rule == LARGER and isinstance(given, int) and isinstance(value, int):
             merged[key] = max(given, value)
-        elif key == REPLICATION and given == SYNC:
-            # An operator may ask for more safety, not for less.
-            continue
-        else:
+        elif rule != SAFER or given != OPTIONS[key].values.choices[-1]:
             merged[key] = value
     return merged
+
+
+def effective_value(name: str, arguments: Table, definition: Table, queue_type: str) -> object:
+    """Merge a queue's argument with its effective policy. Return None if neither sets the option.
+
+    `name` has no `x-` prefix.
+    """
+    option = OPTIONS[name]
+    declared = arguments.get(f"x-{name}")
+    # An imported policy can contain keys that policies do not support.
+    from_policy = definition.get(name) if option.policy_noun else None
+    if option.merge == SMALLER:
+        limits = [
+            value
+            for value in (declared, from_policy)
+            if isinstance(value, int) and not isinstance(value, bool)
+        ]
+        return _stricter_limit(limits[0], limits[-1]) if limits else None
+    if option.merge == POLICY or (option.merge == POLICY_IF_QUORUM and queue_type == QUORUM):
+        return declared if from_policy is None else from_policy
+    return from_policy if declared is None else declared
+
+
+def _stricter_limit(first: int, second: int) -> int:
+    """Return the smaller of two limits, where a negative one means unlimited."""
+    return max(first, second) if first < 0 or second < 0 else min(first, second)

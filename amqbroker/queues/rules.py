@@ -1,10 +1,8 @@
-"""The rules of one queue, from its arguments and from the policies that match it.
+"""The effective options of a queue, merged from its arguments and policies.
 
-The rooms that act on a queue read `queue.rules` and nothing else, so that none of them knows where
-a value came from. A queue whose policy changes gets a new `Rules`.
-
-Where an argument and a policy both limit a number, the smaller one holds; of anything else that
-both give, the argument's. The overflow of a quorum queue is the exception: there the policy wins.
+Code that acts on a queue reads `queue.rules` and does not need to know the source of a value. A
+queue gets a new `Rules` object when its arguments or policies change. queue_options.py declares
+which source takes precedence for each option.
 
 Source: RabbitMQ's `rabbit_amqqueue:declare_args`, `rabbit_policy`, `rabbit_queue_type_util`.
 """
@@ -16,22 +14,19 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.exchanges.base import Table
+from amqbroker.queue_options import DEFAULT_CACHE_SIZE, DEFAULT_CACHE_TTL_MS, DEFAULT_RETRY_LIMIT
 from amqbroker.queues.arguments import GROUP_LIMIT, QUORUM, queue_type
 from amqbroker.queues.backoff import read_backoff
-from amqbroker.queues.policies import Policy, effective_definition
+from amqbroker.queues.policies import Policy, effective_definition, effective_value
 
 NO_LIMIT: Final = -1
-# Where messages wait between attempts and can go to a dead-letter exchange, the attempts end.
-ATTEMPTS_MAX: Final = 20
 
 DROP_HEAD: Final = 0
 REJECT_PUBLISH: Final = 1
 REJECT_PUBLISH_DLX: Final = 2
 
-# The argument that names the header of deduplication, and that header without it.
+# Both the argument that names the deduplication header, and that header's default name.
 DEDUPLICATION_HEADER: Final = "x-deduplication-header"
-CACHE_TTL_MS: Final = 300_000
-CACHE_SIZE: Final = 1_000_000
 
 _OVERFLOWS: Final = {
     "drop-head": DROP_HEAD,
@@ -42,17 +37,16 @@ _OVERFLOWS: Final = {
 
 @final
 class Rules:
-    """The rules of one queue. Numbers are NO_LIMIT where there is none; times are milliseconds.
+    """The effective options of one queue. Times are in milliseconds; an unset limit is NO_LIMIT.
 
-    `deduplication_header` lists the headers with the id of a message. The queue drops a message
-    whose id it accepted less than `cache_ttl_ms` ago. It remembers `cache_size` ids at most.
+    `deduplication_header` lists the headers that form a message's id, or is None if deduplication
+    is off. `group_header` is empty without message groups, and `backoff` is None without delayed
+    retries.
 
-    `dead_letter_exchange` is None for a queue that has none; the empty name is the default
-    exchange. `dead_letter_key` is None where dead letters keep their own routing keys.
-    `at_most_once` says that they are dropped where a queue refuses them. `counts_deliveries` says
-    that consumers are told how often a message came back. `policy` and `operator_policy` are those
-    that hold, for whoever lists them. `backoff` is None where returned messages do not wait.
-    `group_header` is empty for a queue without message groups.
+    `dead_letter_exchange` is None if there is none; an empty name is the default exchange.
+    `dead_letter_key` is None if dead letters keep their routing keys. With `at_most_once`, dead
+    letters that their target refuses are dropped. With `counts_deliveries`, consumers are told how
+    often a message was requeued. `policy` and `operator_policy` are the policies that apply.
     """
 
     __slots__ = (
@@ -81,57 +75,50 @@ class Rules:
     def __init__(
         self, arguments: Table, policy: Policy | None = None, operator_policy: Policy | None = None
     ) -> None:
-        """The rules of these arguments, which were checked when the queue was declared, under these
-        policies."""
+        """Merge the arguments, which were validated at declaration, with the policies."""
         self.policy = policy
         self.operator_policy = operator_policy
         definition = effective_definition(policy, operator_policy)
-        self.expires_ms: i64 = _smaller(arguments, definition, "expires")
-        self.message_ttl_ms: i64 = _smaller(arguments, definition, "message-ttl")
-        self.max_length: i64 = _smaller(arguments, definition, "max-length")
-        self.max_length_bytes: i64 = _smaller(arguments, definition, "max-length-bytes")
-        # No policy can change the shape of a queue.
-        self.max_priority: i64 = _number(arguments.get("x-max-priority"))
-        self.delivery_limit: i64 = _smaller(arguments, definition, "delivery-limit")
-        self.consumer_timeout_ms: i64 = _smaller(arguments, definition, "consumer-timeout")
         is_quorum = queue_type(arguments) == QUORUM
-        policy_wins = is_quorum and "overflow" in definition
-        overflow = _text({} if policy_wins else arguments, definition, "overflow")
-        self.overflow: i64 = DROP_HEAD if overflow is None else _OVERFLOWS.get(overflow, DROP_HEAD)
+        options = _Options(arguments, definition)
+        self.expires_ms: i64 = options.number("expires")
+        self.message_ttl_ms: i64 = options.number("message-ttl")
+        self.max_length: i64 = options.number("max-length")
+        self.max_length_bytes: i64 = options.number("max-length-bytes")
+        self.max_priority: i64 = options.number("max-priority")
+        self.delivery_limit: i64 = options.number("delivery-limit")
+        self.consumer_timeout_ms: i64 = options.number("consumer-timeout")
+        self.overflow: i64 = _OVERFLOWS.get(options.string("overflow") or "", DROP_HEAD)
         if self.overflow == REJECT_PUBLISH_DLX and is_quorum:
-            # Accepted of quorum queues, which do not know it, as RabbitMQ does.
+            # As in RabbitMQ, quorum queues accept this value but do not implement it.
             self.overflow = DROP_HEAD
-        header = arguments.get("x-group-header")
-        self.group_header = header if isinstance(header, str) else ""
-        # Without the argument the limit is 1, which a policy must not raise either.
-        is_raised = GROUP_LIMIT in arguments
+        self.group_header = options.string("group-header") or ""
+        # Without the argument the limit is 1, and a policy must not raise it.
         self.group_limit: i64 = (
-            max(_smaller(arguments, definition, "group-limit"), 1) if is_raised else 1
+            max(options.number("group-limit"), 1) if GROUP_LIMIT in arguments else 1
         )
         if self.group_header and self.overflow == DROP_HEAD:
-            # Whatever a policy says: a gap would break the order of a group.
+            # Overrides policies too: a dropped message would leave a gap in its group.
             self.overflow = REJECT_PUBLISH
-        self.dead_letter_exchange = _text(arguments, definition, "dead-letter-exchange")
-        self.dead_letter_key = _text(arguments, definition, "dead-letter-routing-key")
-        strategy = _text(arguments, definition, "dead-letter-strategy")
-        self.at_most_once = strategy == "at-most-once"
+        self.dead_letter_exchange = options.string("dead-letter-exchange")
+        self.dead_letter_key = options.string("dead-letter-routing-key")
+        self.at_most_once = options.string("dead-letter-strategy") == "at-most-once"
         self.backoff = read_backoff(arguments, definition)
         has_limit = "x-delivery-limit" in arguments or "delivery-limit" in definition
         if self.backoff is not None and self.dead_letter_exchange is not None and not has_limit:
-            self.delivery_limit = ATTEMPTS_MAX
+            self.delivery_limit = DEFAULT_RETRY_LIMIT
         self.counts_deliveries = (
             is_quorum or self.delivery_limit != NO_LIMIT or self.backoff is not None
         )
-        wanted = arguments.get("x-message-deduplication", definition.get("message-deduplication"))
         header = arguments.get(DEDUPLICATION_HEADER, DEDUPLICATION_HEADER)
         names = [str(name) for name in header] if isinstance(header, list) else [str(header)]
-        self.deduplication_header = names if wanted is True else None
-        self.cache_ttl_ms: i64 = _or(_smaller(arguments, definition, "cache-ttl"), CACHE_TTL_MS)
-        self.cache_size: i64 = _or(_smaller(arguments, definition, "cache-size"), CACHE_SIZE)
+        self.deduplication_header = names if options.get("message-deduplication") is True else None
+        self.cache_ttl_ms: i64 = options.number("cache-ttl", DEFAULT_CACHE_TTL_MS)
+        self.cache_size: i64 = options.number("cache-size", DEFAULT_CACHE_SIZE)
 
     def limit_messages(self) -> bool:
-        """Whether the queue must look at each message: it may expire or be too much, it is in a
-        group, or it may have come before."""
+        """Return whether each published message needs a check: for a TTL, a length limit, its
+        group, or deduplication."""
         return (
             self.deduplication_header is not None
             or self.group_header != ""
@@ -141,26 +128,22 @@ class Rules:
         )
 
 
-def _or(value: int, default: int) -> int:
-    return default if value == NO_LIMIT else value
+@final
+class _Options:
+    """Typed access to the merged arguments and policy of a queue, by option name."""
 
+    def __init__(self, arguments: Table, definition: Table) -> None:
+        self._arguments = arguments
+        self._definition = definition
+        self._queue_type = queue_type(arguments)
 
-def _number(value: object) -> int:
-    return value if isinstance(value, int) and not isinstance(value, bool) else NO_LIMIT
+    def get(self, name: str) -> object:
+        return effective_value(name, self._arguments, self._definition, self._queue_type)
 
+    def number(self, name: str, default: int = NO_LIMIT) -> int:
+        value = self.get(name)
+        return value if isinstance(value, int) and value >= 0 else default
 
-def _smaller(arguments: Table, definition: Table, name: str) -> int:
-    """The smaller one of two limits; NO_LIMIT if there is none."""
-    declared = _number(arguments.get(f"x-{name}"))
-    set_by_policy = _number(definition.get(name))
-    if declared < 0 or set_by_policy < 0:
-        return max(declared, set_by_policy)
-    return min(declared, set_by_policy)
-
-
-def _text(arguments: Table, definition: Table, name: str) -> str | None:
-    """The value of the argument, or else of the policy."""
-    value = arguments.get(f"x-{name}")
-    if not isinstance(value, str):
-        value = definition.get(name)
-    return value if isinstance(value, str) else None
+    def string(self, name: str) -> str | None:
+        value = self.get(name)
+        return value if isinstance(value, str) else None

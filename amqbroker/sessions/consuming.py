@@ -15,7 +15,8 @@ from amqbroker.core.names import REPLY_QUEUE, made_up_name, queue_resource
 from amqbroker.errors import access_refused, not_allowed, not_implemented, precondition_failed
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.terms import field_type
-from amqbroker.queues.arguments import CLASSIC, check_consumer_arguments, queue_type, time_error
+from amqbroker.queue_options import ARGUMENTS
+from amqbroker.queues.arguments import CLASSIC, check_consumer_arguments, queue_type, value_error
 from amqbroker.queues.consumers import WaitingGet
 from amqbroker.sessions import access, leader_changes, remote_sessions
 from amqbroker.sessions.ack_timeouts import TIMEOUT_ARGUMENT, watch_consumer, watch_get
@@ -113,7 +114,7 @@ def _check_timeout(resource: str, arguments: Table) -> None:
     """The x-consumer-timeout argument. Raises 406 unless it is a time."""
     if TIMEOUT_ARGUMENT not in arguments:
         return
-    reason = time_error(arguments[TIMEOUT_ARGUMENT], zero=False)
+    reason = value_error(ARGUMENTS[TIMEOUT_ARGUMENT].values, arguments[TIMEOUT_ARGUMENT])
     if reason:
         raise precondition_failed(f"invalid arg '{TIMEOUT_ARGUMENT}' for {resource}: {reason}")
 

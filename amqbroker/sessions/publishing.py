@@ -23,7 +23,7 @@ from amqbroker.errors import NO_ROUTE, access_refused, not_implemented, precondi
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.terms import field_type
 from amqbroker.message import IMMEDIATE, MANDATORY, Message
-from amqbroker.queues.arguments import TIME_MS_MAX
+from amqbroker.queue_options import TIME_MS_MAX
 from amqbroker.queues.dead_letters import BCC_FIELD, CC_FIELD, is_marked, shown, unmarked
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.placement import ALONE

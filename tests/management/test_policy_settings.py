@@ -4,15 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from amqbroker.management.policy_settings import (
-    ONLY_IN_CLUSTERS,
-    OPERATOR_SETTINGS,
-    SETTINGS,
-    WITHOUT_EFFECT,
-    definition_error,
-    has_effect,
-)
-from amqbroker.queues.policies import MIRRORING
+from amqbroker.management.policy_settings import definition_error, has_effect
 
 
 @pytest.mark.parametrize(
@@ -149,11 +141,6 @@ def test_operator_policies_set_limits_only() -> None:
         '[{<<"dead-letter-exchange">>,<<"x">>}] are not recognised policy settings',
         "dead-letter-exchange is not for operator policies",
     )
-
-
-def test_the_lists_name_settings_that_there_are() -> None:
-    known = {*SETTINGS, *MIRRORING}
-    assert {*OPERATOR_SETTINGS, *WITHOUT_EFFECT, *ONLY_IN_CLUSTERS} <= known
 
 
 @pytest.mark.parametrize(

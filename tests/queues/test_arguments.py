@@ -12,11 +12,9 @@ from hypothesis import strategies as st
 
 from amqbroker.errors import PRECONDITION_FAILED, ChannelException
 from amqbroker.exchanges.base import Table
+from amqbroker.queue_options import ARGUMENTS, CLASSIC, QUORUM, TIME_MS_MAX
 from amqbroker.queues.arguments import (
-    CLASSIC_ARGUMENTS,
-    KNOWN_ARGUMENTS,
-    QUORUM_ARGUMENTS,
-    TIME_MS_MAX,
+    ACCEPTED,
     check_equivalent_arguments,
     check_equivalent_flag,
     check_queue_arguments,
@@ -199,21 +197,21 @@ def test_a_timestamp_is_no_number(key: str, moment: object) -> None:
 
 
 def test_the_known_arguments_are_those_of_both_types_and_more() -> None:
-    assert {*CLASSIC_ARGUMENTS, *QUORUM_ARGUMENTS} < set(KNOWN_ARGUMENTS)
+    assert {*ACCEPTED[CLASSIC], *ACCEPTED[QUORUM]} < set(ARGUMENTS)
 
 
-@given(st.dictionaries(st.sampled_from(KNOWN_ARGUMENTS), VALUES, max_size=4))
+@given(st.dictionaries(st.sampled_from(list(ARGUMENTS)), VALUES, max_size=4))
 def test_nothing_but_a_channel_exception(arguments: Table) -> None:
     """Whatever a client sends; and what it sends is the same as itself."""
     assert isinstance(queue_type(arguments), str)
     with contextlib.suppress(ChannelException):
         check_queue_arguments(Q, arguments)
-    check_equivalent_arguments(Q, dict(arguments), arguments, KNOWN_ARGUMENTS)
+    check_equivalent_arguments(Q, dict(arguments), arguments, ARGUMENTS)
 
 
 def _difference(received: Table, current: Table) -> str:
     with pytest.raises(ChannelException) as caught:
-        check_equivalent_arguments(Q, received, current, CLASSIC_ARGUMENTS)
+        check_equivalent_arguments(Q, received, current, ACCEPTED[CLASSIC])
     return caught.value.explanation
 
 
@@ -229,7 +227,7 @@ def _difference(received: Table, current: Table) -> str:
     ],
 )
 def test_equivalent(received: Table, current: Table) -> None:
-    check_equivalent_arguments(Q, received, current, CLASSIC_ARGUMENTS)
+    check_equivalent_arguments(Q, received, current, ACCEPTED[CLASSIC])
 
 
 @pytest.mark.parametrize(

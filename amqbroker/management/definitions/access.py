@@ -29,14 +29,13 @@ from amqbroker.management.limits import check_nodes, checked_limits
 from amqbroker.management.lookup import check_tags, find_vhost
 from amqbroker.management.policy_settings import (
     INTEGER_MAX,
-    OPERATOR_SETTINGS,
-    SETTINGS,
     definition_error,
     has_effect,
+    is_only_for_user_policies,
 )
 from amqbroker.patterns import Pattern, PatternError
-from amqbroker.queues.arguments import CLASSIC
-from amqbroker.queues.policies import ALL, APPLY_TO, MIRRORING, Policy
+from amqbroker.queue_options import CLASSIC, OPERATOR_POLICY_KEYS, POLICY_KEYS
+from amqbroker.queues.policies import ALL, APPLY_TO, Policy
 from amqbroker.spelling import did_you_mean
 
 NO_QUEUE_TYPE: Final = "undefined"
@@ -254,16 +253,16 @@ class Rules:
         known: Item = {}
         in_cluster = self._broker.config.cluster.name != ""
         for key, value in list(definition.items()):
-            if key in (OPERATOR_SETTINGS if operator else (*SETTINGS, *MIRRORING)):
+            if key in (OPERATOR_POLICY_KEYS if operator else POLICY_KEYS):
                 known[key] = value
                 if not has_effect(key, in_cluster=in_cluster):
                     self._plan.note(reader, f"{key} of policy '{name}' has no effect")
                 continue
-            if key in SETTINGS:
+            if is_only_for_user_policies(key):
                 self._plan.note(reader, f"{key} is not for operator policies; left out")
                 del definition[key]
             else:
-                hint = did_you_mean(key, (*SETTINGS, *MIRRORING))
+                hint = did_you_mean(key, POLICY_KEYS)
                 what = f"{key} of policy '{name}' is not known; it has no effect{hint}"
                 self._plan.note(reader, what)
             # The second one is the name of RabbitMQ's plug-in for this setting.

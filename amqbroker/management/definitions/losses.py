@@ -9,22 +9,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, final
 
-from amqbroker.queues.arguments import flag
-from amqbroker.queues.rules import CACHE_TTL_MS
+from amqbroker.queue_options import DEFAULT_CACHE_TTL_MS, OPTIONS
+from amqbroker.queues.arguments import format_value
 
-# What decides which messages a queue has. As arguments, they begin with `x-`.
-DECIDING: Final = (
-    "alternate-exchange",
-    "dead-letter-exchange",
-    "dead-letter-routing-key",
-    "dead-letter-strategy",
-    "delivery-limit",
-    "expires",
-    "max-length",
-    "max-length-bytes",
-    "message-deduplication",
-    "message-ttl",
-    "overflow",
+# The options that determine which messages a queue keeps, without the `x-` prefix.
+DECIDING: Final = tuple(
+    sorted(name for name, option in OPTIONS.items() if option.affects_retention)
 )
 # Besides arguments: what is not durable ends with the process.
 _DECIDING_KEYS: Final = ("type", "durable", "alternate-exchange", *(f"x-{key}" for key in DECIDING))
@@ -53,7 +43,8 @@ def differences(there: Mapping[str, object], wanted: Mapping[str, object]) -> li
     """The differences that decide about messages between an object that is there and the wanted
     one."""
     return [
-        f"{key} stays {flag(there.get(key, 'unset'))} and is not {flag(wanted.get(key, 'unset'))}"
+        f"{key} stays {format_value(there.get(key, 'unset'))} "
+        f"and is not {format_value(wanted.get(key, 'unset'))}"
         for key in _DECIDING_KEYS
         if there.get(key) != wanted.get(key)
     ]
@@ -61,8 +52,9 @@ def differences(there: Mapping[str, object], wanted: Mapping[str, object]) -> li
 
 def ids_stay_longer(arguments: Mapping[str, object]) -> str:
     """The reason for a queue that was deduplicated by RabbitMQ's plug-in."""
+    ttl_ms = arguments.get("x-cache-ttl", DEFAULT_CACHE_TTL_MS)
     return (
         "RabbitMQ's deduplication plug-in forgets an id when its message leaves the queue, but "
-        f"here the id is remembered for {arguments.get('x-cache-ttl', CACHE_TTL_MS)} ms "
+        f"here the id is remembered for {ttl_ms} ms "
         "(x-cache-ttl), and later messages with it are dropped"
     )

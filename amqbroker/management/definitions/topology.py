@@ -25,23 +25,18 @@ from amqbroker.management.definitions.export import EARLIER_ARGUMENTS, PREDECLAR
 from amqbroker.management.definitions.losses import DECIDING, differences, ids_stay_longer
 from amqbroker.management.definitions.plan import RESERVED, Plan
 from amqbroker.management.definitions.reader import Reader
+from amqbroker.queue_options import ARGUMENTS, CLASSIC, QUEUE_TYPES, QUORUM, arguments_for
 from amqbroker.queues.arguments import (
-    CLASSIC,
-    CLASSIC_ARGUMENTS,
-    KNOWN_ARGUMENTS,
-    LIKENESS,
-    QUORUM,
-    QUORUM_ARGUMENTS,
+    MISSPELLING_SIMILARITY,
+    argument_error,
     check_queue_arguments,
+    describe_invalid,
     queue_type,
-    reason_against,
-    refused_value,
     same_value,
 )
 from amqbroker.queues.settings import Settings
 from amqbroker.spelling import did_you_mean
 
-QUEUE_TYPES: Final = (CLASSIC, QUORUM)
 LEADER_LOCATOR: Final = "x-queue-leader-locator"
 
 
@@ -148,24 +143,27 @@ class Topology:
         for place, arguments in enumerate(earlier):
             kind = arguments.get("x-queue-type", CLASSIC)
             if kind not in QUEUE_TYPES:
-                reader.wrong(f"{EARLIER_ARGUMENTS}[{place}]", refused_value("x-queue-type", kind))
+                reader.wrong(
+                    f"{EARLIER_ARGUMENTS}[{place}]", describe_invalid("x-queue-type", kind)
+                )
         return earlier
 
     def _check_arguments(
         self, reader: Reader, resource: str, durable: bool, auto_delete: bool, arguments: Table
     ) -> None:
         kind = queue_type(arguments)
-        accepted = QUORUM_ARGUMENTS if kind == QUORUM else CLASSIC_ARGUMENTS
-        for key, value in arguments.items():
-            if reason_against(key, value, arguments):
-                reader.wrong("arguments", refused_value(key, value))
+        accepted = arguments_for(kind)
+        for key in arguments:
+            invalid = argument_error(key, arguments)
+            if invalid is not None:
+                reader.wrong("arguments", invalid[1])
             elif key == LEADER_LOCATOR and key not in accepted:
                 # RabbitMQ 4 knows it for classic queues, too.
                 self._plan.note(reader, f"argument {key} of {resource} is kept and has no effect")
-            elif key in KNOWN_ARGUMENTS and key not in accepted:
+            elif key in ARGUMENTS and key not in accepted:
                 reader.wrong(f"arguments.{key}", f"not for queues of type {kind}")
-            elif key.startswith("x-") and key not in (PARTITION_OF, *KNOWN_ARGUMENTS):
-                hint = did_you_mean(key, KNOWN_ARGUMENTS, LIKENESS)
+            elif key.startswith("x-") and key not in (PARTITION_OF, *ARGUMENTS):
+                hint = did_you_mean(key, ARGUMENTS, MISSPELLING_SIMILARITY)
                 what = f"argument {key} of {resource} is kept and has no effect{hint}"
                 self._plan.note(reader, what)
                 if key.removeprefix("x-") in DECIDING:
