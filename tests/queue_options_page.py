@@ -119,8 +119,9 @@ def _values(values: table.Values) -> str:
         return values.kind
     if values.maximum is None:
         return f"{values.minimum} or more"
-    maximum = "ten years" if values.maximum == table.TIME_MS_MAX else values.maximum
-    return f"{values.minimum} to {maximum}"
+    if values.maximum == table.TIME_MS_MAX:
+        return f"{values.minimum} ms to 10 years"
+    return f"{values.minimum} to {values.maximum}"
 
 
 def _operator_winner(option: Option) -> str:
