@@ -31,9 +31,8 @@ import logging
 import os
 import re
 import socket
-import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, final
 
@@ -41,206 +40,21 @@ import anyio
 import anyio.lowlevel
 
 from amqbroker.admin.address import CONTROL_VERSION, socket_address
-from amqbroker.errors import DiskError, GivenUpError
-from amqbroker.management.errors import ManagementError
+from amqbroker.admin.registry import REFUSED, CommandError, Commands, Result, Rows, next_rows
 from amqbroker.store.disk import SOCKET_NAME
 
 # Definitions of a hundred thousand queues come in one request.
 REQUEST_BYTES_MAX: Final = 64 * 1024 * 1024
-# How long the making of rows may keep the broker from everything else.
-SLICE_S: Final = 0.001
 CLIENTS_MAX: Final = 64
 
 BAD_REQUEST: Final = "bad-request"
 UNKNOWN_VERSION: Final = "unknown-version"
-UNKNOWN_COMMAND: Final = "unknown-command"
-BAD_ARGUMENT: Final = "bad-argument"
-REFUSED: Final = "refused"
-FAILED: Final = "failed"
-CANCELLED: Final = "cancelled"
-STOPPED: Final = "stopped"
 
 logger = logging.getLogger("amqbroker")
-
-Result = dict[str, object]
 
 # JSON can name halves of characters, of which no bytes can be made. Those that stand for octets of
 # names that are no UTF-8 (as Python has them) are welcome.
 _MAY_BE_HALF: Final = re.compile(rb"\\u[dD][89a-fA-F]|\xed[\xa0-\xbf]")
-
-# What an argument may be, in the words of error messages.
-TEXT: Final = "a string"
-NUMBER: Final = "a whole number"
-FLAG: Final = "true or false"
-TEXTS: Final = "a list of strings"
-OBJECT: Final = "an object"
-ANY: Final = "a value"
-
-_REQUIRED: Final = object()
-
-
-class CommandError(Exception):
-    """A command could not be carried out; the answer to its request. `plain` says the same as
-    `text` where that is in RabbitMQ's words."""
-
-    def __init__(self, code: str, text: str, plain: str = "") -> None:
-        super().__init__(code, text)
-        self.code = code
-        self.text = text
-        self.plain = plain or text
-
-
-@final
-class Parameter:
-    """An argument that a command takes: its name, its kind, and its value if it is left out."""
-
-    def __init__(self, name: str, kind: str = TEXT, default: object = _REQUIRED) -> None:
-        self.name = name
-        self.kind = kind
-        self.default = default
-
-    @property
-    def is_required(self) -> bool:
-        """Whether it must not be left out."""
-        return self.default is _REQUIRED
-
-    def accepts(self, value: object) -> bool:
-        """Whether this value is of its kind, or is none where that is the default."""
-        if value is None and self.default is None:
-            return True
-        if self.kind == NUMBER:
-            return isinstance(value, int) and not isinstance(value, bool)
-        if self.kind == TEXTS:
-            return isinstance(value, list) and all(isinstance(item, str) for item in value)
-        if self.kind == ANY:
-            return True
-        return isinstance(value, {TEXT: str, FLAG: bool, OBJECT: dict}[self.kind])
-
-
-@final
-class Arguments(dict[str, object]):
-    """The parameters of a command. Each is there and has the right type."""
-
-    def text(self, name: str) -> str:
-        """A string."""
-        value = self[name]
-        assert isinstance(value, str), (name, value)
-        return value
-
-    def number(self, name: str) -> int:
-        """A whole number."""
-        value = self[name]
-        assert isinstance(value, int), (name, value)
-        return value
-
-    def flag(self, name: str) -> bool:
-        """True or false."""
-        return self[name] is True
-
-    def texts(self, name: str) -> list[str]:
-        """A list of strings."""
-        value = self[name]
-        assert isinstance(value, list), (name, value)
-        return value
-
-    def table(self, name: str) -> dict[str, object]:
-        """An object."""
-        value = self[name]
-        assert isinstance(value, dict), (name, value)
-        return value
-
-
-@final
-class Rows:
-    """The answer of a command that lists: the names of its columns, and rows that are made when
-    they are wanted."""
-
-    def __init__(self, columns: list[str], rows: Iterator[list[object]]) -> None:
-        self.columns = columns
-        self.rows = rows
-
-
-Command = Callable[[Arguments], Awaitable[Result | Rows]]
-
-
-class Carrier:
-    """Takes commands to other nodes of a cluster."""
-
-    async def carry(self, name: str, arguments: Arguments, node: str) -> Result | Rows | None:
-        """Another node's answer; None for a command that is to be carried out here, with the
-        arguments as they are then."""
-        raise NotImplementedError
-
-
-@final
-class Commands:
-    """The commands that a broker knows, by name. `refusal` answers all others."""
-
-    def __init__(self, refusal: CommandError | None = None) -> None:
-        self._refusal = refusal
-        self._commands: dict[str, Command] = {}
-        self._parameters: dict[str, dict[str, Parameter]] = {}
-        self.carrier: Carrier | None = None
-
-    def add(self, name: str, command: Command, *parameters: Parameter) -> None:
-        """Know one more. It is called with the arguments of these parameters, and no others."""
-        assert name not in self._commands, name
-        self._commands[name] = command
-        self._parameters[name] = {each.name: each for each in parameters}
-
-    def names(self) -> list[str]:
-        """All of them, in order."""
-        return sorted(self._commands)
-
-    async def run(self, name: str, given: Mapping[str, object], node: str = "") -> Result | Rows:
-        """Carry out a command, wherever that must be done: what is about one node on that `node` of
-        the cluster, or on this one. Raises CommandError."""
-        if self.carrier is not None and name in self._commands:
-            given = self._checked(name, given)
-            answer = await self.carrier.carry(name, given, node)
-            if answer is not None:
-                return answer
-        return await self.run_here(name, given)
-
-    async def run_here(self, name: str, given: Mapping[str, object]) -> Result | Rows:
-        """Carry out a command on this node. Raises CommandError."""
-        command = self._commands.get(name)
-        if command is None and self._refusal is not None:
-            raise self._refusal
-        if command is None:
-            known = ", ".join(self.names())
-            raise CommandError(UNKNOWN_COMMAND, f"unknown command '{name}': {known} are known")
-        arguments = self._checked(name, given)
-        with _as_answers():
-            return await command(arguments)
-
-    def _checked(self, command: str, given: Mapping[str, object]) -> Arguments:
-        parameters = self._parameters[command]
-        for name in given:
-            if name not in parameters:
-                raise CommandError(BAD_ARGUMENT, f"{command} takes no argument '{name}'")
-        arguments = Arguments()
-        for name, parameter in parameters.items():
-            if name not in given and not parameter.is_required:
-                arguments[name] = parameter.default
-            elif name not in given or not parameter.accepts(given[name]):
-                raise CommandError(BAD_ARGUMENT, f"{command} takes {parameter.kind} as '{name}'")
-            else:
-                arguments[name] = given[name]
-        return arguments
-
-
-@contextmanager
-def _as_answers() -> Iterator[None]:
-    """Turn refusals of management and of the disk into answers."""
-    try:
-        yield
-    except ManagementError as error:
-        raise CommandError(error.code, error.text, error.plain) from None
-    except (DiskError, GivenUpError) as error:
-        raise CommandError(FAILED, str(error)) from None
-    except RecursionError:
-        raise CommandError(BAD_ARGUMENT, "the arguments are nested too deeply") from None
 
 
 @final
@@ -388,18 +202,6 @@ class ControlServer:
                 await _send(writer, error_response(request.id, error))
             else:
                 await _send(writer, response(request.id, result=result))
-
-
-def next_rows(listing: Rows) -> list[list[object]]:
-    """Make as many rows as keep nobody waiting; none at the end. Raises CommandError."""
-    rows: list[list[object]] = []
-    end = time.monotonic() + SLICE_S
-    with _as_answers():
-        for row in listing.rows:
-            rows.append(row)
-            if time.monotonic() >= end:
-                break
-    return rows
 
 
 async def _send_rows(writer: asyncio.StreamWriter, request_id: object, listing: Rows) -> Result:

@@ -1,19 +1,11 @@
-"""Commands on a cluster: any node takes them, and they are carried out where their subject is.
+"""Forwards commands to the nodes of a cluster that execute them (see `registry.On`).
 
-    controller   what changes definitions
-    leader       messages of one queue
-    all          what each node has of its own, such as connections; the answers become one
-    here         everything else: all nodes know it, or it is about one node, which may be named
+A forwarded command is a CALL packet with a call id, the command's name and its arguments as JSON
+(call_arguments.py). The ANSWER packet has the same id and the response as JSON.
 
-A command that goes to another node is a CALL of its name and arguments; the ANSWER is what the
-control socket would say. Both are a number, which is the same in both, and JSON.
-
-The rows of a list come in many ANSWERs, each made in a millisecond, so that no client of either
-node notices a long list. All but the last have a further number. A node that takes answers in parts
-says so by a further number in its CALL. Other nodes get the whole list in one ANSWER.
-
-Arguments that version 0.2 refuses follow that number, and then those that version 0.3 refuses. A
-version does not read what follows the parts that it knows.
+Rows are sent in several ANSWERs, each produced within a millisecond, so that a long list stalls the
+clients of neither node. All but the last end with MORE_FOLLOWS. A caller announces that it accepts
+such parts with TAKES_PARTS in its CALL; any other caller gets the whole list in one ANSWER.
 """
 
 from __future__ import annotations
@@ -24,85 +16,32 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Final, final
 
-from amqbroker.admin.control import (
+from amqbroker.admin.call_arguments import essential_in_use, split_by_release
+from amqbroker.admin.queue_lists import QueueList
+from amqbroker.admin.registry import (
     BAD_ARGUMENT,
     FAILED,
     REFUSED,
     Arguments,
-    Carrier,
+    Command,
     CommandError,
     Commands,
+    On,
     Result,
     Rows,
     next_rows,
 )
-from amqbroker.admin.queue_lists import QueueList
 from amqbroker.cluster.gateway import Call, ClusterGateway
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.replication.publish_numbers import LIFE_MASK
 from amqbroker.management.errors import TRY_AGAIN
-from amqbroker.management.state_columns import STATE_COLUMNS
-from amqbroker.releases import release_for, release_of
+from amqbroker.management.listing import QUEUES
+from amqbroker.releases import release_of
 from amqbroker.server.runner import Runner
 
-CONTROLLER: Final = frozenset(
-    {
-        *("add_user", "change_password", "delete_user", "clear_password", "set_user_tags"),
-        *("set_user_limits", "clear_user_limits", "set_permissions", "clear_permissions"),
-        *("set_topic_permissions", "clear_topic_permissions"),
-        *("add_vhost", "update_vhost_metadata", "set_vhost_tags", "delete_vhost"),
-        *("set_vhost_limits", "clear_vhost_limits"),
-        *("set_policy", "set_operator_policy", "clear_policy", "clear_operator_policy"),
-        *("set_parameter", "clear_parameter", "set_global_parameter", "clear_global_parameter"),
-        *("import_definitions", "forget_cluster_node", "apply_configuration"),
-        *("rebalance", "let_lead"),
-        *("change_queue", "pause_queue", "resume_queue"),
-        *("declare_queue", "declare_exchange", "delete_exchange", "bind", "unbind"),
-    }
-)
-LEADER: Final = frozenset(
-    {
-        *("purge_queue", "delete_queue", "get", "peek", "queue_samples"),
-        *("move_messages", "cancel_move"),
-        *("lease_messages", "settle_messages", "list_unacknowledged"),
-        *("list_blocked_groups", "retry_now"),
-    }
-)
-ALL: Final = frozenset(
-    {
-        *("list_connections", "list_channels", "list_consumers"),
-        *("close_connection", "close_all_connections", "trace_on", "trace_off", "list_nodes"),
-        *("list_moves", "list_findings"),
-    }
-)
-LIST_QUEUES: Final = "list_queues"
-DECLARE: Final = "declare_queue"
-MOVE: Final = "move_messages"
-DESTINATION: Final = "destination"
-# The arguments that version 0.2 does not know, and those of all lists.
-NEWER: Final = {
-    DECLARE: ("node",),
-    "list_nodes": ("vhosts", "minutes"),
-    MOVE: ("rate", "count", "where", "wait", "user"),
-}
-NEWER_OF_LISTS: Final = ("names",)
-# The columns that version 0.2 does not know. The rows of its nodes have null there.
-COLUMNS: Final = "columns"
-NEWER_COLUMNS: Final = {
-    "list_queues": (
-        *("messages_delayed", "messages_grouped", "deduplicated", "ready_samples"),
-        *("consumer_capacity", "consumer_utilisation"),
-    ),
-    "list_consumers": ("idle_reason", "user_provided_name"),
-}
-# The commands for a leader, the arguments and the columns of queues that version 0.3 does not know.
-NEWEST_RELEASE: Final = 4
-NEWEST_COMMANDS: Final = ("list_blocked_groups", "retry_now")
-NEWEST: Final = {"peek": ("state",)}
-NEWEST_COLUMNS: Final = frozenset(STATE_COLUMNS) - {"messages_unacknowledged", "messages_delayed"}
-# What only the control socket of a node does: it could not answer another node any more.
-OWN: Final = frozenset({"shutdown", "stop_app", "start_app"})
+# Commands and arguments from this release on are checked against the version of the leader.
+LEADER_CHECK_SINCE: Final = 4
 # An import of a large file takes as long as it takes; a node that dies ends the wait at once.
 ANSWER_S: Final = 600.0
 # A call's number: the life of the node that asks, and so many bits of its own.
@@ -134,8 +73,8 @@ class Asked:
 
 
 @final
-class CommandDispatcher(Carrier):
-    """Carries commands to other nodes, and theirs out here."""
+class CommandDispatcher:
+    """Forwards this node's commands, and executes those that other nodes forward to it."""
 
     def __init__(self, runner: Runner, commands: Commands, others: ClusterGateway) -> None:
         self._runner = runner
@@ -147,56 +86,72 @@ class CommandDispatcher(Carrier):
         # What is still on the way for an earlier life of this node answers none of its questions.
         self._next_id = ((others.life & LIFE_MASK) << ID_BITS) + 1
         self._tasks: set[asyncio.Task[None]] = set()
-        commands.carrier = self
+        commands.forwarder = self.forward
 
-    async def carry(self, name: str, arguments: Arguments, node: str) -> Result | Rows | None:
-        """The answer of whoever carries it out; None if that is to be done here."""
+    async def forward(
+        self, command: Command, arguments: Arguments, node: str
+    ) -> Result | Rows | None:
+        """Execute a command on the nodes that it is declared for; None if that is this node."""
         others = self._others
-        if name == DECLARE:
-            arguments["node"] = self._node_named(arguments.text("node"))
-        release = release_for([name])
-        refusal = others.lacks_release(release) if release > 0 else ""
-        if refusal:
-            raise CommandError(REFUSED, f"{name}: {refusal}")
-        if name in CONTROLLER and not others.is_controller():
+        for name, spec in command.parameters.items():
+            if spec.is_node:
+                arguments[name] = self._node_named(arguments[name])
+        if command.since and command.on is not On.LEADER:
+            refusal = others.lacks_release(command.since)
+            if refusal:
+                raise CommandError(REFUSED, f"{command.name}: {refusal}")
+        if command.listing is QUEUES:
+            queues = QueueList(self._runner.node.broker, arguments)
+            answer = await self._ask_all(command, queues.arguments)
+            assert isinstance(answer, Rows), answer
+            return queues.completed(answer)
+        if command.on is On.ALL_NODES:
+            return await self._ask_all(command, arguments)
+        executor = self._executor(command, arguments, node)
+        return await self._ask(executor, command, arguments) if executor else None
+
+    def _executor(self, command: Command, arguments: Arguments, node: str) -> str:
+        """Return the id of the other node that must execute a command, or "" for this node."""
+        others = self._others
+        if command.on is On.CONTROLLER:
+            if others.is_controller():
+                return ""
             controller = others.controller()
             if not controller:
                 raise CommandError(
                     REFUSED, f"the cluster has no controller at the moment{TRY_AGAIN}"
                 )
-            return await self._ask(controller, name, arguments)
-        if name in LEADER:
-            leader = self._leader(arguments.text("vhost"), arguments.text("name"))
-            if leader and leader != others.home:
-                self._check_knows(leader, name, arguments)
-                return await self._ask(leader, name, arguments)
-        if name == LIST_QUEUES:
-            queues = QueueList(self._runner.node.broker, arguments)
-            answer = await self._ask_all(name, queues.arguments)
-            assert isinstance(answer, Rows), answer
-            return queues.completed(answer)
-        if name in ALL:
-            return await self._ask_all(name, arguments)
+            return controller
+        if command.on is On.LEADER:
+            leader = self._leader(arguments["vhost"], arguments["name"])
+            if leader in ("", others.home):
+                return ""
+            self._check_leader_version(leader, command, arguments)
+            return leader
         named = self._member(node) if node else ""
-        if name in CONTROLLER or name in LEADER or named in ("", others.home):
-            return None
-        if name in OWN:
-            what = f"node '{node}' is another one: {name} works on the machine of its node"
-            raise CommandError(REFUSED, what)
-        return await self._ask(named, name, arguments)
+        if named in ("", others.home):
+            return ""
+        if command.on is On.LOCAL_NODE:
+            text = f"node '{node}' is another one: {command.name} works on the machine of its node"
+            raise CommandError(REFUSED, text)
+        return named
 
-    def _check_knows(self, leader: str, name: str, arguments: Arguments) -> None:
-        """Raise CommandError if a queue's leader would refuse a command, or ignore an argument."""
-        used = [f"{name} with '{key}'" for key in NEWEST.get(name, ()) if arguments[key]]
-        if not used and name not in NEWEST_COMMANDS:
-            return
-        found = self._others.nodes.election.neighbours.get(leader)
-        if found is not None and found.version and release_of(found.version) < NEWEST_RELEASE:
-            what = (
-                f"{used[0] if used else name}: the queue's leader, node '{found.member.name}', "
-                f"runs the older version {found.version}. Upgrade that node first"
-            )
-            raise CommandError(REFUSED, what)
+    def _check_leader_version(self, leader: str, command: Command, arguments: Arguments) -> None:
+        """Raise CommandError if the leader lacks the command or an essential argument."""
+        features = [(command.name, command.since)] + [
+            (f"{command.name} with '{spec.name}'", spec.since.release)
+            for spec in essential_in_use(command, arguments)
+        ]
+        for feature, release in features:
+            if release < LEADER_CHECK_SINCE:
+                continue
+            found = self._others.nodes.election.neighbours.get(leader)
+            if found is not None and found.version and release_of(found.version) < release:
+                text = (
+                    f"{feature}: the queue's leader, node '{found.member.name}', "
+                    f"runs the older version {found.version}. Upgrade that node first"
+                )
+                raise CommandError(REFUSED, text)
 
     def _node_named(self, name: str) -> str:
         """The id of a node that runs, by its name or by RabbitMQ's; this node if there is none.
@@ -219,13 +174,13 @@ class CommandDispatcher(Carrier):
         queue = None if vhost is None else vhost.queues.get(name)
         return "" if queue is None else queue.leader
 
-    async def _ask_all(self, name: str, arguments: Arguments) -> Result | Rows:
+    async def _ask_all(self, command: Command, arguments: Arguments) -> Result | Rows:
         """Ask every node, and make one answer of all."""
         nodes = self._others.linked_nodes()
         answers: list[Result | Rows] = []
         errors: list[CommandError] = []
-        asked = [self._ask(node, name, arguments) for node in nodes]
-        own = self._commands.run_here(name, arguments)
+        asked = [self._ask(node, command, arguments) for node in nodes]
+        own = self._commands.run_here(command.name, arguments)
         for answer in await asyncio.gather(own, *asked, return_exceptions=True):
             if isinstance(answer, CommandError):
                 errors.append(answer)
@@ -237,7 +192,7 @@ class CommandDispatcher(Carrier):
             raise errors[0]
         return _together(answers)
 
-    async def _ask(self, node: str, name: str, arguments: Arguments) -> Result | Rows:
+    async def _ask(self, node: str, command: Command, arguments: Arguments) -> Result | Rows:
         """Let this node carry out a command."""
         call_id = self._next_id
         self._next_id += 1
@@ -245,13 +200,12 @@ class CommandDispatcher(Carrier):
         self._asked[call_id] = Asked(node, answered)
         packer = Packer()
         packer.number(call_id)
-        packer.text(name)
-        known, newest = without_newest(name, arguments)
-        older, newer = divided(name, known)
-        packer.blob(json.dumps(older).encode())
+        packer.text(command.name)
+        oldest, *additions = split_by_release(command, arguments)
+        packer.blob(json.dumps(oldest).encode())
         packer.number(TAKES_PARTS)
-        packer.blob(json.dumps(newer).encode())
-        packer.blob(json.dumps(newest).encode())
+        for added in additions:
+            packer.blob(json.dumps(added).encode())
         try:
             if not self._others.call(node, protocol.CALL, packer.take()):
                 raise NodeAwayError(f"node {self._others.name_of(node)} is not there")
@@ -344,33 +298,6 @@ class CommandDispatcher(Carrier):
             if asked.node == node and not asked.answer.done():
                 what = f"node {self._others.name_of(node)} went away before it answered"
                 asked.answer.set_exception(NodeAwayError(what))
-
-
-def without_newest(name: str, arguments: Arguments) -> tuple[Arguments, Result]:
-    """The arguments that version 0.3 knows, and the newest ones, which it does not read."""
-    newest = {key: arguments[key] for key in NEWEST.get(name, ())}
-    known = Arguments({key: value for key, value in arguments.items() if key not in newest})
-    if name == LIST_QUEUES:
-        newest[COLUMNS] = columns = arguments.texts(COLUMNS)
-        known[COLUMNS] = [column for column in columns if column not in NEWEST_COLUMNS]
-    return known, newest
-
-
-def divided(name: str, arguments: Arguments) -> tuple[Result, Result]:
-    """The arguments that version 0.2 knows, and the newer ones, which it does not read."""
-    names = (*NEWER.get(name, ()), *NEWER_OF_LISTS)
-    newer = {key: arguments[key] for key in names if key in arguments}
-    older = {key: value for key, value in arguments.items() if key not in newer}
-    if name in NEWER_COLUMNS and COLUMNS in arguments:
-        newer[COLUMNS] = columns = arguments.texts(COLUMNS)
-        known = [column for column in columns if column not in NEWER_COLUMNS[name]]
-        older[COLUMNS] = known or (columns and ["name"])
-    if name == MOVE and (
-        not arguments["wait"] or arguments["rate"] or arguments["count"] or arguments["where"]
-    ):
-        # That version would move all messages at once. Without a destination it refuses.
-        newer[DESTINATION] = older.pop(DESTINATION)
-    return older, newer
 
 
 def _rows_in(parts: list[bytes]) -> Iterator[list[object]]:

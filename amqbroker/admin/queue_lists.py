@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, final
 
-from amqbroker.admin.commands.lists import names_in
-from amqbroker.admin.control import Arguments, Rows
+from amqbroker.admin.commands.lists import name_filter
+from amqbroker.admin.registry import Arguments, Rows
 from amqbroker.core.broker import Broker
 from amqbroker.management.down_queues import DOWN
-from amqbroker.management.listing import QUEUES
+from amqbroker.management.listing import QUEUES, QueueItem
 from amqbroker.queues.queue import Queue
 
 NEEDED: Final = ("vhost", "name", "state")
@@ -25,10 +25,10 @@ class QueueList:
 
     def __init__(self, broker: Broker, arguments: Arguments) -> None:
         self._broker = broker
-        self._columns = arguments.texts("columns") or list(QUEUES.defaults)
+        self._columns = arguments["columns"] or list(QUEUES.defaults)
         more = [name for name in NEEDED if name not in self._columns]
-        self.arguments = Arguments({**arguments, "columns": [*self._columns, *more]})
-        wanted, names = arguments.text("vhost"), names_in(arguments)
+        self.arguments = {**arguments, "columns": [*self._columns, *more]}
+        wanted, names = arguments["vhost"], name_filter(arguments["name"], arguments["names"])
         # The queues that no node has listed yet, by virtual host and name.
         self._unlisted: dict[object, dict[object, Queue]] = {}
         for vhost in broker.vhosts.values():
@@ -55,4 +55,5 @@ class QueueList:
             for queue in queues.values():
                 known = broker.vhosts.get(str(place))
                 if known is not None and not queue.deleted:
-                    yield [QUEUES.columns[each]((known, queue, broker)) for each in self._columns]
+                    item = QueueItem(known, queue, broker)
+                    yield [QUEUES.columns[each].getter(item) for each in self._columns]

@@ -11,8 +11,8 @@ from contextlib import suppress
 from itertools import chain
 from typing import Final, final
 
-from amqbroker.admin.control import FAILED, CommandError, Commands, Result, Rows
 from amqbroker.admin.dispatch import NodeAwayError
+from amqbroker.admin.registry import FAILED, CommandError, Commands, Result, Rows
 from amqbroker.api.access import may_look_into
 from amqbroker.api.http import ApiError, Item, Request, bad_request, not_authorised, not_found
 from amqbroker.api.pacing import Pace

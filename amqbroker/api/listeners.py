@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, final
 
 import anyio.to_thread
 
-from amqbroker.admin.control import Commands
+from amqbroker.admin.registry import Commands
 from amqbroker.config import Config, Listener
 from amqbroker.server.connection import address_of
 from amqbroker.server.listeners import reason_of

@@ -23,17 +23,16 @@ from amqbroker.api.metric_table import (
     ALSO,
     CHURN,
     CHURN_FAMILY,
-    COLUMNS,
     COUNTER,
     EXCHANGES,
     GAUGE,
     GLOBAL,
     KINDS,
     NODE,
-    NODE_FAMILIES,
     OLDEST,
     VHOSTS,
     Measure,
+    columns_for,
 )
 from amqbroker.api.nodes import cluster_label
 from amqbroker.core.broker import Broker
@@ -126,12 +125,12 @@ class Metrics:
 
     async def _node_families(self, families: list[str]) -> list[Metric]:
         """The metrics of the node in these families."""
-        chosen = [name for each in families for name in NODE_FAMILIES.get(each, ())]
+        chosen = [each for each in NODE if each.family in families]
         if not chosen and CHURN_FAMILY not in families:
             return []
         (row,) = await self._api.made_here("list_nodes")
         churn = _churn(row["facts"], DETAILED) if CHURN_FAMILY in families else []
-        return [*(_of_node(row["facts"], DETAILED, chosen) if chosen else []), *churn]
+        return [*_of_node(row["facts"], DETAILED, chosen), *churn]
 
     async def _cluster(self, families: list[str], vhosts: list[str]) -> list[bytes]:
         """Virtual hosts and exchanges, which are the same on all nodes."""
@@ -167,8 +166,8 @@ class Metrics:
     async def _sums(self) -> list[Metric]:
         """The metrics of all queues, channels and connections together."""
         found = []
-        for command, measures, _ in KINDS:
-            rows = await self._api.made_here(command, columns=list(COLUMNS[command]))
+        for command, measures, labels in KINDS:
+            rows = await self._api.made_here(command, columns=columns_for(measures, labels))
             wholes = [0.0] * len(measures)
 
             def add(row: Item, measures: Measures = measures, wholes: list[float] = wholes) -> None:
@@ -191,7 +190,7 @@ class Metrics:
             chosen = [each for each in measures if prefix == PREFIX or each.family in wanted]
             if not chosen:
                 continue
-            rows = await self._api.made_here(command, columns=list(COLUMNS[command]))
+            rows = await self._api.made_here(command, columns=columns_for(chosen, labels))
             pieces += await self._written(_samples(rows, chosen, labels, vhosts, prefix), chosen)
         return pieces
 
@@ -202,12 +201,10 @@ class Metrics:
         return [text for place in range(count) for text in texts[place::count]]
 
 
-def _of_node(facts: Item, prefix: str = PREFIX, names: Sequence[str] = ()) -> list[Metric]:
-    """The metrics of the node, or those of these names."""
+def _of_node(facts: Item, prefix: str = PREFIX, measures: Measures = NODE) -> list[Metric]:
     return [
-        _metric(name, kind, what, [({}, value(facts))], prefix)
-        for name, kind, what, value in NODE
-        if not names or name in names
+        _metric(each.name, each.kind, each.what, [({}, each.value(facts))], prefix)
+        for each in measures
     ]
 
 

@@ -15,48 +15,29 @@ from amqbroker.api.http import Answer, Item, Request, bad_request, created, done
 from amqbroker.api.lists import NOWHERE, Entry, arranged, is_paged, listed, name_test, rank
 from amqbroker.api.samples import details, span, with_samples
 from amqbroker.api.topology import consumer_details, shown
-from amqbroker.management.down_queues import DOWN, FIGURES
-from amqbroker.management.state_columns import COUNTS, STATE_COLUMNS
+from amqbroker.management.columns import InApi
+from amqbroker.management.down_queues import DOWN, LEADER_ONLY
+from amqbroker.management.queue_columns import QUEUE_COLUMNS
 from amqbroker.sessions.access import locked
 from amqbroker.traffic import SAMPLE_S
 
-BASIC: Final = (
-    *("name", "vhost", "type", "durable", "auto_delete", "exclusive", "arguments", "state"),
-    *("leader", "messages", "messages_ready", "messages_unacknowledged"),
-    *("members", "online", "slave_pids", "synchronised_slave_pids", "in_sync"),
-)
-QUEUE: Final = (
-    *BASIC,
-    *("policy", "operator_policy", "effective_policy_definition", "messages_ram"),
-    *("messages_paged_out", "message_bytes", "message_bytes_ram", "memory", "consumers"),
-    *(name for name in STATE_COLUMNS if name not in BASIC),
-    *("messages_grouped", "deduplicated", "exclusive_consumer_tag"),
-    *("single_active_consumer_tag", "message_stats", "messages_details", "messages_ready_details"),
-    *("messages_unacknowledged_details", "oldest_message_s"),
-    *("consumer_capacity", "consumer_utilisation"),
-)
+BASIC: Final = tuple(each.name for each in QUEUE_COLUMNS if each.in_api is InApi.ALWAYS)
+QUEUE: Final = tuple(each.name for each in QUEUE_COLUMNS if each.in_api is not InApi.NEVER)
 # Unacknowledged messages, or blocked groups.
 LISTED: Final = 100
 LISTED_MAX: Final = 1000
 # A list can be narrowed to queues that have one value here.
 FILTERS: Final = ("type", "state")
-# By these paths of an item a page is sorted quickly. Each is a column of `list_queues`.
-QUICK: Final = {
+# The column for each value of `?sort=` that `_page` handles.
+SORT_COLUMNS: Final = {
     "": "vhost",
-    **{name: name for name in BASIC[: BASIC.index("arguments")]},
-    **{name: name for name in ("messages", "messages_ready", *COUNTS.values(), "state")},
-    **{name: name for name in ("policy", "message_bytes", "memory", "consumers")},
-    "oldest_message_s": "oldest_message_s",
-    "node": "leader",
-    "message_stats.publish_details.rate": "publish_rate",
-    "message_stats.deliver_get_details.rate": "deliver_rate",
-    "message_stats.ack_details.rate": "ack_rate",
+    **{each.sort_key: each.name for each in QUEUE_COLUMNS if each.sort_key},
 }
 
 
 def _queue(row: Item) -> Item:
     if row["state"] == DOWN:
-        row = {name: row[name] for name in row if name not in FIGURES}
+        row = {name: row[name] for name in row if name not in LEADER_ONLY}
     node = row.pop("leader")
     row["node"] = node
     members, online = row.pop("members"), row.pop("online")
@@ -94,7 +75,7 @@ def _meant(rows: Iterator[Item], request: Request) -> Iterator[Item | None]:
 async def queues(api: Api, request: Request) -> Answer:
     """All queues, or those of a virtual host."""
     columns = BASIC if request.flag("disable_stats") else QUEUE
-    by = QUICK.get(request.query.get("sort", ""))
+    by = SORT_COLUMNS.get(request.query.get("sort", ""))
     if by is not None and is_paged(request):
         return Answer(await _page(api, request, columns, by))
     rows = _meant(await api.visible("list_queues", request, columns=list(columns)), request)
@@ -126,7 +107,7 @@ async def _page(api: Api, request: Request, columns: tuple[str, ...], by: str) -
         names = [name for place, name in keys if place == vhost]
         for row in await api.rows("list_queues", columns=all_columns, vhost=vhost, names=names):
             samples = row.pop("ready_samples", None)
-            if samples:
+            if samples and row["state"] != DOWN:
                 row["messages_ready_details"] = details(samples, at_ms, back, step)
             known[vhost, row["name"]] = _queue(row)
     # Some may be deleted by now.

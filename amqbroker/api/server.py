@@ -16,7 +16,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from amqbroker.admin.commands.health import STARTING
-from amqbroker.admin.control import Commands
+from amqbroker.admin.registry import Commands
 from amqbroker.api import nodes, routes
 from amqbroker.api.access import FROM_PAGE, Logins
 from amqbroker.api.api import Api

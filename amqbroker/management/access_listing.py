@@ -9,6 +9,7 @@ from typing import Final
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.management import feature_flags, parameters, policies, users, vhosts
+from amqbroker.management.columns import Column
 from amqbroker.management.listing import Kind
 from amqbroker.management.values import to_json
 
@@ -21,7 +22,9 @@ def _kind(
     items: Callable[[Broker, list[VirtualHost]], Iterator[Item]],
     defaults: tuple[str, ...] = (),
 ) -> Kind[Item]:
-    return Kind(name, defaults or columns, {column: _getter(column) for column in columns}, items)
+    return Kind(
+        name, defaults or columns, [Column(column, _getter(column)) for column in columns], items
+    )
 
 
 def _getter(column: str) -> Callable[[Item], object]:

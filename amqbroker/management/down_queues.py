@@ -8,22 +8,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from amqbroker.management.state_columns import STATE_COLUMNS
+from amqbroker.management.queue_columns import QUEUE_COLUMNS
 
 DOWN: Final = "down"
-# The columns of `list_queues` that only the node with the messages knows.
-FIGURES: Final = frozenset(
-    {
-        *("messages", "messages_ready", "messages_ram", *STATE_COLUMNS),
-        *("messages_grouped", "deduplicated", "messages_paged_out"),
-        *("message_bytes", "message_bytes_ram", "memory", "consumers"),
-        *("consumer_capacity", "consumer_utilisation"),
-        *("exclusive_consumer_pid", "exclusive_consumer_tag"),
-        *("single_active_consumer_pid", "single_active_consumer_tag"),
-        *("oldest_message_s", "publish_rate", "deliver_rate", "ack_rate", "message_stats"),
-        *("messages_details", "messages_ready_details", "messages_unacknowledged_details"),
-    }
-)
+LEADER_ONLY: Final = frozenset(column.name for column in QUEUE_COLUMNS if column.leader_only)
+FIGURES: Final = LEADER_ONLY
 
 
 def reason(count: int, node: str) -> str:

@@ -14,29 +14,23 @@ Source: the info keys of RabbitMQ's `rabbit_amqqueue`, `rabbit_exchange`, `rabbi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from difflib import get_close_matches
 from itertools import chain
-from typing import Final, Generic, TypeVar, final
+from typing import Final, Generic, NamedTuple, TypeVar, final
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.memory_usage import DURABLE_BYTES, QUEUE_BYTES
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
+from amqbroker.management import queue_nodes
+from amqbroker.management.columns import Column
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.idle import idle_reason
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.policies import policy_of_exchange, policy_of_queue
-from amqbroker.management.queue_nodes import (
-    in_sync,
-    leader_of,
-    members,
-    mirrors,
-    mirrors_in_sync,
-    online,
-)
-from amqbroker.management.state_columns import AGES, BYTES, COUNTS
+from amqbroker.management.queue_columns import QUEUE_COLUMNS
 from amqbroker.management.statistics import (
     DELIVERIES,
     OF_CHANNELS,
@@ -78,14 +72,13 @@ HANDSHAKE_STATES: Final = {
 
 @final
 class Kind(Generic[T]):
-    """A kind of thing that can be listed: its columns, those that are shown unless somebody
-    chooses, and where the things are."""
+    """A kind of object that can be listed: its columns, default columns and source of objects."""
 
     def __init__(
         self,
         name: str,
         defaults: tuple[str, ...],
-        columns: dict[str, Callable[[T], object]],
+        columns: Iterable[Column[T]],
         items: Callable[[Broker, list[VirtualHost]], Iterator[T]],
         named: Callable[[Broker, list[VirtualHost], str], Iterator[T]] | None = None,
     ) -> None:
@@ -93,7 +86,7 @@ class Kind(Generic[T]):
         self.name = name
         self.named = named
         self.defaults = defaults
-        self.columns = columns
+        self.columns = {column.name: column for column in columns}
         self.items = items
 
     def chosen(self, columns: list[str]) -> list[str]:
@@ -114,14 +107,14 @@ class Kind(Generic[T]):
     ) -> Iterator[Row]:
         """A row for each thing of this virtual host, or of all; with names only for what has one of
         them. Raises ManagementError at once."""
-        getters = [self.columns[column] for column in self.chosen(columns)]
+        getters = [self.columns[column].getter for column in self.chosen(columns)]
         vhosts = [find_vhost(broker, vhost)] if vhost else list(broker.vhosts.values())
         if names is None:
             items = self.items(broker, vhosts)
         elif self.named is not None:
             items = chain.from_iterable([self.named(broker, vhosts, name) for name in names])
         else:
-            name_of = self.columns[self.chosen(["name"])[0]]
+            name_of = self.columns[self.chosen(["name"])[0]].getter
             items = (item for item in self.items(broker, vhosts) if name_of(item) in names)
         return ([getter(item) for getter in getters] for item in items)
 
@@ -175,20 +168,143 @@ def channel_name(channel: Channel) -> str:
 
 # Queues.
 
-QueueItem = tuple[VirtualHost, Queue, Broker]
+
+class ConsumerName(NamedTuple):
+    """The tag of a consumer and the pid of its channel; both are empty for no consumer."""
+
+    pid: str
+    tag: str
+
+
+def _name_of(consumer: Consumer | None) -> ConsumerName:
+    return ConsumerName(_consumer_pid(consumer), "" if consumer is None else consumer.tag)
+
+
+class QueueItem(NamedTuple):
+    """A queue in a list. The getters in queue_columns.py reach the broker through its methods."""
+
+    vhost: VirtualHost
+    queue: Queue
+    broker: Broker
+
+    def type_name(self) -> str:
+        """Return the queue's type."""
+        return queue_type(self.queue.arguments)
+
+    def owner_pid(self) -> str:
+        """Return the pid of the connection that owns an exclusive queue."""
+        return _pid(self.queue.owner)
+
+    def arguments(self) -> dict[str, object]:
+        """Return the queue's arguments as JSON."""
+        return table_to_json(self.queue.arguments)
+
+    def policy(self) -> Mapping[str, object]:
+        """Return the names and the merged definition of the queue's policies."""
+        return policy_of_queue(self.queue)
+
+    def state(self) -> str:
+        """Return `running`, `paused` or `down`."""
+        if self.queue.role == ELSEWHERE:
+            return "down"
+        return "paused" if self.queue.consumers.is_paused else "running"
+
+    def count_in(self, state: str) -> int:
+        """Return the number of messages in a state."""
+        return states.count_in(self.queue, state)
+
+    def bytes_in(self, state: str) -> int:
+        """Return the body size of the messages in a state."""
+        return states.bytes_in(self.queue, state)
+
+    def oldest_s(self, state: str) -> float:
+        """Return the age of the oldest message in a state."""
+        return states.oldest_s(self.queue, state)
+
+    def oldest_ready_s(self) -> float:
+        """Return the age of the oldest ready or blocked message."""
+        return oldest_ready_s(self.queue)
+
+    def paged_out(self) -> int:
+        """Return the number of ready messages that are only on disk."""
+        return on_disk(self.queue)
+
+    def memory(self) -> int:
+        """Return the memory of the queue and its ready messages, in bytes."""
+        return memory_of(self.queue)
+
+    def exclusive_consumer(self) -> ConsumerName:
+        """Return the exclusive consumer."""
+        consumers = self.queue.consumers
+        return _name_of(consumers.all[0] if consumers.has_exclusive() else None)
+
+    def active_consumer(self) -> ConsumerName:
+        """Return the single active consumer."""
+        consumers = self.queue.consumers
+        return _name_of(consumers.active if consumers.single_active else None)
+
+    def leader(self) -> str:
+        """Return the name of the leader's node."""
+        return queue_nodes.leader_of(self.broker, self.queue)
+
+    def in_sync(self) -> list[str]:
+        """Return the nodes whose replicas are in sync."""
+        return queue_nodes.in_sync(self.broker, self.queue)
+
+    def members(self) -> list[str]:
+        """Return the nodes that have a replica of a quorum queue."""
+        return queue_nodes.members(self.broker, self.queue)
+
+    def online(self) -> list[str]:
+        """Return the members that are running."""
+        return queue_nodes.online(self.broker, self.queue)
+
+    def mirrors(self) -> list[str]:
+        """Return the nodes that mirror a classic queue."""
+        return queue_nodes.mirrors(self.broker, self.queue)
+
+    def mirrors_in_sync(self) -> list[str]:
+        """Return the mirrors that are in sync."""
+        return queue_nodes.mirrors_in_sync(self.broker, self.queue)
+
+    def ready_samples(self) -> list[int]:
+        """Return the recent counts of ready messages, newest first."""
+        return samples(self.queue.traffic.history, _moment(self.broker), (READY,), SAMPLES_LISTED)
+
+    def rate(self, *counters: str) -> float:
+        """Return the combined rate of these traffic counters, per second."""
+        places = tuple(PLACES[name] for name in counters)
+        return rate(self.queue.traffic.history, _moment(self.broker), places)
+
+    def delivery_rate(self) -> float:
+        """Return the rate of deliveries and gets, per second."""
+        return self.rate(*DELIVERIES)
+
+    def length_rate(self, name: str) -> dict[str, object]:
+        """Return the rate at which a message count changes."""
+        return length_rate(self.queue.traffic.history, _moment(self.broker), name)
+
+    def message_stats(self) -> dict[str, object]:
+        """Return the traffic counters and their rates."""
+        return message_stats(self.queue.traffic, _moment(self.broker))
+
+
+def _moment(broker: Broker) -> int:
+    """Return the number of the latest statistics sample."""
+    return int(broker.turn.moment)
 
 
 def _queues(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[QueueItem]:
     for vhost, queue in _all_queues(vhosts):
         if _is_known(broker, queue):
-            yield vhost, queue, broker
+            yield QueueItem(vhost, queue, broker)
 
 
 def _queues_named(broker: Broker, vhosts: list[VirtualHost], name: str) -> Iterator[QueueItem]:
     for vhost in vhosts:
         queue = vhost.queues.get(name)
         if queue is not None and _is_known(broker, queue):
-            yield vhost, queue, broker
+            yield QueueItem(vhost, queue, broker)
 
 
 def _is_known(broker: Broker, queue: Queue) -> bool:
@@ -209,32 +325,6 @@ def _is_forsaken(broker: Broker, queue: Queue) -> bool:
     return others is not None and others.is_controller() and not others.is_up(queue.leader)
 
 
-def _exclusive_consumer(item: QueueItem) -> Consumer | None:
-    consumers = item[1].consumers
-    return consumers.all[0] if consumers.has_exclusive() else None
-
-
-def _state(queue: Queue) -> str:
-    if queue.role == ELSEWHERE:
-        return "down"
-    return "paused" if queue.consumers.is_paused else "running"
-
-
-def _exclusive_consumer_tag(item: QueueItem) -> str:
-    consumer = _exclusive_consumer(item)
-    return "" if consumer is None else consumer.tag
-
-
-def _active_consumer(item: QueueItem) -> Consumer | None:
-    consumers = item[1].consumers
-    return consumers.active if consumers.single_active else None
-
-
-def _active_consumer_tag(item: QueueItem) -> str:
-    consumer = _active_consumer(item)
-    return "" if consumer is None else consumer.tag
-
-
 def on_disk(queue: Queue) -> int:
     """How many ready messages are on disk only."""
     return sum(int(line.ready.on_disk) for line in queue.lines())
@@ -252,131 +342,68 @@ def oldest_ready_s(queue: Queue) -> float:
     return max(states.oldest_s(queue, state) for state in (state_names.READY, state_names.BLOCKED))
 
 
-def _of_state(figure: Callable[[Queue, str], float], state: str) -> Callable[[QueueItem], object]:
-    return lambda item: figure(item[1], state)
-
-
-def _length_rate(name: str) -> Callable[[QueueItem], object]:
-    return lambda item: length_rate(item[1].traffic.history, int(item[2].turn.moment), name)
-
-
-def _ready_samples(item: QueueItem) -> list[int]:
-    """The numbers of ready messages of the last minutes, the newest first."""
-    moment = int(item[2].turn.moment)
-    return samples(item[1].traffic.history, moment, (READY,), SAMPLES_LISTED)
-
-
-def _figure_rate(*names: str) -> Callable[[QueueItem], object]:
-    places = tuple(PLACES[name] for name in names)
-    return lambda item: rate(item[1].traffic.history, int(item[2].turn.moment), places)
-
-
-QUEUES: Final[Kind[QueueItem]] = Kind(
-    "queues",
-    ("name", "messages"),
-    {
-        "name": lambda item: item[1].name,
-        "vhost": lambda item: item[0].name,
-        "type": lambda item: queue_type(item[1].arguments),
-        "durable": lambda item: item[1].durable,
-        "auto_delete": lambda item: item[1].auto_delete,
-        "exclusive": lambda item: item[1].owner != 0,
-        "owner_pid": lambda item: _pid(item[1].owner),
-        "arguments": lambda item: table_to_json(item[1].arguments),
-        "policy": lambda item: policy_of_queue(item[1])["policy"],
-        "operator_policy": lambda item: policy_of_queue(item[1])["operator_policy"],
-        "effective_policy_definition": lambda item: policy_of_queue(item[1])[
-            "effective_policy_definition"
-        ],
-        "messages": lambda item: int(
-            item[1].ready_count() + item[1].unacked_count + item[1].retrying_count()
-        ),
-        "messages_ready": lambda item: int(item[1].ready_count()),
-        **{name: _of_state(states.count_in, state) for state, name in COUNTS.items()},
-        **{name: _of_state(states.bytes_in, state) for state, name in BYTES.items()},
-        **{name: _of_state(states.oldest_s, state) for state, name in AGES.items()},
-        "deduplicated": lambda item: 0 if item[1].seen is None else item[1].seen.dropped,
-        "messages_grouped": _of_state(states.count_in, state_names.BLOCKED),
-        "messages_ram": lambda item: int(
-            item[1].ready_count() - on_disk(item[1]) + item[1].unacked_count
-        ),
-        "messages_paged_out": lambda item: on_disk(item[1]),
-        "message_bytes": lambda item: int(item[1].ready_bytes()),
-        "message_bytes_ram": lambda item: sum(
-            int(line.ready.body_bytes) for line in item[1].lines()
-        ),
-        "memory": lambda item: memory_of(item[1]),
-        "consumers": lambda item: len(item[1].consumers.all),
-        "consumer_capacity": lambda item: item[1].consumers.capacity(),
-        "consumer_utilisation": lambda item: item[1].consumers.capacity(),
-        "exclusive_consumer_pid": lambda item: _consumer_pid(_exclusive_consumer(item)),
-        "exclusive_consumer_tag": _exclusive_consumer_tag,
-        "single_active_consumer_pid": lambda item: _consumer_pid(_active_consumer(item)),
-        "single_active_consumer_tag": _active_consumer_tag,
-        "state": lambda item: _state(item[1]),
-        "leader": lambda item: leader_of(item[2], item[1]),
-        "in_sync": lambda item: in_sync(item[2], item[1]),
-        "members": lambda item: members(item[2], item[1]),
-        "online": lambda item: online(item[2], item[1]),
-        "slave_pids": lambda item: mirrors(item[2], item[1]),
-        "synchronised_slave_pids": lambda item: mirrors_in_sync(item[2], item[1]),
-        "oldest_message_s": lambda item: oldest_ready_s(item[1]),
-        "ready_samples": _ready_samples,
-        "publish_rate": _figure_rate("publish"),
-        "deliver_rate": _figure_rate(*DELIVERIES),
-        "ack_rate": _figure_rate("ack"),
-        "message_stats": lambda item: message_stats(item[1].traffic, int(item[2].turn.moment)),
-        "messages_details": _length_rate("messages"),
-        "messages_ready_details": _length_rate("messages_ready"),
-        "messages_unacknowledged_details": _length_rate("messages_unacknowledged"),
-    },
-    _queues,
-    _queues_named,
-)
+QUEUES: Final = Kind("queues", ("name", "messages"), QUEUE_COLUMNS, _queues, _queues_named)
 
 
 # Exchanges and bindings.
 
-ExchangeItem = tuple[VirtualHost, Exchange, Broker]
+
+class ExchangeItem(NamedTuple):
+    """An exchange in a list."""
+
+    vhost: VirtualHost
+    exchange: Exchange
+    broker: Broker
 
 
 def _exchanges(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[ExchangeItem]:
     for vhost in vhosts:
         for exchange in list(vhost.exchanges.values()):
             if vhost.exchanges.get(exchange.name) is exchange:
-                yield vhost, exchange, broker
+                yield ExchangeItem(vhost, exchange, broker)
 
 
 EXCHANGES: Final[Kind[ExchangeItem]] = Kind(
     "exchanges",
     ("name", "type"),
-    {
-        "name": lambda item: item[1].name,
-        "vhost": lambda item: item[0].name,
-        "type": lambda item: item[1].type_name,
-        "durable": lambda item: item[1].durable,
-        "auto_delete": lambda item: item[1].auto_delete,
-        "internal": lambda item: item[1].internal,
-        "arguments": lambda item: table_to_json(item[1].arguments),
-        "policy": lambda item: policy_of_exchange(item[0], item[1])["policy"],
-        "messages_delayed": lambda item: sum(
-            queue.ready_count() for queue in item[0].waiting_for(item[1])
+    (
+        Column("name", lambda item: item.exchange.name),
+        Column("vhost", lambda item: item.vhost.name),
+        Column("type", lambda item: item.exchange.type_name),
+        Column("durable", lambda item: item.exchange.durable),
+        Column("auto_delete", lambda item: item.exchange.auto_delete),
+        Column("internal", lambda item: item.exchange.internal),
+        Column("arguments", lambda item: table_to_json(item.exchange.arguments)),
+        Column("policy", lambda item: policy_of_exchange(item.vhost, item.exchange)["policy"]),
+        Column(
+            "messages_delayed",
+            lambda item: sum(
+                queue.ready_count() for queue in item.vhost.waiting_for(item.exchange)
+            ),
         ),
-        "message_stats": lambda item: exchange_stats(item[1].traffic, int(item[2].turn.moment)),
-    },
+        Column(
+            "message_stats",
+            lambda item: exchange_stats(item.exchange.traffic, _moment(item.broker)),
+        ),
+    ),
     _exchanges,
 )
 
-# The virtual host, the source, and the binding; those of the default exchange are implied.
-BindingItem = tuple[VirtualHost, str, Binding]
+
+class BindingItem(NamedTuple):
+    """A binding in a list, with the name of its source exchange."""
+
+    vhost: VirtualHost
+    source: str
+    binding: Binding
 
 
 def _bindings(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[BindingItem]:
     for vhost, queue in _all_queues(vhosts):
-        yield vhost, DEFAULT_EXCHANGE, implied_binding(queue)
+        yield BindingItem(vhost, DEFAULT_EXCHANGE, implied_binding(queue))
     for vhost, exchange, _ in _exchanges(broker, vhosts):
         for binding in exchange.bindings():
-            yield vhost, exchange.name, binding
+            yield BindingItem(vhost, exchange.name, binding)
 
 
 def _bindings_to(broker: Broker, vhosts: list[VirtualHost], name: str) -> Iterator[BindingItem]:
@@ -384,11 +411,11 @@ def _bindings_to(broker: Broker, vhosts: list[VirtualHost], name: str) -> Iterat
     for vhost in vhosts:
         queue = vhost.queues.get(name)
         if queue is not None and not queue.deleted:
-            yield vhost, DEFAULT_EXCHANGE, implied_binding(queue)
+            yield BindingItem(vhost, DEFAULT_EXCHANGE, implied_binding(queue))
     for vhost, exchange, _ in _exchanges(broker, vhosts):
         for binding in exchange.bindings():
             if binding.destination.name == name:
-                yield vhost, exchange.name, binding
+                yield BindingItem(vhost, exchange.name, binding)
 
 
 def implied_binding(queue: Queue) -> Binding:
@@ -411,15 +438,15 @@ BINDINGS: Final[Kind[BindingItem]] = Kind(
         "routing_key",
         "arguments",
     ),
-    {
-        "source_name": lambda item: item[1],
-        "source_kind": lambda _item: "exchange",
-        "destination_name": lambda item: item[2].destination.name,
-        "destination_kind": lambda item: destination_kind(item[2]),
-        "routing_key": lambda item: item[2].key,
-        "arguments": lambda item: table_to_json(item[2].arguments),
-        "vhost": lambda item: item[0].name,
-    },
+    (
+        Column("source_name", lambda item: item.source),
+        Column("source_kind", lambda _item: "exchange"),
+        Column("destination_name", lambda item: item.binding.destination.name),
+        Column("destination_kind", lambda item: destination_kind(item.binding)),
+        Column("routing_key", lambda item: item.binding.key),
+        Column("arguments", lambda item: table_to_json(item.binding.arguments)),
+        Column("vhost", lambda item: item.vhost.name),
+    ),
     _bindings,
     _bindings_to,
 )
@@ -477,82 +504,100 @@ def _octet_rate(client: Client, place: int) -> dict[str, object]:
 CONNECTIONS: Final[Kind[Client]] = Kind(
     "connections",
     ("user", "peer_host", "peer_port", "state"),
-    {
-        "pid": connection_pid,
-        "name": lambda client: client.name,
-        "user_provided_name": own_name,
-        "host": lambda client: address_in(client.name, 1)[0],
-        "port": lambda client: address_in(client.name, 1)[1],
-        "peer_host": lambda client: address_in(client.name, 0)[0],
-        "peer_port": lambda client: address_in(client.name, 0)[1],
-        "ssl": lambda client: client.tls is not None,
-        "ssl_protocol": lambda client: "" if client.tls is None else client.tls.version,
-        "ssl_cipher": lambda client: "" if client.tls is None else client.tls.cipher,
-        "state": connection_state,
-        "channels": lambda client: len(client.channels),
-        "protocol": lambda _client: PROTOCOL,
-        "auth_mechanism": lambda client: (
-            "" if client.introduction is None else client.introduction.mechanism
+    (
+        Column("pid", connection_pid),
+        Column("name", lambda client: client.name),
+        Column("user_provided_name", own_name),
+        Column("host", lambda client: address_in(client.name, 1)[0]),
+        Column("port", lambda client: address_in(client.name, 1)[1]),
+        Column("peer_host", lambda client: address_in(client.name, 0)[0]),
+        Column("peer_port", lambda client: address_in(client.name, 0)[1]),
+        Column("ssl", lambda client: client.tls is not None),
+        Column("ssl_protocol", lambda client: "" if client.tls is None else client.tls.version),
+        Column("ssl_cipher", lambda client: "" if client.tls is None else client.tls.cipher),
+        Column("state", connection_state),
+        Column("channels", lambda client: len(client.channels)),
+        Column("protocol", lambda _client: PROTOCOL),
+        Column(
+            "auth_mechanism",
+            lambda client: "" if client.introduction is None else client.introduction.mechanism,
         ),
-        "user": lambda client: client.user.name,
-        "vhost": lambda client: client.vhost_name,
-        "timeout": lambda client: client.heartbeat_s,
-        "frame_max": lambda client: client.frame_size_max(),
-        "channel_max": lambda client: client.channel_max,
-        "client_properties": _properties,
-        "send_pend": lambda client: int(client.output.size()),
-        "recv_oct": lambda client: int(client.octets.received),
-        "recv_cnt": lambda client: int(client.octets.reads),
-        "send_oct": lambda client: int(client.octets.sent),
-        "send_cnt": lambda client: int(client.octets.writes),
-        "recv_oct_details": lambda client: _octet_rate(client, RECEIVED),
-        "send_oct_details": lambda client: _octet_rate(client, SENT),
-        "connected_at": lambda client: int(client.octets.since_ms),
-        "node": lambda client: client.broker.name,
-    },
+        Column("user", lambda client: client.user.name),
+        Column("vhost", lambda client: client.vhost_name),
+        Column("timeout", lambda client: client.heartbeat_s),
+        Column("frame_max", lambda client: client.frame_size_max()),
+        Column("channel_max", lambda client: client.channel_max),
+        Column("client_properties", _properties),
+        Column("send_pend", lambda client: int(client.output.size())),
+        Column("recv_oct", lambda client: int(client.octets.received)),
+        Column("recv_cnt", lambda client: int(client.octets.reads)),
+        Column("send_oct", lambda client: int(client.octets.sent)),
+        Column("send_cnt", lambda client: int(client.octets.writes)),
+        Column("recv_oct_details", lambda client: _octet_rate(client, RECEIVED)),
+        Column("send_oct_details", lambda client: _octet_rate(client, SENT)),
+        Column("connected_at", lambda client: int(client.octets.since_ms)),
+        Column("node", lambda client: client.broker.name),
+    ),
     _connections,
 )
 
 CHANNELS: Final[Kind[Channel]] = Kind(
     "channels",
     ("pid", "user", "consumer_count", "messages_unacknowledged"),
-    {
-        "pid": channel_pid,
-        "connection": lambda channel: connection_pid(channel.client),
-        "name": channel_name,
-        "number": lambda channel: int(channel.number),
-        "user": lambda channel: channel.client.user.name,
-        "vhost": lambda channel: channel.vhost.name,
-        "transactional": lambda channel: channel.transaction is not None,
-        "confirm": lambda channel: channel.confirms is not None,
-        "consumer_count": lambda channel: len(channel.consumers),
-        "messages_unacknowledged": lambda channel: int(channel.unacked.count),
-        "messages_unconfirmed": lambda channel: (
-            0 if channel.confirms is None else int(channel.confirms.pending_count())
+    (
+        Column("pid", channel_pid),
+        Column("connection", lambda channel: connection_pid(channel.client)),
+        Column("name", channel_name),
+        Column("number", lambda channel: int(channel.number)),
+        Column("user", lambda channel: channel.client.user.name),
+        Column("vhost", lambda channel: channel.vhost.name),
+        Column("transactional", lambda channel: channel.transaction is not None),
+        Column("confirm", lambda channel: channel.confirms is not None),
+        Column("consumer_count", lambda channel: len(channel.consumers)),
+        Column("messages_unacknowledged", lambda channel: int(channel.unacked.count)),
+        Column(
+            "messages_unconfirmed",
+            lambda channel: (
+                0 if channel.confirms is None else int(channel.confirms.pending_count())
+            ),
         ),
-        "messages_uncommitted": lambda channel: (
-            0 if channel.transaction is None else len(channel.transaction.publishes)
+        Column(
+            "messages_uncommitted",
+            lambda channel: (
+                0 if channel.transaction is None else len(channel.transaction.publishes)
+            ),
         ),
-        "acks_uncommitted": lambda channel: (
-            0 if channel.transaction is None else len(channel.transaction.taken())
+        Column(
+            "acks_uncommitted",
+            lambda channel: 0 if channel.transaction is None else len(channel.transaction.taken()),
         ),
-        "prefetch_count": lambda channel: int(channel.prefetch_default),
-        "global_prefetch_count": lambda channel: int(channel.prefetch_global),
-        "state": lambda channel: connection_state(channel.client),
-        "connection_name": lambda channel: channel.client.name,
-        "message_stats": lambda channel: message_stats(
-            channel.counted_traffic(), int(channel.client.broker.turn.moment), OF_CHANNELS
+        Column("prefetch_count", lambda channel: int(channel.prefetch_default)),
+        Column("global_prefetch_count", lambda channel: int(channel.prefetch_global)),
+        Column("state", lambda channel: connection_state(channel.client)),
+        Column("connection_name", lambda channel: channel.client.name),
+        Column(
+            "message_stats",
+            lambda channel: message_stats(
+                channel.counted_traffic(), int(channel.client.broker.turn.moment), OF_CHANNELS
+            ),
         ),
-        "node": lambda channel: channel.client.broker.name,
-    },
+        Column("node", lambda channel: channel.client.broker.name),
+    ),
     _channels,
 )
 
 
-def _consumers(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[tuple[VirtualHost, Consumer]]:
+class ConsumerItem(NamedTuple):
+    """A consumer in a list."""
+
+    vhost: VirtualHost
+    consumer: Consumer
+
+
+def _consumers(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[ConsumerItem]:
     for vhost, queue, _ in _queues(broker, vhosts):
         for consumer in list(queue.consumers.all):
-            yield vhost, consumer
+            yield ConsumerItem(vhost, consumer)
 
 
 def is_active(consumer: Consumer) -> bool:
@@ -561,7 +606,7 @@ def is_active(consumer: Consumer) -> bool:
     return not consumers.single_active or consumers.active is consumer
 
 
-CONSUMERS: Final[Kind[tuple[VirtualHost, Consumer]]] = Kind(
+CONSUMERS: Final[Kind[ConsumerItem]] = Kind(
     "consumers",
     (
         "queue_name",
@@ -572,23 +617,23 @@ CONSUMERS: Final[Kind[tuple[VirtualHost, Consumer]]] = Kind(
         "active",
         "arguments",
     ),
-    {
-        "queue_name": lambda item: item[1].queue.name,
-        "channel_pid": lambda item: _consumer_pid(item[1]),
-        "consumer_tag": lambda item: item[1].tag,
-        "ack_required": lambda item: not item[1].no_ack,
-        "prefetch_count": lambda item: int(item[1].prefetch),
-        "active": lambda item: is_active(item[1]),
-        "activity_status": lambda item: "up" if is_active(item[1]) else "waiting",
-        "idle_reason": lambda item: idle_reason(item[1]),
-        "user_provided_name": lambda item: _consumer_own_name(item[1]),
-        "arguments": lambda item: table_to_json(item[1].arguments),
-        "exclusive": lambda item: item[1].exclusive,
-        "priority": lambda item: item[1].priority,
-        "messages_unacknowledged": lambda item: int(item[1].unacked),
-        "user": lambda item: _consumer_user(item[1]),
-        "channel_name": lambda item: _consumer_channel(item[1]),
-        "vhost": lambda item: item[0].name,
-    },
+    (
+        Column("queue_name", lambda item: item.consumer.queue.name),
+        Column("channel_pid", lambda item: _consumer_pid(item.consumer)),
+        Column("consumer_tag", lambda item: item.consumer.tag),
+        Column("ack_required", lambda item: not item.consumer.no_ack),
+        Column("prefetch_count", lambda item: int(item.consumer.prefetch)),
+        Column("active", lambda item: is_active(item.consumer)),
+        Column("activity_status", lambda item: "up" if is_active(item.consumer) else "waiting"),
+        Column("idle_reason", lambda item: idle_reason(item.consumer), since=3),
+        Column("user_provided_name", lambda item: _consumer_own_name(item.consumer), since=3),
+        Column("arguments", lambda item: table_to_json(item.consumer.arguments)),
+        Column("exclusive", lambda item: item.consumer.exclusive),
+        Column("priority", lambda item: item.consumer.priority),
+        Column("messages_unacknowledged", lambda item: int(item.consumer.unacked)),
+        Column("user", lambda item: _consumer_user(item.consumer)),
+        Column("channel_name", lambda item: _consumer_channel(item.consumer)),
+        Column("vhost", lambda item: item.vhost.name),
+    ),
     _consumers,
 )

@@ -8,8 +8,8 @@ from typing import Any, Final, final
 
 from amqbroker.admin.commands.diagnostics import BLOCKED_GROUPS
 from amqbroker.admin.commands.queues import MESSAGES_MAX
-from amqbroker.admin.control import Rows
 from amqbroker.admin.dispatch import NodeAwayError
+from amqbroker.admin.registry import Rows
 from amqbroker.config import Config
 from amqbroker.config.model import DEFAULT_VHOST
 from amqbroker.management.state_columns import AGES, BYTES, COUNTS

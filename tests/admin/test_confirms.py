@@ -4,7 +4,7 @@ from base64 import b64encode
 
 import pytest
 
-from amqbroker.admin.control import CommandError
+from amqbroker.admin.registry import CommandError
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.session import Session

@@ -6,7 +6,7 @@ import asyncio
 import json
 import socket
 import stat
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
@@ -17,57 +17,47 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from amqbroker.admin import control
-from amqbroker.admin.control import (
-    ANY,
-    CLIENTS_MAX,
-    FLAG,
-    NUMBER,
-    OBJECT,
-    TEXTS,
-    Arguments,
-    CommandError,
-    Commands,
-    ControlServer,
-    Parameter,
-    Result,
-    Rows,
-    read_request,
-    socket_address,
-)
+from amqbroker.admin.control import CLIENTS_MAX, ControlServer, read_request, socket_address
+from amqbroker.admin.registry import CommandError, Commands, On, Result, Rows
 from amqbroker.management.errors import ManagementError
 from amqbroker.store.disk import SOCKET_NAME
 
 T = TypeVar("T")
 
 
-async def echo(arguments: Arguments) -> Result:
-    """Answers with what it got."""
-    return {"got": dict(arguments)}
+async def echo(text: str) -> Result:
+    return {"got": {"text": text}}
 
 
-async def refuse(_arguments: Arguments) -> Result:
+async def typed(
+    names: Sequence[str] = (), table: Mapping[str, object] = {}, value: object = None
+) -> Result:
+    return {"got": {"names": names, "table": table, "value": value}}
+
+
+async def refuse() -> Result:
     """Never works."""
     raise CommandError("refused", "not now")
 
 
-async def fail(_arguments: Arguments) -> Result:
+async def fail() -> Result:
     """Has a bug."""
-    return {"what": 1 / len(_arguments)}
+    return {"what": 1 / 0}
 
 
-async def sleep(_arguments: Arguments) -> Result:
+async def sleep() -> Result:
     """Ends when the broker does."""
     await anyio.sleep_forever()
     return {}
 
 
-async def count(arguments: Arguments) -> Rows:
+async def count(upto: int, width: int = 0, broken: bool = False) -> Rows:
     """Lists numbers, the last of them too late."""
 
     def rows() -> Iterator[list[object]]:
-        for number in range(arguments.number("upto")):
-            yield [number, "x" * arguments.number("width")]
-        if arguments.flag("broken"):
+        for number in range(upto):
+            yield [number, "x" * width]
+        if broken:
             raise ManagementError("not-found", "it went away")
 
     return Rows(["number", "text"], rows())
@@ -75,24 +65,8 @@ async def count(arguments: Arguments) -> Rows:
 
 def make_commands() -> Commands:
     commands = Commands()
-    commands.add(
-        "count",
-        count,
-        Parameter("upto", NUMBER),
-        Parameter("width", NUMBER, 0),
-        Parameter("broken", FLAG, False),
-    )
-    commands.add(
-        "typed",
-        echo,
-        Parameter("names", TEXTS, []),
-        Parameter("table", OBJECT, {}),
-        Parameter("value", ANY, None),
-    )
-    commands.add("echo", echo, Parameter("text"))
-    commands.add("refuse", refuse)
-    commands.add("sleep", sleep)
-    commands.add("fail", fail)
+    for handler in (count, typed, echo, refuse, sleep, fail):
+        commands.add(On.NAMED_NODE, handler)
     return commands
 
 

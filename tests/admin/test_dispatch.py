@@ -3,27 +3,28 @@
 import asyncio
 import json
 import time
+from collections.abc import Sequence
+from typing import Annotated
 
 import pytest
 
-from amqbroker.admin.control import (
-    SLICE_S,
-    TEXTS,
-    Arguments,
-    CommandError,
-    Commands,
-    Parameter,
-    Rows,
-)
 from amqbroker.admin.dispatch import (
     TAKES_PARTS,
     UNDER_WAY_BYTES_MAX,
     CommandDispatcher,
-    divided,
-    without_newest,
+)
+from amqbroker.admin.registry import (
+    RESOLVE_NODE,
+    SLICE_S,
+    CommandError,
+    Commands,
+    On,
+    Rows,
+    Since,
 )
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packing import Packer, Unpacker
+from amqbroker.management.listing import CONSUMERS
 
 
 class OtherNodes:
@@ -128,46 +129,46 @@ def pair():
     first.other, second.other, second.controls = second, first, True
     done = []
 
-    def commands(name):
+    def commands(home):
         found = Commands()
 
-        async def add_user(arguments):
-            if arguments.text("name") == "bad":
+        async def add_user(name: str):
+            if name == "bad":
                 raise CommandError("refused", "no")
-            done.append((name, arguments.text("name")))
+            done.append((home, name))
             return {}
 
-        async def list_connections(_arguments):
-            return Rows(["pid"], iter([[name]]))
+        async def list_connections():
+            return Rows(["pid"], iter([[home]]))
 
-        async def close_all_connections(_arguments):
+        async def close_all_connections():
             return {"connections": 2}
 
-        async def status(_arguments):
-            return {"node": name}
+        async def status():
+            return {"node": home}
 
-        async def list_consumers(_arguments):
-            return Rows(["number", "text"], slow_rows(40 if name == "b" else 9, done))
+        async def list_consumers():
+            return Rows(["number", "text"], slow_rows(40 if home == "b" else 9, done))
 
-        async def list_channels(_arguments):
+        async def list_channels():
             def rows():
                 yield from slow_rows(9, [])
                 raise CommandError("failed", "the rest cannot be had")
 
             return Rows(["number", "text"], rows())
 
-        async def declare_queue(arguments):
-            done.append((name, dict(arguments)))
+        async def declare_queue(name: str, node: Annotated[str, Since(3), RESOLVE_NODE] = ""):
+            done.append((home, {"name": name, "node": node}))
             return {}
 
-        found.add("add_user", add_user, Parameter("name"))
-        found.add("declare_queue", declare_queue, Parameter("name"), Parameter("node", default=""))
-        found.add("list_connections", list_connections)
-        found.add("close_all_connections", close_all_connections)
-        found.add("status", status)
-        found.add("stop_app", status)
-        found.add("list_consumers", list_consumers, Parameter("columns", TEXTS, []))
-        found.add("list_channels", list_channels)
+        found.add(On.CONTROLLER, add_user)
+        found.add(On.CONTROLLER, declare_queue)
+        found.add(On.ALL_NODES, list_connections)
+        found.add(On.ALL_NODES, close_all_connections)
+        found.add(On.NAMED_NODE, status)
+        found.add(On.ALL_NODES, list_consumers)
+        found.add(On.ALL_NODES, list_channels)
+        found.add(On.LOCAL_NODE, status, name="stop_app")
         return found
 
     own, others = commands("a"), commands("b")
@@ -286,13 +287,16 @@ def test_a_node_that_takes_whole_answers_only_gets_one():
 
 
 def test_a_node_that_starts_again_numbers_its_questions_anew():
+    async def add_user(name: str):
+        return {}
+
     async def test():
         numbers = []
         for life in (1, 2):
             others, commands = OtherNodes("a"), Commands()
             others.other, others.life = OtherNodes("b"), life
             others.other.controls = True
-            commands.add("add_user", None, Parameter("name"))
+            commands.add(On.CONTROLLER, add_user)
             CommandDispatcher(Runner(), commands, others)
             asked = asyncio.ensure_future(commands.run("add_user", {"name": "ann"}))
             await asyncio.sleep(0)
@@ -338,8 +342,8 @@ def test_consumers_of_an_earlier_version_are_listed_without_the_columns_that_it_
         _, _, others, runner = pair()
         found, columns = Commands(), ["name", "idle_reason", "messages"]
 
-        async def list_consumers(arguments):
-            return Rows(arguments.texts("columns"), iter([["new", 1, 2]]))
+        async def list_consumers(columns: Sequence[str] = ()):
+            return Rows(columns, iter([["new", 1, 2]]))
 
         def call(_node, _kind, body):
             asked = Unpacker(body)
@@ -353,28 +357,10 @@ def test_consumers_of_an_earlier_version_are_listed_without_the_columns_that_it_
             return True
 
         others.call = call
-        found.add("list_consumers", list_consumers, Parameter("columns", TEXTS, []))
+        found.add(On.ALL_NODES, list_consumers, listing=CONSUMERS)
         runner.everywhere = [CommandDispatcher(runner, found, others)]
         answer = await found.run("list_consumers", {"columns": columns})
         assert answer.columns == columns
         assert list(answer.rows) == [["new", 1, 2], ["old", None, 5]]
 
     asyncio.run(test())
-
-
-@pytest.mark.parametrize("more", [{"rate": 1}, {"count": 1}, {"where": {"a": 1}}, {"wait": False}])
-def test_an_earlier_version_refuses_a_move_of_some_messages(more):
-    plain = {"rate": 0, "count": 0, "where": {}, "wait": True, "user": ""}
-    names = {"name": "q", "destination": "r"}
-    assert divided("move_messages", Arguments({**names, **plain})) == (names, plain)
-    older, newer = divided("move_messages", Arguments({**names, **plain, **more}))
-    assert older == {"name": "q"}
-    assert newer == {"destination": "r", **plain, **more}
-
-
-def test_version_0_3_is_not_asked_for_what_it_refuses():
-    columns = ["name", "messages_delayed", "messages_blocked", "oldest_delayed_s"]
-    known, newest = without_newest("list_queues", Arguments({"columns": columns}))
-    assert (known, newest) == ({"columns": ["name", "messages_delayed"]}, {"columns": columns})
-    known, newest = without_newest("peek", Arguments({"name": "q", "state": ""}))
-    assert (known, newest) == ({"name": "q"}, {"state": ""})

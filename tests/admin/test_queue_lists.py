@@ -1,8 +1,8 @@
 """The list of a cluster's queues has each queue once, also while leaders change."""
 
 from amqbroker import testing
-from amqbroker.admin.control import Arguments, Rows
 from amqbroker.admin.queue_lists import QueueList
+from amqbroker.admin.registry import Rows
 from tests.admin.commands.test_health import GUEST, get
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_sessions import broker, channel
@@ -10,7 +10,7 @@ from tests.cluster.test_sessions import broker, channel
 
 def listed(found, rows, columns=("name", "state"), **given):
     arguments = {"columns": list(columns), "vhost": "", "name": None, "names": None, **given}
-    queues = QueueList(found, Arguments(arguments))
+    queues = QueueList(found, arguments)
     asked = queues.arguments["columns"]
     answer = queues.completed(Rows(asked, ([row[name] for name in asked] for row in rows)))
     return list(answer.rows)

@@ -1,6 +1,6 @@
 """The statuses with which the API answers commands that were refused."""
 
-from amqbroker.admin.control import CommandError
+from amqbroker.admin.registry import CommandError
 from amqbroker.api.api import refusal
 from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, led_elsewhere
 

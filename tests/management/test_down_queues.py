@@ -1,12 +1,11 @@
 """The details of a queue whose node is down."""
 
-from amqbroker.management.down_queues import FIGURES, reason
-from amqbroker.management.listing import QUEUES
+from amqbroker.management.down_queues import LEADER_ONLY, reason
 
 
-def test_figures_are_columns_and_what_defines_a_queue_is_none() -> None:
-    assert set(QUEUES.columns) >= FIGURES
-    assert not FIGURES & {"name", "vhost", "type", "durable", "arguments", "state", "leader"}
+def test_statistics_are_hidden_and_the_definition_is_shown() -> None:
+    assert {"messages", "consumers", "ready_samples"} <= LEADER_ONLY
+    assert not LEADER_ONLY & {"name", "vhost", "type", "durable", "arguments", "state", "leader"}
 
 
 def test_the_reason_names_the_node() -> None:

@@ -7,7 +7,8 @@ import json
 import anyio
 import pytest
 
-from amqbroker.admin.control import Arguments, CommandError, Commands, Result, error_response
+from amqbroker.admin.control import error_response
+from amqbroker.admin.registry import CommandError, Commands, On, Result
 from amqbroker.errors import precondition_failed
 from amqbroker.management.errors import NOT_FOUND, ManagementError, refusal
 
@@ -15,11 +16,11 @@ from amqbroker.management.errors import NOT_FOUND, ManagementError, refusal
 def test_a_refusal_is_the_answer_to_the_command() -> None:
     """Code and text come through as they are."""
 
-    async def refuse(_arguments: Arguments) -> Result:
+    async def refuse() -> Result:
         raise ManagementError(NOT_FOUND, "there is no user 'ann'")
 
     commands = Commands()
-    commands.add("delete-user", refuse)
+    commands.add(On.CONTROLLER, refuse, name="delete-user")
     with pytest.raises(CommandError) as caught:
         anyio.run(commands.run, "delete-user", {})
     assert (caught.value.code, caught.value.text) == (NOT_FOUND, "there is no user 'ann'")

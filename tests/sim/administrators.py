@@ -14,7 +14,7 @@ from pamqp.commands import Basic
 
 from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.queues import QueueCommands
-from amqbroker.admin.control import CommandError, Commands
+from amqbroker.admin.registry import CommandError, Commands
 from amqbroker.server.runner import until_durable
 from tests.semantics.peer import Message, Peer
 from tests.sim.parts import Part, log_in

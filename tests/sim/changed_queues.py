@@ -6,7 +6,7 @@ Messages go on as in any other run.
 
 from contextlib import suppress
 
-from amqbroker.admin.control import CommandError
+from amqbroker.admin.registry import CommandError
 from amqbroker.management.queue_settings import change_queue
 from tests.semantics.peer import Peer
 from tests.sim import messages

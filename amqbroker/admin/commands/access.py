@@ -7,23 +7,19 @@ is durable, with a `note` if the configuration will undo it. The rules are in ma
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
-from typing import Final, final
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial, wraps
+from typing import Any, final
 
 import anyio.to_thread
 
-from amqbroker.admin.commands.lists import add_lists
-from amqbroker.admin.control import (
-    ANY,
+from amqbroker.admin.commands.lists import add_list
+from amqbroker.admin.registry import (
     BAD_ARGUMENT,
-    FLAG,
-    NUMBER,
-    OBJECT,
-    TEXTS,
-    Arguments,
+    BAD_DATA,
     CommandError,
     Commands,
-    Parameter,
+    On,
     Result,
     Rows,
 )
@@ -33,15 +29,10 @@ from amqbroker.management import feature_flags, parameters, policies, users, vho
 from amqbroker.management.access_listing import PERMISSIONS, RULE_KINDS, Item
 from amqbroker.server.runner import Runner
 
-BAD_DATA: Final = "bad-data"
-
-# A function of management/: it takes the broker, and then the command's parameters in their order.
+# A function of management/ that takes the broker and returns the journal position to wait for.
 Change = Callable[..., int]
+# Returns a remark for the operator about the named object, or an empty string.
 Note = Callable[[Broker, str], str]
-
-NAME: Final = Parameter("name")
-VHOST: Final = Parameter("vhost")
-LIMITS: Final = Parameter("limits", OBJECT)
 
 
 def _no_note(_broker: Broker, _name: str) -> str:
@@ -59,91 +50,103 @@ class AccessCommands:
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
         self._commands = commands
-        add_lists(commands, runner, RULE_KINDS)
-        commands.add("list_user_permissions", self.list_user_permissions, NAME)
-        commands.add("list_user_topic_permissions", self.list_user_topic_permissions, NAME)
-        commands.add("list_user_limits", self.list_user_limits, Parameter("user", default=""))
-        commands.add("enable_feature_flag", self.enable_feature_flag, NAME)
-        commands.add("authenticate_user", self.authenticate_user, NAME, Parameter("password"))
-        self._add_user_commands()
-        self._add_permission_commands()
-        self._add_vhost_commands()
-        self._add_policy_commands()
-        self._add_parameter_commands()
+        for kind in RULE_KINDS:
+            add_list(commands, runner, On.NAMED_NODE, kind)
+        commands.add(On.NAMED_NODE, self.list_user_permissions)
+        commands.add(On.NAMED_NODE, self.list_user_topic_permissions)
+        commands.add(On.NAMED_NODE, self.list_user_limits)
+        commands.add(On.NAMED_NODE, self.enable_feature_flag)
+        commands.add(On.NAMED_NODE, self.authenticate_user)
+        commands.add(On.CONTROLLER, self.add_user)
+        commands.add(On.CONTROLLER, self.change_password)
+        commands.add(On.CONTROLLER, self.set_policy)
+        commands.add(On.CONTROLLER, self.set_operator_policy)
+        self._add_change(On.CONTROLLER, users.delete_user, users.note)
+        self._add_change(On.CONTROLLER, users.clear_password, users.note)
+        self._add_change(On.CONTROLLER, users.set_user_tags, users.note)
+        self._add_change(On.CONTROLLER, users.set_user_limits, users.note)
+        self._add_change(On.CONTROLLER, users.clear_user_limits, users.note)
+        self._add_change(On.CONTROLLER, users.set_permissions, users.note)
+        self._add_change(On.CONTROLLER, users.clear_permissions, users.note)
+        self._add_change(On.CONTROLLER, users.set_topic_permissions, users.note)
+        self._add_change(On.CONTROLLER, users.clear_topic_permissions, users.note)
+        self._add_change(On.CONTROLLER, vhosts.add_vhost, vhosts.note)
+        self._add_change(
+            On.CONTROLLER, vhosts.update_vhost, vhosts.note, name="update_vhost_metadata"
+        )
+        self._add_change(On.CONTROLLER, vhosts.set_vhost_tags, vhosts.note)
+        self._add_change(On.CONTROLLER, vhosts.delete_vhost, vhosts.note)
+        self._add_change(On.CONTROLLER, vhosts.set_vhost_limits, vhosts.note)
+        self._add_change(On.CONTROLLER, vhosts.clear_vhost_limits, vhosts.note)
+        self._add_change(On.CONTROLLER, policies.clear_policy)
+        self._add_change(On.CONTROLLER, policies.clear_operator_policy)
+        self._add_change(On.CONTROLLER, parameters.set_parameter, _without_effect)
+        self._add_change(On.CONTROLLER, parameters.clear_parameter)
+        self._add_change(On.CONTROLLER, parameters.set_global_parameter)
+        self._add_change(On.CONTROLLER, parameters.clear_global_parameter)
 
-    async def list_user_permissions(self, arguments: Arguments) -> Rows:
+    async def list_user_permissions(self, name: str) -> Rows:
         """List the permissions of one user in all virtual hosts."""
-        found = users.list_user_permissions(self._runner.node.broker, arguments.text("name"))
+        found = users.list_user_permissions(self._runner.node.broker, name)
         return _rows(("vhost", *PERMISSIONS), found)
 
-    async def list_user_topic_permissions(self, arguments: Arguments) -> Rows:
+    async def list_user_topic_permissions(self, name: str) -> Rows:
         """List the topic permissions of one user in all virtual hosts."""
-        found = users.list_user_topic_permissions(self._runner.node.broker, arguments.text("name"))
+        found = users.list_user_topic_permissions(self._runner.node.broker, name)
         return _rows(("vhost", "exchange", "write", "read"), found)
 
-    async def list_user_limits(self, arguments: Arguments) -> Rows:
+    async def list_user_limits(self, user: str = "") -> Rows:
         """List the limits of one user, or of all users who have any."""
-        name = arguments.text("user") or None
-        found = users.list_user_limits(self._runner.node.broker, name)
+        found = users.list_user_limits(self._runner.node.broker, user or None)
         return _rows(("user", "limits"), found)
 
-    async def enable_feature_flag(self, arguments: Arguments) -> Result:
+    async def enable_feature_flag(self, name: str) -> Result:
         """Check the name of a feature flag. All are enabled."""
-        feature_flags.check_feature_flag(arguments.text("name"))
+        feature_flags.check_feature_flag(name)
         return {}
 
-    def _add(
-        self, name: str, change: Change, *parameters: Parameter, note: Note = _no_note
-    ) -> None:
-        """A command that changes something."""
+    def _add_change(self, on: On, change: Change, note: Note = _no_note, name: str = "") -> None:
+        """Register a function of management/ as a command, with its parameters after the broker."""
 
-        async def command(arguments: Arguments) -> Result:
-            given = [arguments[parameter.name] for parameter in parameters]
-            return await self._carry_out(lambda broker: change(broker, *given), arguments, note)
+        @wraps(partial(change, None))
+        async def command(**arguments: Any) -> Result:
+            return await self._apply(partial(change, **arguments), arguments["name"], note)
 
-        self._commands.add(name, command, *parameters)
+        self._commands.add(on, command, name=name or change.__name__)
 
-    async def _carry_out(
-        self, change: Callable[[Broker], int], arguments: Arguments, note: Note = _no_note
+    async def _apply(
+        self, change: Callable[[Broker], int], name: str, note: Note = _no_note
     ) -> Result:
+        """Apply a change to the named object and wait until it is durable."""
         await self._runner.wait_durable(await self._runner.carry_out(change))
-        text = note(self._runner.node.broker, arguments.text("name"))
+        text = note(self._runner.node.broker, name)
         return {"note": text} if text else {}
 
-    # Users.
-
-    def _add_user_commands(self) -> None:
-        password = (Parameter("password", default=""), Parameter("password_hash", default=""))
-        tags = Parameter("tags", TEXTS, [])
-        without = Parameter("no_password", FLAG, False)
-        self._commands.add("add_user", self.add_user, NAME, *password, without, tags)
-        self._commands.add("change_password", self.change_password, NAME, *password)
-        self._add("delete_user", users.delete_user, NAME, note=users.note)
-        self._add("clear_password", users.clear_password, NAME, note=users.note)
-        tags = Parameter("tags", TEXTS)
-        self._add("set_user_tags", users.set_user_tags, NAME, tags, note=users.note)
-        self._add("set_user_limits", users.set_user_limits, NAME, LIMITS, note=users.note)
-        limit = Parameter("limit", default="all")
-        self._add("clear_user_limits", users.clear_user_limits, NAME, limit, note=users.note)
-
-    async def add_user(self, arguments: Arguments) -> Result:
-        """A new user with a password, a hash of one, or none."""
-        stored = None if arguments.flag("no_password") else await self._hash(arguments)
-        name, tags = arguments.text("name"), arguments.texts("tags")
-        return await self._carry_out(
-            lambda broker: users.add_user(broker, name, stored, tags), arguments, users.note
+    async def add_user(
+        self,
+        name: str,
+        password: str = "",
+        password_hash: str = "",
+        no_password: bool = False,
+        tags: Sequence[str] = (),
+    ) -> Result:
+        """Create a user with a password, a password hash, or no password."""
+        stored = None if no_password else await self._hash(password, password_hash)
+        return await self._apply(
+            lambda broker: users.add_user(broker, name, stored, tags), name, users.note
         )
 
-    async def change_password(self, arguments: Arguments) -> Result:
-        """Another password, or another hash of one."""
-        stored = await self._hash(arguments)
-        name = arguments.text("name")
-        return await self._carry_out(
-            lambda broker: users.change_password(broker, name, stored), arguments, users.note
+    async def change_password(
+        self, name: str, password: str = "", password_hash: str = ""
+    ) -> Result:
+        """Replace a user's password, given in clear or as a hash."""
+        stored = await self._hash(password, password_hash)
+        return await self._apply(
+            lambda broker: users.change_password(broker, name, stored), name, users.note
         )
 
-    async def _hash(self, arguments: Arguments) -> str:
-        password, stored = arguments.text("password"), arguments.text("password_hash")
+    async def _hash(self, password: str, stored: str) -> str:
+        """Return the hash to store, given either a password or a hash."""
         if bool(password) == bool(stored):
             what = "a password that is not empty, or a hash of one, is needed"
             raise CommandError(BAD_ARGUMENT, what)
@@ -153,77 +156,47 @@ class AccessCommands:
             hash_password, password.encode("utf-8", "surrogateescape"), os.urandom(SALT_SIZE)
         )
 
-    async def authenticate_user(self, arguments: Arguments) -> Result:
-        """Whether this is the user's password."""
-        name = arguments.text("name")
+    async def authenticate_user(self, name: str, password: str) -> Result:
+        """Fail unless this is the user's password."""
         stored = users.password_hash(self._runner.node.broker, name)
-        password = arguments.text("password").encode("utf-8", "surrogateescape")
-        if not await anyio.to_thread.run_sync(verify, stored, password):
+        secret = password.encode("utf-8", "surrogateescape")
+        if not await anyio.to_thread.run_sync(verify, stored, secret):
             raise CommandError(BAD_DATA, f"user '{name}' - invalid credentials")
         return {}
 
-    # What users may do.
-
-    def _add_permission_commands(self) -> None:
-        allowed = [Parameter(name) for name in PERMISSIONS]
-        exchange = Parameter("exchange")
-        topics = (Parameter("write"), Parameter("read"))
-        user = (VHOST, NAME)
-        self._add("set_permissions", users.set_permissions, *user, *allowed, note=users.note)
-        self._add("clear_permissions", users.clear_permissions, *user, note=users.note)
-        self._add(
-            "set_topic_permissions",
-            users.set_topic_permissions,
-            *user,
-            exchange,
-            *topics,
-            note=users.note,
-        )
-        self._add(
-            "clear_topic_permissions",
-            users.clear_topic_permissions,
-            *user,
-            Parameter("exchange", default=None),
-            note=users.note,
+    async def set_policy(
+        self,
+        vhost: str,
+        name: str,
+        pattern: str,
+        definition: Mapping[str, object],
+        priority: int = 0,
+        apply_to: str = "all",
+    ) -> Result:
+        """Create or replace a policy."""
+        return await self._apply(
+            lambda broker: policies.set_policy(
+                broker, vhost, name, pattern, definition, priority, apply_to
+            ),
+            name,
         )
 
-    # Virtual hosts.
-
-    def _add_vhost_commands(self) -> None:
-        metadata = (
-            Parameter("description", default=None),
-            Parameter("tags", TEXTS, None),
-            Parameter("default_queue_type", default=None),
+    async def set_operator_policy(
+        self,
+        vhost: str,
+        name: str,
+        pattern: str,
+        definition: Mapping[str, object],
+        priority: int = 0,
+        apply_to: str = "all",
+    ) -> Result:
+        """Create or replace an operator policy."""
+        return await self._apply(
+            lambda broker: policies.set_operator_policy(
+                broker, vhost, name, pattern, definition, priority, apply_to
+            ),
+            name,
         )
-        self._add("add_vhost", vhosts.add_vhost, NAME, *metadata, note=vhosts.note)
-        self._add("update_vhost_metadata", vhosts.update_vhost, NAME, *metadata, note=vhosts.note)
-        tags = Parameter("tags", TEXTS)
-        self._add("set_vhost_tags", vhosts.set_vhost_tags, NAME, tags, note=vhosts.note)
-        self._add("delete_vhost", vhosts.delete_vhost, NAME, note=vhosts.note)
-        self._add("clear_vhost_limits", vhosts.clear_vhost_limits, NAME, note=vhosts.note)
-        self._add("set_vhost_limits", vhosts.set_vhost_limits, NAME, LIMITS, note=vhosts.note)
-
-    # Policies and parameters.
-
-    def _add_policy_commands(self) -> None:
-        policy = (
-            *(VHOST, NAME, Parameter("pattern"), Parameter("definition", OBJECT)),
-            *(Parameter("priority", NUMBER, 0), Parameter("apply_to", default="all")),
-        )
-        self._add("set_policy", policies.set_policy, *policy)
-        self._add("set_operator_policy", policies.set_operator_policy, *policy)
-        self._add("clear_policy", policies.clear_policy, VHOST, NAME)
-        self._add("clear_operator_policy", policies.clear_operator_policy, VHOST, NAME)
-
-    def _add_parameter_commands(self) -> None:
-        parameter = (VHOST, Parameter("component"), NAME)
-        value = Parameter("value", ANY)
-        self._add(
-            "set_parameter", parameters.set_parameter, *parameter, value, note=_without_effect
-        )
-        self._add("clear_parameter", parameters.clear_parameter, *parameter)
-        self._add("set_global_parameter", parameters.set_global_parameter, NAME, value)
-        self._add("clear_global_parameter", parameters.clear_global_parameter, NAME)
 
 
 def _rows(columns: tuple[str, ...], found: list[Item]) -> Rows:

@@ -5,16 +5,13 @@ alarm regardless of its limit, for tests of clients."""
 from __future__ import annotations
 
 import logging
-from functools import partial
-from typing import Final, final
+from typing import final
 
-from amqbroker.admin.control import (
+from amqbroker.admin.registry import (
     BAD_ARGUMENT,
-    FLAG,
-    Arguments,
     CommandError,
     Commands,
-    Parameter,
+    On,
     Result,
 )
 from amqbroker.config import Config, ConfigError
@@ -22,9 +19,6 @@ from amqbroker.config.changes import with_alarm_limit
 from amqbroker.core import alarms
 from amqbroker.server.monitor import set_limits
 from amqbroker.server.runner import Runner
-
-MEMORY: Final = ("memory", "high_watermark")
-DISK: Final = ("disk", "free_limit")
 
 logger = logging.getLogger("amqbroker")
 
@@ -48,28 +42,31 @@ class AlarmLimits:
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
-        limit = Parameter("limit")
-        commands.add("set_vm_memory_high_watermark", partial(self._set, MEMORY), limit)
-        commands.add("set_disk_free_limit", partial(self._set, DISK), limit)
-        commands.add("set_alarm", self._set_alarm, Parameter("resource"), Parameter("on", FLAG))
+        commands.add(On.NAMED_NODE, self.set_vm_memory_high_watermark)
+        commands.add(On.NAMED_NODE, self.set_disk_free_limit)
+        commands.add(On.NAMED_NODE, self.set_alarm)
 
-    async def _set_alarm(self, arguments: Arguments) -> Result:
+    async def set_vm_memory_high_watermark(self, limit: str) -> Result:
+        """Set the memory limit, written as in the configuration file."""
+        return self._set_limit("memory", "high_watermark", limit)
+
+    async def set_disk_free_limit(self, limit: str) -> Result:
+        """Set the minimum free disk space, written as in the configuration file."""
+        return self._set_limit("disk", "free_limit", limit)
+
+    async def set_alarm(self, resource: str, on: bool) -> Result:
         """Raise an alarm until it is cleared. Clearing does not end an alarm that has a cause."""
-        resource, is_on = arguments.text("resource"), arguments.flag("on")
         if resource not in (alarms.MEMORY, alarms.DISK):
             raise CommandError(BAD_ARGUMENT, f"no resource '{resource}': use memory or disk")
         state = self._runner.node.broker.alarms
         state.raised = [each for each in state.raised if each != resource]
-        if is_on:
+        if on:
             state.raised.append(resource)
-        logger.warning("the %s alarm is %s by command", resource, "raised" if is_on else "cleared")
+        logger.warning("the %s alarm is %s by command", resource, "raised" if on else "cleared")
         _decide_again(self._runner)
         return {}
 
-    async def _set(self, setting: tuple[str, str], arguments: Arguments) -> Result:
-        """Change one limit; it is written as in the configuration."""
-        section, key = setting
-        given = arguments.text("limit")
+    def _set_limit(self, section: str, key: str, given: str) -> Result:
         broker = self._runner.node.broker
         try:
             broker.config = with_alarm_limit(broker.config, section, key, given)

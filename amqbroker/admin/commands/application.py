@@ -13,15 +13,15 @@ from typing import Final, final
 
 import anyio
 
-from amqbroker.admin.commands.access import BAD_DATA
 from amqbroker.admin.commands.node import greeting
 from amqbroker.admin.commands.reload import ConfigReloader, Reread
-from amqbroker.admin.control import (
+from amqbroker.admin.control import ControlServer
+from amqbroker.admin.registry import (
+    BAD_DATA,
     STOPPED,
-    Arguments,
     CommandError,
     Commands,
-    ControlServer,
+    On,
     Result,
 )
 from amqbroker.config import Config, ConfigError
@@ -59,8 +59,8 @@ class Application:
     def begins(self, reloading: ConfigReloader, commands: Commands) -> None:
         """There is a broker, with these commands."""
         self._reloading = reloading
-        commands.add("stop_app", self._stop_app)
-        commands.add("start_app", self._nothing)
+        commands.add(On.LOCAL_NODE, self._stop_app, name="stop_app")
+        commands.add(On.LOCAL_NODE, self._nothing, name="start_app")
 
     def serves(self) -> None:
         """Clients can connect."""
@@ -129,31 +129,31 @@ class Application:
         """The commands that a stopped broker answers."""
         commands = Commands(CommandError(STOPPED, IS_STOPPED))
 
-        async def ping(_arguments: Arguments) -> Result:
+        async def ping() -> Result:
             return {**greeting(commands), "running": False, "failure": self._failure}
 
-        async def environment(_arguments: Arguments) -> Result:
+        async def environment() -> Result:
             return shown(self.config)
 
-        commands.add("ping", ping)
-        commands.add("environment", environment)
-        commands.add("start_app", self._start_app)
-        commands.add("stop_app", self._nothing)
-        commands.add("shutdown", self._shut_down)
+        commands.add(On.NAMED_NODE, ping)
+        commands.add(On.NAMED_NODE, environment)
+        commands.add(On.LOCAL_NODE, self._start_app, name="start_app")
+        commands.add(On.LOCAL_NODE, self._nothing, name="stop_app")
+        commands.add(On.LOCAL_NODE, self._shut_down, name="shutdown")
         return commands
 
-    async def _nothing(self, _arguments: Arguments) -> Result:
+    async def _nothing(self) -> Result:
         """Do nothing: the broker is in this state already."""
         return {}
 
-    async def _stop_app(self, _arguments: Arguments) -> Result:
+    async def _stop_app(self) -> Result:
         """Stop the broker, but not its process. The answer is on its way before that begins."""
         logger.info("the broker stops by the command stop_app; its process stays")
         self._pauses = True
         self.stop.set()
         return {}
 
-    async def _start_app(self, _arguments: Arguments) -> Result:
+    async def _start_app(self) -> Result:
         """Start the broker with the configuration that its file has now."""
         if self.reread is not None:
             try:
@@ -168,7 +168,7 @@ class Application:
         self.stop.set()
         return {}
 
-    async def _shut_down(self, _arguments: Arguments) -> Result:
+    async def _shut_down(self) -> Result:
         """End the process."""
         logger.info("the broker stops by the command shutdown")
         self.end()

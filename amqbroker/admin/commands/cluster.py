@@ -5,15 +5,12 @@ from __future__ import annotations
 from base64 import b64decode
 from typing import Final, final
 
-from amqbroker.admin.control import (
-    ANY,
+from amqbroker.admin.registry import (
     BAD_ARGUMENT,
-    FLAG,
     REFUSED,
-    Arguments,
     CommandError,
     Commands,
-    Parameter,
+    On,
     Result,
 )
 from amqbroker.cluster.cluster import Cluster
@@ -54,19 +51,16 @@ class ClusterCommands:
         self._cluster = cluster
         self._others = others
         self._coordination = coordination
-        commands.add("cluster_status", self.status)
-        commands.add("apply_configuration", self.apply_configuration, Parameter("changes", ANY))
-        commands.add(
-            "forget_cluster_node", self.forget, Parameter("node"), Parameter("force", FLAG, False)
-        )
-        commands.add("endangered_queues", self.endangered)
-        commands.add("rebalance", self.rebalance)
-        commands.add("let_lead", self.let_lead, Parameter("node"), Parameter("force", FLAG, False))
+        commands.add(On.NAMED_NODE, self.cluster_status)
+        commands.add(On.CONTROLLER, self.apply_configuration)
+        commands.add(On.CONTROLLER, self.forget_cluster_node)
+        commands.add(On.NAMED_NODE, self.endangered_queues)
+        commands.add(On.CONTROLLER, self.rebalance)
+        commands.add(On.CONTROLLER, self.let_lead)
 
-    async def apply_configuration(self, arguments: Arguments) -> Result:
+    async def apply_configuration(self, changes: object) -> Result:
         """Apply the users and virtual hosts of one node's configuration file to the whole
         cluster."""
-        changes = arguments["changes"]
         assert isinstance(changes, list), changes
 
         def apply(broker: Broker) -> int:
@@ -86,8 +80,8 @@ class ClusterCommands:
             return JOINING
         return CUT_OFF if self._others.is_cut_off() else READY
 
-    async def status(self, _arguments: Arguments) -> Result:
-        """The members as this node knows them."""
+    async def cluster_status(self) -> Result:
+        """Report the cluster's members as this node knows them."""
         register = self._cluster.election.register
         members: list[Result] = []
         for member in [] if register is None else register.known():
@@ -119,7 +113,7 @@ class ClusterCommands:
     def _coordinator_answers(self) -> bool:
         return self._coordination.answers() and not self._cluster.election.is_stuck
 
-    async def endangered(self, _arguments: Arguments) -> Result:
+    async def endangered_queues(self) -> Result:
         """The durable queues that need this node. While ZooKeeper does not answer these are all
         that it has: no other node can become their leader."""
         answers = self._coordinator_answers()
@@ -137,23 +131,22 @@ class ClusterCommands:
             ],
         }
 
-    async def rebalance(self, _arguments: Arguments) -> Result:
+    async def rebalance(self) -> Result:
         """Let each node lead about as many mirrored queues, and a node that is drained none."""
         return {"moved": self._runner.administer(lambda _: self._others.handovers.rebalance())}
 
-    async def let_lead(self, arguments: Arguments) -> Result:
+    async def let_lead(self, node: str, force: bool = False) -> Result:
         """Let a node lead the mirrored queues for which no node is there that has all messages."""
-        name = arguments.text("node")
-        member = self._others.nodes.member_named(name, is_running=True)
+        member = self._others.nodes.member_named(node, is_running=True)
         if member == "" or not self._others.is_up(member):
-            raise CommandError(BAD_ARGUMENT, f"node '{name}' does not run in this cluster")
+            raise CommandError(BAD_ARGUMENT, f"node '{node}' does not run in this cluster")
 
         def let_lead(_broker: Broker) -> tuple[int, int]:
             placements = self._others.placements
             waiting = placements.without_leader(member)
-            if waiting and not arguments.flag("force"):
+            if waiting and not force:
                 what = (
-                    f"{len(waiting)} queues wait for nodes that are away, and node '{name}' may "
+                    f"{len(waiting)} queues wait for nodes that are away, and node '{node}' may "
                     f"lack their last messages: {_shown(waiting)}. These are lost if it leads. If "
                     "the others cannot return, say --force"
                 )
@@ -166,21 +159,20 @@ class ClusterCommands:
         await self._runner.wait_durable(position)
         return {"queues": queues}
 
-    async def forget(self, arguments: Arguments) -> Result:
+    async def forget_cluster_node(self, node: str, force: bool = False) -> Result:
         """Take a node that is gone for good out of the cluster, with the queues that only it
         had."""
-        name = arguments.text("node")
-        member = self._others.nodes.member_named(name, is_running=False)
+        member = self._others.nodes.member_named(node, is_running=False)
         if member == "":
-            raise CommandError(BAD_ARGUMENT, f"there is no node '{name}' in the cluster")
+            raise CommandError(BAD_ARGUMENT, f"there is no node '{node}' in the cluster")
         if self._others.is_up(member):
-            raise CommandError(REFUSED, f"node '{name}' is running: stop it first")
+            raise CommandError(REFUSED, f"node '{node}' is running: stop it first")
 
         def forget(broker: Broker) -> tuple[int, int]:
             lost = self._others.placements.lost_with(member)
-            if lost and not arguments.flag("force"):
+            if lost and not force:
                 what = (
-                    f"{len(lost)} queues are on node '{name}' alone, and would be deleted with all "
+                    f"{len(lost)} queues are on node '{node}' alone, and would be deleted with all "
                     f"their messages: {_shown(lost)}. If that is what you want, say --force"
                 )
                 raise CommandError(REFUSED, what)

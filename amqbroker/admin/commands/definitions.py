@@ -9,7 +9,7 @@ Python's reader keeps all others waiting too.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from random import Random
 from typing import Final, final
@@ -17,16 +17,13 @@ from typing import Final, final
 import anyio.lowlevel
 
 from amqbroker import __version__, log
-from amqbroker.admin.commands.access import BAD_DATA
-from amqbroker.admin.control import (
+from amqbroker.admin.registry import (
+    BAD_DATA,
     FAILED,
-    FLAG,
-    OBJECT,
     SLICE_S,
-    Arguments,
     CommandError,
     Commands,
-    Parameter,
+    On,
     Result,
     Rows,
 )
@@ -55,16 +52,10 @@ class Definitions:
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
-        commands.add("export_definitions", self.export)
-        commands.add(
-            "import_definitions",
-            self.import_,
-            Parameter("definitions", OBJECT),
-            Parameter("vhost", default=""),
-            Parameter("strict", FLAG, False),
-        )
+        commands.add(On.NAMED_NODE, self.export_definitions)
+        commands.add(On.CONTROLLER, self.import_definitions)
 
-    async def export(self, _arguments: Arguments) -> Rows:
+    async def export_definitions(self) -> Rows:
         """Rows of a section and an entry of it; the first one has the fields that are no lists."""
         broker = self._runner.node.broker
 
@@ -75,17 +66,19 @@ class Definitions:
 
         return Rows(["section", "item"], rows())
 
-    async def import_(self, arguments: Arguments) -> Result:
+    async def import_definitions(
+        self, definitions: Mapping[str, object], vhost: str = "", strict: bool = False
+    ) -> Result:
         """Check everything, then make everything; nothing if it is strict and queues would keep or
         refuse other messages."""
         broker = self._runner.node.broker
-        work = DefinitionsImport(broker, arguments.table("definitions"), arguments.text("vhost"))
+        work = DefinitionsImport(broker, dict(definitions), vhost)
         checks = work.check()
         while _has_more(checks):
             await anyio.lowlevel.checkpoint()
         if work.problems:
             raise CommandError(BAD_DATA, "\n".join(shortened(work.problems)))
-        if work.losses and arguments.flag("strict"):
+        if work.losses and strict:
             raise CommandError(BAD_DATA, "\n".join(shortened(work.losses)))
         steps = _Steps(work.apply())
         while self._runner.administer(lambda _broker: _has_more(steps)):

@@ -7,8 +7,8 @@ from typing import Final, final
 
 import anyio.lowlevel
 
-from amqbroker.admin.commands.queues import count_of
-from amqbroker.admin.control import NUMBER, Arguments, Commands, Parameter, Rows
+from amqbroker.admin.commands.queues import checked_count
+from amqbroker.admin.registry import Commands, On, Rows
 from amqbroker.cluster.replication.critical_queues import has_one_copy
 from amqbroker.core.broker import Broker
 from amqbroker.management import findings
@@ -38,17 +38,15 @@ class DiagnosticCommands:
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
         self._commands = commands
-        commands.add("list_findings", self.list_findings, Parameter("vhost", default=""))
-        queue = (Parameter("vhost"), Parameter("name"), Parameter("count", NUMBER, 100))
-        commands.add("list_unacknowledged", self.list_unacknowledged, *queue)
-        commands.add("list_blocked_groups", self.list_blocked_groups, *queue)
+        commands.add(On.ALL_NODES, self.list_findings)
+        commands.add(On.LEADER, self.list_unacknowledged)
+        commands.add(On.LEADER, self.list_blocked_groups, since=4)
 
-    async def list_findings(self, arguments: Arguments) -> Rows:
+    async def list_findings(self, vhost: str = "") -> Rows:
         """List the queues of this node that need attention."""
         broker = self._runner.node.broker
-        name = arguments.text("vhost")
-        vhosts = [find_vhost(broker, name)] if name else list(broker.vhosts.values())
-        queues = [queue for vhost in vhosts for queue in vhost.queues.values()]
+        vhosts = [find_vhost(broker, vhost)] if vhost else list(broker.vhosts.values())
+        queues = [queue for each in vhosts for queue in each.queues.values()]
         found = Findings(broker, has_one_copy if await self._wants_replicas() else None)
         for place, queue in enumerate(queues):
             found.look(queue)
@@ -67,17 +65,17 @@ class DiagnosticCommands:
         members = status["members"]
         return isinstance(members, list) and len(members) > 1
 
-    async def list_blocked_groups(self, arguments: Arguments) -> Rows:
+    async def list_blocked_groups(self, vhost: str, name: str, count: int = 100) -> Rows:
         """List the groups of a queue that have blocked messages, the largest first."""
         broker = self._runner.node.broker
-        queue = find_queue(broker, arguments.text("vhost"), arguments.text("name"))
-        groups = states.blocked_groups(queue, count_of(arguments))
-        return Rows(list(BLOCKED_GROUPS), iter([[key, count] for key, count in groups]))
+        queue = find_queue(broker, vhost, name)
+        groups = states.blocked_groups(queue, checked_count(count))
+        return Rows(list(BLOCKED_GROUPS), iter([[key, size] for key, size in groups]))
 
-    async def list_unacknowledged(self, arguments: Arguments) -> Rows:
+    async def list_unacknowledged(self, vhost: str, name: str, count: int = 100) -> Rows:
         """List the oldest messages of a queue that somebody has and did not acknowledge yet."""
         broker = self._runner.node.broker
-        queue = find_queue(broker, arguments.text("vhost"), arguments.text("name"))
+        queue = find_queue(broker, vhost, name)
         held: list[QueueEntry] = []
         for place, holder in enumerate(broker.holders() if queue.unacked_count else []):
             held += [
@@ -86,7 +84,7 @@ class DiagnosticCommands:
             if place % AT_ONCE == AT_ONCE - 1:
                 await anyio.lowlevel.checkpoint()
         held.sort(key=_index_of)
-        rows = [_row(broker, entry) for entry in held[: arguments.number("count")]]
+        rows = [_row(broker, entry) for entry in held[:count]]
         return Rows(list(UNACKNOWLEDGED), iter(rows))
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final, final
 
 from amqbroker.admin.commands.node import NodeCommands
-from amqbroker.admin.control import Arguments, Result
+from amqbroker.admin.registry import On, Result
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.replication.lagging import queues_behind
 from amqbroker.node import Node
@@ -29,9 +29,9 @@ class Health:
         self._admin = admin
         # A replica that falls behind later does not take a serving node out of the load balancer.
         self._has_caught_up = False
-        admin.commands.add("health", self.health)
+        admin.commands.add(On.NAMED_NODE, self.health)
 
-    async def health(self, _arguments: Arguments) -> Result:
+    async def health(self) -> Result:
         """Report whether the node is live and ready, and if not, why."""
         failure = self._admin.failure()
         reason = failure or self._why_not_serving() or self._why_behind()

@@ -8,21 +8,18 @@ to its queue.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, final
 
 import anyio
 
 from amqbroker.admin.commands.queues import BODY_BYTES, DISK_TIMEOUT_S
-from amqbroker.admin.control import (
+from amqbroker.admin.registry import (
     BAD_ARGUMENT,
     FAILED,
-    NUMBER,
-    TEXTS,
-    Arguments,
     CommandError,
     Commands,
-    Parameter,
+    On,
     Result,
     Rows,
 )
@@ -57,49 +54,48 @@ class LeaseCommands:
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
         self._leases = Leases(runner.node.broker)
-        queue = (Parameter("vhost"), Parameter("name"))
-        commands.add(
-            "lease_messages",
-            self.lease,
-            *queue,
-            Parameter("count", NUMBER, 1),
-            Parameter("wait_s", NUMBER, 0),
-            Parameter("return_after_s", NUMBER),
-            Parameter("body_bytes_max", NUMBER, BODY_BYTES),
-            Parameter("lease", default=""),
-        )
-        tokens = (Parameter("tokens", TEXTS), Parameter("outcome"))
-        commands.add("settle_messages", self.settle, *queue, *tokens)
+        commands.add(On.LEADER, self.lease_messages)
+        commands.add(On.LEADER, self.settle_messages)
 
-    async def lease(self, arguments: Arguments) -> Rows:
+    async def lease_messages(
+        self,
+        *,
+        vhost: str,
+        name: str,
+        count: int = 1,
+        wait_s: int = 0,
+        return_after_s: int,
+        body_bytes_max: int = BODY_BYTES,
+        lease: str = "",
+    ) -> Rows:
         """Take messages, or wait for the first one."""
-        count = _number(arguments, "count", 1, COUNT_MAX)
-        wait_s = _number(arguments, "wait_s", 0, WAIT_S_MAX)
-        return_s = _number(arguments, "return_after_s", 1, RETURN_S_MAX)
-        name = arguments.text("lease") or secrets.token_urlsafe(16)
-        if DOT in name or len(name) > NAME_LENGTH_MAX or self._leases.knows(name):
+        _check_range("count", count, 1, COUNT_MAX)
+        _check_range("wait_s", wait_s, 0, WAIT_S_MAX)
+        _check_range("return_after_s", return_after_s, 1, RETURN_S_MAX)
+        lease = lease or secrets.token_urlsafe(16)
+        if DOT in lease or len(lease) > NAME_LENGTH_MAX or self._leases.knows(lease):
             what = f"a lease has a new name without dots, of at most {NAME_LENGTH_MAX} characters"
             raise CommandError(BAD_ARGUMENT, what)
         self._check_limits(wait_s)
         heard = anyio.Event()
-        lease = self._open(arguments, name, count, heard)
+        opened = self._open(vhost, name, lease, count, heard)
         is_begun = False
         try:
             with anyio.move_on_after(wait_s):
                 await heard.wait()
             with anyio.fail_after(DISK_TIMEOUT_S):
-                while lease.must_come():
+                while opened.must_come():
                     await self._runner.wait_turn()
-            taken = self._runner.administer(lambda _broker: lease.begin(return_s))
+            taken = self._runner.administer(lambda _broker: opened.begin(return_after_s))
             is_begun = True
         except TimeoutError:
             raise CommandError(FAILED, "the messages did not come from disk in time") from None
         finally:
             if not is_begun:
-                self._runner.administer(lambda _: lease.end(REQUEUE))
-        if not taken and lease.queue.deleted:
-            _queue(self._runner.node.broker, arguments)
-        return _rows(name, taken, max(0, arguments.number("body_bytes_max")))
+                self._runner.administer(lambda _: opened.end(REQUEUE))
+        if not taken and opened.queue.deleted:
+            actions.find_queue(self._runner.node.broker, vhost, name)
+        return _rows(lease, taken, max(0, body_bytes_max))
 
     def _check_limits(self, wait_s: int) -> None:
         if wait_s and self._leases.waiting >= WAITING_MAX:
@@ -108,29 +104,28 @@ class LeaseCommands:
             what = f"{LENT_MAX:,} leased messages are not settled yet: settle some first"
             raise CommandError(REFUSED, what)
 
-    def _open(self, arguments: Arguments, name: str, count: int, heard: anyio.Event) -> Lease:
+    def _open(self, vhost: str, name: str, lease: str, count: int, heard: anyio.Event) -> Lease:
         def begin(broker: Broker) -> Lease:
-            queue = _queue(broker, arguments)
-            vhost = find_vhost(broker, arguments.text("vhost"))
+            queue = actions.find_queue(broker, vhost, name)
             try:
-                return self._leases.open(name, vhost, queue, count, heard.set)
+                return self._leases.open(lease, find_vhost(broker, vhost), queue, count, heard.set)
             except AmqpError as error:
                 raise refusal(error) from None
 
         return self._runner.administer(begin)
 
-    async def settle(self, arguments: Arguments) -> Result:
+    async def settle_messages(
+        self, vhost: str, name: str, tokens: Sequence[str], outcome: str
+    ) -> Result:
         """Acknowledge, requeue or reject messages by their tokens."""
-        outcome = OUTCOMES.get(arguments.text("outcome"))
-        if outcome is None:
+        if outcome not in OUTCOMES:
             raise CommandError(BAD_ARGUMENT, f"outcome is one of {', '.join(OUTCOMES)}")
-        tokens = arguments.texts("tokens")
         if not 1 <= len(tokens) <= COUNT_MAX:
             raise CommandError(BAD_ARGUMENT, f"tokens are a list of 1 to {COUNT_MAX:,} strings")
 
         def settle(broker: Broker) -> list[str]:
-            queue = _queue(broker, arguments)
-            return [token for token in tokens if not self._settle(queue, token, outcome)]
+            queue = actions.find_queue(broker, vhost, name)
+            return [token for token in tokens if not self._settle(queue, token, OUTCOMES[outcome])]
 
         unknown = self._runner.administer(settle)
         return {"settled": len(tokens) - len(unknown), "unknown": unknown}
@@ -144,17 +139,11 @@ class LeaseCommands:
         return self._leases.settle(queue, name, int(digits), outcome)
 
 
-def _queue(broker: Broker, arguments: Arguments) -> Queue:
-    return actions.find_queue(broker, arguments.text("vhost"), arguments.text("name"))
-
-
-def _number(arguments: Arguments, name: str, smallest: int, largest: int) -> int:
-    number = arguments.number(name)
+def _check_range(name: str, number: int, smallest: int, largest: int) -> None:
     if not smallest <= number <= largest:
         raise CommandError(
             BAD_ARGUMENT, f"{name} is a number from {smallest} to {largest:,}, not {number}"
         )
-    return number
 
 
 def _rows(name: str, taken: list[Lent], body_bytes_max: int) -> Rows:

@@ -1,38 +1,32 @@
-"""Commands of the control socket that list: `list_queues`, `list_users` and their like."""
+"""Commands that list objects in selectable columns: `list_queues`, `list_users` and others."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from functools import partial
-from typing import Any
+from collections.abc import Sequence
+from typing import Annotated, Any
 
-from amqbroker.admin.control import TEXTS, Arguments, Commands, Parameter, Rows
+from amqbroker.admin.registry import Commands, On, Rows, Since
 from amqbroker.management.listing import Kind
 from amqbroker.server.runner import Runner
 
 
-def add_lists(commands: Commands, runner: Runner, kinds: Iterable[Kind[Any]]) -> None:
-    """A command for each kind, with chosen columns, of one virtual host or of all, and with one or
-    several names of what is called so."""
-    for kind in kinds:
-        commands.add(
-            f"list_{kind.name}",
-            partial(_list, runner, kind),
-            Parameter("columns", TEXTS, []),
-            Parameter("vhost", default=""),
-            Parameter("name", default=None),
-            Parameter("names", TEXTS, None),
-        )
+def add_list(commands: Commands, runner: Runner, on: On, kind: Kind[Any]) -> None:
+    """Register the command that lists one kind of object."""
+
+    async def list_objects(
+        columns: Sequence[str] = (),
+        vhost: str = "",
+        name: str | None = None,
+        names: Annotated[Sequence[str] | None, Since(3)] = None,
+    ) -> Rows:
+        chosen = kind.chosen(list(columns))
+        return Rows(chosen, kind.rows(runner.node.broker, chosen, vhost, name_filter(name, names)))
+
+    commands.add(on, list_objects, name=f"list_{kind.name}", listing=kind)
 
 
-async def _list(runner: Runner, kind: Kind[Any], arguments: Arguments) -> Rows:
-    columns = kind.chosen(arguments.texts("columns"))
-    names = names_in(arguments)
-    return Rows(columns, kind.rows(runner.node.broker, columns, arguments.text("vhost"), names))
-
-
-def names_in(arguments: Arguments) -> list[str] | None:
-    """The names that a list is limited to; None for all."""
-    if arguments["name"] is not None:
-        return [arguments.text("name")]
-    return None if arguments["names"] is None else arguments.texts("names")
+def name_filter(name: str | None, names: Sequence[str] | None) -> list[str] | None:
+    """Return the names that a list is limited to, or None if it has no such limit."""
+    if name is not None:
+        return [name]
+    return None if names is None else list(names)

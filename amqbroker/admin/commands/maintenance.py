@@ -12,7 +12,12 @@ from typing import Final, final
 import anyio
 
 from amqbroker.admin.commands.node import NodeCommands
-from amqbroker.admin.control import FAILED, Arguments, CommandError, Result
+from amqbroker.admin.registry import (
+    FAILED,
+    CommandError,
+    On,
+    Result,
+)
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.replication.critical_queues import endangered_queues
 from amqbroker.management import actions
@@ -43,22 +48,22 @@ class Maintenance:
         self._admin = admin
         self._commands = admin.commands
         commands = admin.commands
-        commands.add("drain", self.drain)
-        commands.add("revive", self.revive)
+        commands.add(On.NAMED_NODE, self.drain)
+        commands.add(On.NAMED_NODE, self.revive)
         if runner.node.cluster is None:
             # That of a cluster is in cluster.py.
-            commands.add("cluster_status", self.cluster_status)
-        commands.add("suspend_listeners", self.suspend_listeners)
-        commands.add("resume_listeners", self.resume_listeners)
+            commands.add(On.NAMED_NODE, self.cluster_status)
+        commands.add(On.NAMED_NODE, self.suspend_listeners)
+        commands.add(On.NAMED_NODE, self.resume_listeners)
 
-    async def suspend_listeners(self, _arguments: Arguments) -> Result:
+    async def suspend_listeners(self) -> Result:
         """No client can connect from now on; those that are connected stay."""
         if not self._listeners.are_suspended:
             self._listeners.suspend()
             logger.warning("no client can connect until `amqbroker ctl resume_listeners` or revive")
         return {}
 
-    async def resume_listeners(self, _arguments: Arguments) -> Result:
+    async def resume_listeners(self) -> Result:
         """Clients can connect again."""
         if self._listeners.are_suspended:
             try:
@@ -68,9 +73,9 @@ class Maintenance:
             logger.info("clients can connect again")
         return {}
 
-    async def drain(self, arguments: Arguments) -> Result:
+    async def drain(self) -> Result:
         """No client can connect, and none stays connected."""
-        await self.suspend_listeners(arguments)
+        await self.suspend_listeners()
         self._mark(is_draining=True)
         await self._let_replicas_catch_up()
         if not self._admin.under_maintenance:
@@ -121,13 +126,13 @@ class Maintenance:
                 await self._commands.run("rebalance", {})
                 await anyio.sleep(LOOK_S)
 
-    async def revive(self, arguments: Arguments) -> Result:
+    async def revive(self) -> Result:
         """The end of drain."""
-        await self.resume_listeners(arguments)
+        await self.resume_listeners()
         self._mark(is_draining=False)
         return {}
 
-    async def cluster_status(self, _arguments: Arguments) -> Result:
+    async def cluster_status(self) -> Result:
         """Report a broker without a cluster, in the form of a cluster's report."""
         config = self._runner.node.broker.config
         return {

@@ -5,22 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+from collections.abc import Mapping
 from functools import partial
-from typing import Final, final
+from typing import Annotated, Final, NamedTuple, final
 
 import anyio
 
 from amqbroker.admin.confirms import TURNED_DOWN
-from amqbroker.admin.control import (
-    FLAG,
-    NUMBER,
-    OBJECT,
-    Arguments,
-    Commands,
-    Parameter,
-    Result,
-    Rows,
-)
+from amqbroker.admin.registry import Commands, On, Result, Rows, Since
 from amqbroker.core.broker import Broker
 from amqbroker.errors import AmqpError, DiskError
 from amqbroker.management.actions import find_queue
@@ -66,18 +58,30 @@ COLUMNS: Final = (
 logger = logging.getLogger("amqbroker")
 
 
+class MoveRequest(NamedTuple):
+    """The arguments of `move_messages` that define the move."""
+
+    vhost: str
+    name: str
+    destination: str
+    rate: int
+    limit: int
+    where: Mapping[str, object]
+    user: str
+
+
 @final
 class Progress:
     """A move as administrators see it."""
 
-    def __init__(self, arguments: Arguments, move: Move) -> None:
-        self.vhost = arguments.text("vhost")
-        self.name = arguments.text("name")
-        self.destination = arguments.text("destination")
-        self.rate = arguments.number("rate")
+    def __init__(self, request: MoveRequest, move: Move) -> None:
+        self.vhost = request.vhost
+        self.name = request.name
+        self.destination = request.destination
+        self.rate = request.rate
         self.move = move
         # The number of messages to move at most.
-        self.count = arguments.number("count") or sys.maxsize
+        self.count = request.limit or sys.maxsize
         self.state = RUNNING
         # Why it waits, or failed.
         self.reason = ""
@@ -117,41 +121,40 @@ class MoveCommands:
         self._runner = runner
         # By their queues, the newest last.
         self._moves: dict[tuple[str, str], Progress] = {}
-        queue = (Parameter("vhost"), Parameter("name"))
-        commands.add(
-            "move_messages",
-            self.move,
-            *queue,
-            Parameter("destination"),
-            Parameter("rate", NUMBER, 0),
-            Parameter("count", NUMBER, 0),
-            Parameter("where", OBJECT, {}),
-            Parameter("wait", FLAG, True),
-            Parameter("user", default=""),
-        )
-        commands.add("list_moves", self.list_moves, Parameter("vhost", default=""))
-        commands.add("cancel_move", self.cancel, *queue)
+        commands.add(On.LEADER, self.move_messages)
+        commands.add(On.ALL_NODES, self.list_moves)
+        commands.add(On.LEADER, self.cancel_move)
 
-    async def move(self, arguments: Arguments) -> Result:
+    async def move_messages(
+        self,
+        vhost: str,
+        name: str,
+        destination: str,
+        rate: Annotated[int, Since(3, essential=True)] = 0,
+        count: Annotated[int, Since(3, essential=True)] = 0,
+        where: Annotated[Mapping[str, object], Since(3, essential=True)] = {},
+        wait: Annotated[bool, Since(3, essential=True)] = True,
+        user: Annotated[str, Since(3)] = "",
+    ) -> Result:
         """Move messages to another queue, or back to the queues where they died."""
-        progress = self._runner.administer(lambda broker: self._begin(broker, arguments))
-        if arguments.flag("wait"):
+        request = MoveRequest(vhost, name, destination, rate, count, where, user)
+        progress = self._runner.administer(lambda broker: self._begin(broker, request))
+        if wait:
             await self._run(progress, may_wait=False)
         else:
             self._runner.start(self._run_alone, progress)
         return progress.result()
 
-    async def list_moves(self, arguments: Arguments) -> Rows:
+    async def list_moves(self, vhost: str = "") -> Rows:
         """List the moves that are under way, and those that ended last."""
-        vhost = arguments.text("vhost")
         found = [each for each in self._moves.values() if vhost in ("", each.vhost)]
         return Rows(list(COLUMNS), iter([each.row() for each in found]))
 
-    async def cancel(self, arguments: Arguments) -> Result:
+    async def cancel_move(self, vhost: str, name: str) -> Result:
         """End a move. Messages that are under way still arrive."""
-        progress = self._moves.get((arguments.text("vhost"), arguments.text("name")))
+        progress = self._moves.get((vhost, name))
         if progress is None or progress.has_ended.is_set():
-            what = f"no messages are being moved out of queue '{arguments.text('name')}'"
+            what = f"no messages are being moved out of queue '{name}'"
             raise ManagementError(NOT_FOUND, what)
         progress.must_end.set()
         await progress.has_ended.wait()
@@ -159,17 +162,17 @@ class MoveCommands:
 
     # One move.
 
-    def _begin(self, broker: Broker, arguments: Arguments) -> Progress:
+    def _begin(self, broker: Broker, request: MoveRequest) -> Progress:
         """Check and begin a move. Raises ManagementError."""
-        vhost = find_vhost(broker, arguments.text("vhost"))
-        name, destination = arguments.text("name"), arguments.text("destination")
+        vhost = find_vhost(broker, request.vhost)
+        name, destination = request.name, request.destination
         queue = find_queue(broker, vhost.name, name)
         target = find_queue(broker, vhost.name, destination) if destination else None
         if name == destination:
             raise ManagementError(BAD_ARGUMENT, "the messages are in this queue already")
-        for number in ("rate", "count"):
-            if arguments.number(number) < 0:
-                what = f"{number} is a number from 0 on, not {arguments.number(number)}"
+        for option, number in (("rate", request.rate), ("count", request.limit)):
+            if number < 0:
+                what = f"{option} is a number from 0 on, not {number}"
                 raise ManagementError(BAD_ARGUMENT, what)
         before = self._moves.get((vhost.name, name))
         if before is not None and not before.has_ended.is_set():
@@ -177,15 +180,15 @@ class MoveCommands:
                 f"messages are being moved out of queue '{name}' already: wait, or use cancel_move"
             )
             raise ManagementError(REFUSED, what)
-        user = find_user(broker, arguments.text("user")) if arguments.text("user") else None
-        selection = _selection(arguments.table("where"))
+        user = find_user(broker, request.user) if request.user else None
+        selection = _selection(dict(request.where))
         if queue.owner != 0:
             raise refusal(locked(name, vhost.name))
         if queue.role == ELSEWHERE:
             raise ManagementError(REFUSED, led_elsewhere(name))
         queue.catch_up()
         move = Move(broker, vhost, queue, target, selection, user)
-        progress = Progress(arguments, move)
+        progress = Progress(request, move)
         self._moves.pop(progress.key(), None)
         self._moves[progress.key()] = progress
         return progress

@@ -19,15 +19,14 @@ import anyio.lowlevel
 
 from amqbroker import __version__
 from amqbroker.admin.address import CONTROL_VERSION
-from amqbroker.admin.control import (
+from amqbroker.admin.registry import (
     BAD_ARGUMENT,
     CANCELLED,
     FAILED,
     REFUSED,
-    Arguments,
     CommandError,
     Commands,
-    Parameter,
+    On,
     Result,
 )
 from amqbroker.config.display import shown
@@ -75,14 +74,14 @@ class NodeCommands:
         self._started_at = time.monotonic()
         self._backup: anyio.CancelScope | None = None
         self.commands = Commands()
-        self.commands.add("ping", self.ping)
-        self.commands.add("status", self.status)
-        self.commands.add("environment", self.environment)
-        self.commands.add("shutdown", self.shutdown)
-        self.commands.add("backup", self.backup, Parameter("destination"))
-        self.commands.add("cancel-backup", self.cancel_backup)
+        self.commands.add(On.NAMED_NODE, self.ping)
+        self.commands.add(On.NAMED_NODE, self.status)
+        self.commands.add(On.NAMED_NODE, self.environment)
+        self.commands.add(On.LOCAL_NODE, self.shutdown)
+        self.commands.add(On.NAMED_NODE, self.backup)
+        self.commands.add(On.NAMED_NODE, self.cancel_backup, name="cancel-backup")
 
-    async def ping(self, _arguments: Arguments) -> Result:
+    async def ping(self) -> Result:
         """Answer with the broker's version and its commands."""
         return {**greeting(self.commands), "running": self._node.serves, "fault": self.failure()}
 
@@ -91,7 +90,7 @@ class NodeCommands:
         failure = self._node.journal_failure()
         return failure and f"the journal has failed ({failure}): fix the cause and restart the node"
 
-    async def status(self, _arguments: Arguments) -> Result:
+    async def status(self) -> Result:
         """How the broker is, in a few figures."""
         counts = self._node.counts()
         # Each takes a millisecond or two with ten thousand queues.
@@ -128,17 +127,17 @@ class NodeCommands:
             "backup_running": self._backup is not None,
         }
 
-    async def environment(self, _arguments: Arguments) -> Result:
+    async def environment(self) -> Result:
         """The configuration in effect, without passwords."""
         return shown(self._node.broker.config)
 
-    async def shutdown(self, _arguments: Arguments) -> Result:
+    async def shutdown(self) -> Result:
         """Stop the broker as SIGTERM does. The answer is on its way before that begins."""
         logger.info("the broker stops by the command shutdown")
         self._stop()
         return {}
 
-    async def backup(self, arguments: Arguments) -> Result:
+    async def backup(self, destination: str) -> Result:
         """A consistent copy of the data folder in a new one."""
         failure = self._node.journal_failure()
         if failure:
@@ -148,13 +147,13 @@ class NodeCommands:
         if self._backup is not None:
             raise CommandError(REFUSED, "another backup is under way")
         started_at = time.monotonic()
-        destination = Path(arguments.text("destination"))
-        if not destination.name or "\0" in str(destination):
-            raise CommandError(BAD_ARGUMENT, f"'{destination}' is no name of a new folder")
+        path = Path(destination)
+        if not path.name or "\0" in str(path):
+            raise CommandError(BAD_ARGUMENT, f"'{path}' is no name of a new folder")
         with anyio.CancelScope() as scope:
             self._backup = scope
             try:
-                backup = await self._folder.backup(destination, self._growing)
+                backup = await self._folder.backup(path, self._growing)
             except DiskError as error:
                 raise CommandError(FAILED, str(error)) from error
             finally:
@@ -168,7 +167,7 @@ class NodeCommands:
             }
         raise CommandError(CANCELLED, "the backup was cancelled, and nothing is left of it")
 
-    async def cancel_backup(self, _arguments: Arguments) -> Result:
+    async def cancel_backup(self) -> Result:
         """End a backup that is under way."""
         if self._backup is not None:
             self._backup.cancel()

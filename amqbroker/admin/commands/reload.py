@@ -13,9 +13,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, final
 
-from amqbroker.admin.commands.access import BAD_DATA
 from amqbroker.admin.commands.alarm_limits import apply_limits
-from amqbroker.admin.control import NUMBER, Arguments, Commands, Parameter, Result
+from amqbroker.admin.registry import BAD_DATA, Commands, On, Result
 from amqbroker.config import Config, ConfigError
 from amqbroker.config.changes import (
     NEEDS_RESTART,
@@ -50,18 +49,18 @@ class ConfigReloader:
         self._listeners = listeners
         self._reread = reread
         self._commands = commands
-        commands.add("reload", self.reload_command)
-        commands.add("set_log_level", self.set_log_level, Parameter("level"))
-        commands.add("set_channel_max", self.set_channel_max, Parameter("count", NUMBER))
+        commands.add(On.NAMED_NODE, self.reload)
+        commands.add(On.NAMED_NODE, self.set_log_level)
+        commands.add(On.NAMED_NODE, self.set_channel_max)
 
     def hang_up(self) -> None:
         """SIGHUP: what was done is in the log."""
         with suppress(ManagementError):
-            self.reload()
+            self._reload_or_log()
 
-    async def reload_command(self, _arguments: Arguments) -> Result:
+    async def reload(self) -> Result:
         """Read everything again."""
-        changed, restart, position = self.reload()
+        changed, restart, position = self._reload_or_log()
         await self._runner.wait_durable(position)
         if self._runner.node.cluster is not None:
             found = differences(self._runner.node.broker)
@@ -69,7 +68,7 @@ class ConfigReloader:
             await self._commands.run("apply_configuration", {"changes": changes})
         return {"changed": changed, "needs_restart": restart}
 
-    def reload(self) -> tuple[list[str], list[str], int]:
+    def _reload_or_log(self) -> tuple[list[str], list[str], int]:
         """The settings that were changed, those that need a restart, and the journal position to
         wait for. Raises ManagementError if nothing was done; the log says why as well."""
         try:
@@ -123,9 +122,9 @@ class ConfigReloader:
         runner.end_turn()
         return position
 
-    async def set_channel_max(self, arguments: Arguments) -> Result:
+    async def set_channel_max(self, count: int) -> Result:
         """Offer new connections another channel limit, until the next start or reload."""
-        count, node = arguments.number("count"), self._runner.node
+        node = self._runner.node
         try:
             config = with_channel_max(node.broker.config, count)
         except ConfigError as error:
@@ -135,9 +134,8 @@ class ConfigReloader:
         logger.info("limits.channel_max is %d by command, until the next start or reload", count)
         return {}
 
-    async def set_log_level(self, arguments: Arguments) -> Result:
+    async def set_log_level(self, level: str) -> Result:
         """Log more or less, until the next start or reload."""
-        level = arguments.text("level")
         if level not in LEVELS:
             known = ", ".join(LEVELS)
             raise ManagementError(BAD_ARGUMENT, f"no level '{level}': {known} are levels")

@@ -6,14 +6,15 @@ from __future__ import annotations
 import os
 import resource
 import time
-from typing import Final, final
+from collections.abc import Sequence
+from typing import Annotated, Final, final
 
 import anyio
 import anyio.lowlevel
 
 from amqbroker import __version__
 from amqbroker.admin.commands.node import NodeCommands
-from amqbroker.admin.control import NUMBER, TEXTS, Arguments, Parameter, Result, Rows
+from amqbroker.admin.registry import On, Result, Rows, Since
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import find_queue
 from amqbroker.management.state_columns import TOTALS
@@ -46,13 +47,8 @@ class Statistics:
     def __init__(self, runner: Runner, admin: NodeCommands) -> None:
         self._runner = runner
         self._admin = admin
-        count = Parameter("samples", NUMBER, 0)
-        # Virtual hosts whose samples are wanted, too.
-        vhosts = Parameter("vhosts", TEXTS, [])
-        minutes = Parameter("minutes", NUMBER, 0)
-        admin.commands.add("list_nodes", self.list_nodes, count, vhosts, minutes)
-        vhost, name = Parameter("vhost"), Parameter("name")
-        admin.commands.add("queue_samples", self.queue_samples, vhost, name, count)
+        admin.commands.add(On.ALL_NODES, self.list_nodes)
+        admin.commands.add(On.LEADER, self.queue_samples)
 
     async def run(self) -> None:
         """Keep the figures of every moment."""
@@ -62,16 +58,20 @@ class Statistics:
                 await anyio.lowlevel.checkpoint()
             await anyio.sleep(SAMPLE_S - time.time() % SAMPLE_S + LATE_S)
 
-    async def list_nodes(self, arguments: Arguments) -> Rows:
+    async def list_nodes(
+        self,
+        samples: int = 0,
+        vhosts: Annotated[Sequence[str], Since(3)] = (),
+        minutes: Annotated[int, Since(3)] = 0,
+    ) -> Rows:
         """List the state, the figures and the samples of this node."""
         broker = self._runner.node.broker
-        status = await self._admin.status(Arguments())
+        status = await self._admin.status()
         await anyio.lowlevel.checkpoint()
         objects = await _objects(broker)
         await anyio.lowlevel.checkpoint()
         files = _open_files()
-        count, sampled = arguments.number("samples"), set(arguments.texts("vhosts"))
-        minutes = arguments.number("minutes")
+        sampled = set(vhosts)
         facts: Result = {
             "version": __version__,
             "os_pid": str(os.getpid()),
@@ -98,10 +98,10 @@ class Statistics:
             },
             "logins": {name: list(counts) for name, counts in broker.churn.logins.items()},
             "churn": dict(zip(CHURN, broker.churn.figures(), strict=True)),
-            "series": _series(broker.history, broker, count, NODE_SERIES),
+            "series": _series(broker.history, broker, samples, NODE_SERIES),
             "minutes": _minutes(broker, minutes) if minutes else {},
             "vhosts": {
-                name: _series(vhost.traffic.history, broker, count if name in sampled else 0)
+                name: _series(vhost.traffic.history, broker, samples if name in sampled else 0)
                 for name, vhost in broker.vhosts.items()
             },
         }
@@ -118,11 +118,11 @@ class Statistics:
             "nodes_unreachable": sum(not member["running"] for member in members),
         }
 
-    async def queue_samples(self, arguments: Arguments) -> Result:
+    async def queue_samples(self, vhost: str, name: str, samples: int = 0) -> Result:
         """How a queue was at the last moments."""
         broker = self._runner.node.broker
-        queue = find_queue(broker, arguments.text("vhost"), arguments.text("name"))
-        return _series(queue.traffic.history, broker, arguments.number("samples"))
+        queue = find_queue(broker, vhost, name)
+        return _series(queue.traffic.history, broker, samples)
 
 
 def _series(

@@ -5,11 +5,12 @@ With a `user` they are allowed what that user is.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, cast, final
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Annotated, cast, final
 
 from pamqp.base import Frame
 
-from amqbroker.admin.control import FLAG, OBJECT, Arguments, Commands, Parameter, Result
+from amqbroker.admin.registry import RESOLVE_NODE, Commands, On, Result, Since
 from amqbroker.core.broker import Broker
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.lookup import find_vhost
@@ -22,18 +23,6 @@ from amqbroker.wire import methods as m
 if TYPE_CHECKING:
     from pamqp.common import Arguments as FieldTable
 
-VHOST: Final = Parameter("vhost")
-NAME: Final = Parameter("name")
-USER: Final = Parameter("user", default="")
-DURABLE: Final = Parameter("durable", FLAG, True)
-AUTO_DELETE: Final = Parameter("auto_delete", FLAG, False)
-TABLE: Final = Parameter("arguments", OBJECT, {})
-# Of a binding: the destination is a queue or an exchange.
-BINDING: Final = (
-    *(VHOST, Parameter("source"), Parameter("destination"), Parameter("destination_kind")),
-    *(Parameter("routing_key", default=""), TABLE, USER),
-)
-
 
 @final
 class TopologyCommands:
@@ -41,82 +30,110 @@ class TopologyCommands:
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
-        queue = (VHOST, NAME, DURABLE, AUTO_DELETE, TABLE, USER)
-        # admin/dispatch.py puts the id of a node there; without a cluster it means nothing.
-        node = Parameter("node", default="")
-        commands.add("declare_queue", self.declare_queue, *queue, node)
-        exchange = (VHOST, NAME, Parameter("type"), DURABLE, AUTO_DELETE)
-        internal = Parameter("internal", FLAG, False)
-        commands.add("declare_exchange", self.declare_exchange, *exchange, internal, TABLE, USER)
-        unused = Parameter("if_unused", FLAG, False)
-        commands.add("delete_exchange", self.delete_exchange, VHOST, NAME, unused, USER)
-        commands.add("bind", self.bind, *BINDING)
-        commands.add("unbind", self.unbind, *BINDING)
+        commands.add(On.CONTROLLER, self.declare_queue)
+        commands.add(On.CONTROLLER, self.declare_exchange)
+        commands.add(On.CONTROLLER, self.delete_exchange)
+        commands.add(On.CONTROLLER, self.bind)
+        commands.add(On.CONTROLLER, self.unbind)
 
-    async def declare_queue(self, arguments: Arguments) -> Result:
-        """Make a queue, or see that one is as described. A new one is declared on `node`."""
+    async def declare_queue(
+        self,
+        vhost: str,
+        name: str,
+        durable: bool = True,
+        auto_delete: bool = False,
+        arguments: Mapping[str, object] = {},
+        user: str = "",
+        node: Annotated[str, Since(3), RESOLVE_NODE] = "",
+    ) -> Result:
+        """Declare a queue as a client of `node` would. Only a cluster uses `node`."""
         frame = m.QueueDeclare(
-            queue=arguments.text("name"),
-            durable=arguments.flag("durable"),
-            auto_delete=arguments.flag("auto_delete"),
+            queue=name,
+            durable=durable,
+            auto_delete=auto_delete,
             arguments=_table(arguments),
         )
-        return await self._carry_out(frame, arguments, arguments.text("node"))
+        return await self._execute(frame, vhost, user, node)
 
-    async def declare_exchange(self, arguments: Arguments) -> Result:
-        """Make an exchange, or see that one is as described."""
+    async def declare_exchange(
+        self,
+        vhost: str,
+        name: str,
+        type: str,
+        durable: bool = True,
+        auto_delete: bool = False,
+        internal: bool = False,
+        arguments: Mapping[str, object] = {},
+        user: str = "",
+    ) -> Result:
+        """Create an exchange, or check that an equivalent one exists."""
         frame = m.ExchangeDeclare(
-            exchange=arguments.text("name"),
-            exchange_type=arguments.text("type"),
-            durable=arguments.flag("durable"),
-            auto_delete=arguments.flag("auto_delete"),
-            internal=arguments.flag("internal"),
+            exchange=name,
+            exchange_type=type,
+            durable=durable,
+            auto_delete=auto_delete,
+            internal=internal,
             arguments=_table(arguments),
         )
-        return await self._carry_out(frame, arguments)
+        return await self._execute(frame, vhost, user)
 
-    async def delete_exchange(self, arguments: Arguments) -> Result:
+    async def delete_exchange(
+        self, vhost: str, name: str, if_unused: bool = False, user: str = ""
+    ) -> Result:
         """Delete an exchange; a missing one is fine."""
-        frame = m.ExchangeDelete(
-            exchange=arguments.text("name"), if_unused=arguments.flag("if_unused")
-        )
-        return await self._carry_out(frame, arguments)
+        frame = m.ExchangeDelete(exchange=name, if_unused=if_unused)
+        return await self._execute(frame, vhost, user)
 
-    async def bind(self, arguments: Arguments) -> Result:
-        """Let messages go on to a queue or to another exchange."""
-        source, destination = arguments.text("source"), arguments.text("destination")
-        key, table = arguments.text("routing_key"), _table(arguments)
+    async def bind(
+        self,
+        vhost: str,
+        source: str,
+        destination: str,
+        destination_kind: str,
+        routing_key: str = "",
+        arguments: Mapping[str, object] = {},
+        user: str = "",
+    ) -> Result:
+        """Bind a queue or an exchange to the source exchange."""
+        table = _table(arguments)
         frame: Frame
-        if _is_queue(arguments):
+        if _is_queue(destination_kind):
             frame = m.QueueBind(
-                queue=destination, exchange=source, routing_key=key, arguments=table
+                queue=destination, exchange=source, routing_key=routing_key, arguments=table
             )
         else:
             frame = m.ExchangeBind(
-                destination=destination, source=source, routing_key=key, arguments=table
+                destination=destination, source=source, routing_key=routing_key, arguments=table
             )
-        return await self._carry_out(frame, arguments)
+        return await self._execute(frame, vhost, user)
 
-    async def unbind(self, arguments: Arguments) -> Result:
-        """The end of a binding; a missing one is fine."""
-        source, destination = arguments.text("source"), arguments.text("destination")
-        key, table = arguments.text("routing_key"), _table(arguments)
+    async def unbind(
+        self,
+        vhost: str,
+        source: str,
+        destination: str,
+        destination_kind: str,
+        routing_key: str = "",
+        arguments: Mapping[str, object] = {},
+        user: str = "",
+    ) -> Result:
+        """Remove a binding if it exists."""
+        table = _table(arguments)
         frame: Frame
-        if _is_queue(arguments):
+        if _is_queue(destination_kind):
             frame = m.QueueUnbind(
-                queue=destination, exchange=source, routing_key=key, arguments=table
+                queue=destination, exchange=source, routing_key=routing_key, arguments=table
             )
         else:
             frame = m.ExchangeUnbind(
-                destination=destination, source=source, routing_key=key, arguments=table
+                destination=destination, source=source, routing_key=routing_key, arguments=table
             )
-        return await self._carry_out(frame, arguments)
+        return await self._execute(frame, vhost, user)
 
-    async def _carry_out(self, frame: Frame, arguments: Arguments, client_node: str = "") -> Result:
+    async def _execute(self, frame: Frame, vhost: str, user: str, client_node: str = "") -> Result:
         def carry_out(broker: Broker) -> int:
-            name = arguments.text("user")
-            user = find_user(broker, name) if name else None
-            session = Session(broker, find_vhost(broker, arguments.text("vhost")), user)
+            account = find_user(broker, user) if user else None
+            session = Session(broker, find_vhost(broker, vhost), account)
             try:
                 return session.carry_out(frame, client_node)
             finally:
@@ -126,16 +143,15 @@ class TopologyCommands:
         return {}
 
 
-def _table(arguments: Arguments) -> FieldTable:
-    table = arguments.table("arguments")
+def _table(arguments: Mapping[str, object]) -> FieldTable:
+    table = dict(arguments)
     problem = problem_of(table, "arguments")
     if problem is not None:
         raise ManagementError(BAD_ARGUMENT, f"{problem[0]}: {problem[1]}")
     return cast("FieldTable", table)
 
 
-def _is_queue(arguments: Arguments) -> bool:
-    kind = arguments.text("destination_kind")
+def _is_queue(kind: str) -> bool:
     if kind not in ("queue", "exchange"):
         raise ManagementError(
             BAD_ARGUMENT, f"a destination is a queue or an exchange, not a {kind}"

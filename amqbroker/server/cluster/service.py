@@ -19,17 +19,15 @@ import anyio
 
 from amqbroker.admin.commands.cluster import ClusterCommands, refusal_warning
 from amqbroker.admin.commands.definitions import check_file, import_file
-from amqbroker.admin.control import (
+from amqbroker.admin.dispatch import CommandDispatcher
+from amqbroker.admin.registry import (
     FAILED,
-    FLAG,
     REFUSED,
-    Arguments,
     CommandError,
     Commands,
-    Parameter,
+    On,
     Result,
 )
-from amqbroker.admin.dispatch import CommandDispatcher
 from amqbroker.cluster.definitions.log import NONE
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.join import Identity
@@ -183,8 +181,8 @@ class ClusterService:
         )
         self._everywhere = CommandDispatcher(runner, commands, others)
         ClusterCommands(runner, commands, cluster, others, self._coordination)
-        commands.add("renew_cluster", self.renew)
-        commands.add("take_over", self.take_over, Parameter("force", FLAG, False))
+        commands.add(On.NAMED_NODE, self.renew_cluster)
+        commands.add(On.NAMED_NODE, self.take_over)
         self._joined = anyio.Event()
         self._took_over = anyio.Event()
         self._refusal = ""
@@ -234,7 +232,7 @@ class ClusterService:
             self._shown = shown
             logger.info("nodes of the cluster: %s", shown)
 
-    async def renew(self, _arguments: Arguments) -> Result:
+    async def renew_cluster(self) -> Result:
         """Write anew who the members are, after the coordinator has lost it."""
         await self._must_have_definitions()
         if not self._coordination.renew():
@@ -258,7 +256,7 @@ class ClusterService:
             FAILED, "the disk of this node has not taken the last definitions: see the log"
         )
 
-    async def take_over(self, arguments: Arguments) -> Result:
+    async def take_over(self, force: bool = False) -> Result:
         """Let this node go on without those that know more, and lead all queues that it has."""
         others, election = self._runner.node.broker.others, self._cluster.election
         assert isinstance(others, ClusterGateway)
@@ -271,7 +269,7 @@ class ClusterService:
         await self._must_have_definitions()
         names = [each.name for each in register.members.values() if each.id != election.me.id]
         warning = refusal_warning(self._runner.node.broker, others.home)
-        if not arguments.flag("force"):
+        if not force:
             what = (
                 f"this node may lack the last definitions and messages, which are on: "
                 f"{', '.join(sorted(names))}. They are lost if this node takes over. If these "

@@ -15,7 +15,7 @@ from pamqp import commands as amqp
 
 from amqbroker import __version__
 from amqbroker.admin.commands.node import NodeCommands
-from amqbroker.admin.control import CommandError, Result
+from amqbroker.admin.registry import CommandError, Result
 from amqbroker.cli.client import ControlClient
 from amqbroker.config import Config
 from amqbroker.node import Node

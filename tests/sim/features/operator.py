@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from amqbroker.admin.control import CommandError
+from amqbroker.admin.registry import CommandError
 from tests.sim.administrators import GoneError, commands_of
 from tests.sim.features.queues import DEAD, GROUP, MOVED
 

@@ -1,0 +1,271 @@
+"""The registry of administrative commands, shared by the control socket and the HTTP API.
+
+A command is an async function. Its signature is its schema: the registry checks a request's
+arguments against the annotations, fills in the defaults, and calls it with keyword arguments.
+
+    commands.add(On.LEADER, self.peek)
+
+    async def peek(self, vhost: str, name: str, count: int = 1) -> Rows: ...
+
+Parameter names, types and defaults are therefore part of the control protocol (tests/promises).
+An optional parameter that a later release added is annotated with `Since`, so that the dispatcher
+can hide it from older nodes.
+"""
+
+from __future__ import annotations
+
+import inspect
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from enum import Enum
+from functools import cached_property
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, final, get_args, get_origin
+
+from amqbroker.errors import DiskError, GivenUpError
+from amqbroker.management.errors import ManagementError
+
+if TYPE_CHECKING:
+    from amqbroker.management.listing import Kind
+
+# The longest time for which a command may block the event loop.
+SLICE_S: Final = 0.001
+
+UNKNOWN_COMMAND: Final = "unknown-command"
+BAD_ARGUMENT: Final = "bad-argument"
+BAD_DATA: Final = "bad-data"
+REFUSED: Final = "refused"
+FAILED: Final = "failed"
+CANCELLED: Final = "cancelled"
+STOPPED: Final = "stopped"
+
+Result = dict[str, object]
+# Arguments that were checked against a command's signature, with the defaults filled in.
+Arguments = dict[str, Any]
+
+
+class CommandError(Exception):
+    """The error response to a command. If `text` imitates RabbitMQ, `plain` is our own wording."""
+
+    def __init__(self, code: str, text: str, plain: str = "") -> None:
+        super().__init__(code, text)
+        self.code = code
+        self.text = text
+        self.plain = plain or text
+
+
+@final
+class Rows:
+    """The result of a command that returns a table. Rows are produced lazily."""
+
+    def __init__(self, columns: list[str], rows: Iterator[list[object]]) -> None:
+        self.columns = columns
+        self.rows = rows
+
+
+Handler = Callable[..., Awaitable[Result | Rows]]
+
+
+class On(Enum):
+    """The node of a cluster that executes a command, whichever node received it."""
+
+    # Commands that change definitions.
+    CONTROLLER = "controller"
+    # The leader of the queue that the arguments `vhost` and `name` identify.
+    LEADER = "leader"
+    # Every node. Rows are concatenated and integers are summed.
+    ALL_NODES = "all_nodes"
+    # The node that the request names, by default the receiving node.
+    NAMED_NODE = "named_node"
+    # Only the receiving node: after such a command a remote node could not send its response.
+    LOCAL_NODE = "local_node"
+
+
+class Since(NamedTuple):
+    """An annotation for a parameter that nodes before `release` do not know and silently ignore.
+
+    If ignoring a value other than the default would give a wrong result, the parameter is
+    `essential`, and the command fails on such a node instead.
+    """
+
+    release: int
+    essential: bool = False
+
+
+# An annotation for a node name. In a cluster the receiving node replaces the name with the node's
+# id, or with its own id if the name is empty.
+RESOLVE_NODE: Final = object()
+
+
+class JsonType(NamedTuple):
+    """A type of argument: its name in error messages, and the test for a decoded JSON value."""
+
+    description: str
+    accepts: Callable[[object], bool]
+
+
+JSON_TYPES: Final[dict[object, JsonType]] = {
+    str: JsonType("a string", lambda value: isinstance(value, str)),
+    bool: JsonType("true or false", lambda value: isinstance(value, bool)),
+    int: JsonType(
+        "a whole number", lambda value: isinstance(value, int) and not isinstance(value, bool)
+    ),
+    Sequence[str]: JsonType(
+        "a list of strings",
+        lambda value: isinstance(value, list) and all(isinstance(item, str) for item in value),
+    ),
+    Mapping[str, object]: JsonType("an object", lambda value: isinstance(value, dict)),
+    object: JsonType("a value", lambda _value: True),
+}
+
+
+@final
+class ArgumentSpec:
+    """The schema of one argument, derived from a parameter of the command's handler."""
+
+    def __init__(self, parameter: inspect.Parameter) -> None:
+        annotation, default = parameter.annotation, parameter.default
+        marks: list[object] = []
+        if get_origin(annotation) is Annotated:
+            annotation, *marks = get_args(annotation)
+        if default is None and annotation is not object:
+            annotation = get_args(annotation)[0]  # `X | None`
+        self.name = parameter.name
+        self.type = JSON_TYPES[annotation]
+        self.is_required = default is parameter.empty
+        # A default must pass the type check, which is repeated on the executing node.
+        self.default: object = list(default) if isinstance(default, tuple) else default
+        self.since = next((mark for mark in marks if isinstance(mark, Since)), Since(0))
+        self.is_node = RESOLVE_NODE in marks
+
+    def accepts(self, value: object) -> bool:
+        """Return whether the value has the right type. Null is valid only if it is the default."""
+        return (value is None and self.default is None) or self.type.accepts(value)
+
+
+@final
+class Command:
+    """A registered command. See `Commands.add` for the attributes."""
+
+    def __init__(
+        self, name: str, on: On, handler: Handler, since: int, listing: Kind[Any] | None
+    ) -> None:
+        self.name = name
+        self.on = on
+        self.handler = handler
+        self.since = since
+        self.listing = listing
+
+    @cached_property
+    def parameters(self) -> dict[str, ArgumentSpec]:
+        """The schema, derived on first use so that it adds nothing to the start-up time."""
+        signature = inspect.signature(self.handler, eval_str=True)
+        return {name: ArgumentSpec(each) for name, each in signature.parameters.items()}
+
+    def check(self, given: Mapping[str, object]) -> Arguments:
+        """Validate a request's arguments and add the defaults. Raises CommandError."""
+        for name in given:
+            if name not in self.parameters:
+                raise CommandError(BAD_ARGUMENT, f"{self.name} takes no argument '{name}'")
+        arguments: Arguments = {}
+        for name, spec in self.parameters.items():
+            if name not in given and not spec.is_required:
+                arguments[name] = spec.default
+            elif name in given and spec.accepts(given[name]):
+                arguments[name] = given[name]
+            else:
+                text = f"{self.name} takes {spec.type.description} as '{name}'"
+                raise CommandError(BAD_ARGUMENT, text)
+        return arguments
+
+
+# Executes a command on other nodes, given its arguments and the node that the request names.
+# Returns None if the command must run on this node, with the arguments as the forwarder left them.
+Forwarder = Callable[[Command, Arguments, str], Awaitable[Result | Rows | None]]
+
+
+@final
+class Commands:
+    """The commands of a broker, by name. `refusal` replaces the error for an unknown command."""
+
+    def __init__(self, refusal: CommandError | None = None) -> None:
+        self._refusal = refusal
+        self._commands: dict[str, Command] = {}
+        # Set on the nodes of a cluster.
+        self.forwarder: Forwarder | None = None
+
+    def add(
+        self,
+        on: On,
+        handler: Handler,
+        *,
+        since: int = 0,
+        name: str = "",
+        listing: Kind[Any] | None = None,
+    ) -> None:
+        """Register a command, by default under the name of its handler.
+
+        `since` is the first release that has the command. It is refused while the queue's leader
+        (for On.LEADER) or any node (otherwise) runs an older one. `listing` is the table from which
+        the argument `columns` selects.
+        """
+        name = name or handler.__name__
+        assert name not in self._commands, name
+        self._commands[name] = Command(name, on, handler, since, listing)
+
+    def __getitem__(self, name: str) -> Command:
+        return self._commands[name]
+
+    def names(self) -> list[str]:
+        """Return the names of all commands, sorted."""
+        return sorted(self._commands)
+
+    async def run(self, name: str, given: Mapping[str, object], node: str = "") -> Result | Rows:
+        """Execute a command on the node where it belongs. Raises CommandError.
+
+        `node` selects the node for a command that is declared with On.NAMED_NODE.
+        """
+        command = self._commands.get(name)
+        if self.forwarder is not None and command is not None:
+            given = command.check(given)
+            response = await self.forwarder(command, given, node)
+            if response is not None:
+                return response
+        return await self.run_here(name, given)
+
+    async def run_here(self, name: str, given: Mapping[str, object]) -> Result | Rows:
+        """Execute a command on this node. Raises CommandError."""
+        command = self._commands.get(name)
+        if command is None and self._refusal is not None:
+            raise self._refusal
+        if command is None:
+            known = ", ".join(self.names())
+            raise CommandError(UNKNOWN_COMMAND, f"unknown command '{name}': {known} are known")
+        arguments = command.check(given)
+        with _as_command_errors():
+            return await command.handler(**arguments)
+
+
+def next_rows(listing: Rows) -> list[list[object]]:
+    """Produce rows for up to SLICE_S; an empty list marks the end. Raises CommandError."""
+    rows: list[list[object]] = []
+    end = time.monotonic() + SLICE_S
+    with _as_command_errors():
+        for row in listing.rows:
+            rows.append(row)
+            if time.monotonic() >= end:
+                break
+    return rows
+
+
+@contextmanager
+def _as_command_errors() -> Iterator[None]:
+    """Convert the errors that a handler is expected to raise into CommandError."""
+    try:
+        yield
+    except ManagementError as error:
+        raise CommandError(error.code, error.text, error.plain) from None
+    except (DiskError, GivenUpError) as error:
+        raise CommandError(FAILED, str(error)) from None
+    except RecursionError:
+        raise CommandError(BAD_ARGUMENT, "the arguments are nested too deeply") from None

@@ -1,0 +1,51 @@
+"""A handler's signature is the schema of its command."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Annotated
+
+import pytest
+
+from amqbroker.admin.registry import CommandError, Commands, On, Result, Since
+
+
+async def sample(
+    name: str,
+    count: Annotated[int, Since(3)] = 1,
+    force: bool = False,
+    tags: Sequence[str] = (),
+    table: Mapping[str, object] | None = None,
+) -> Result:
+    return {}
+
+
+def check(**given: object) -> dict[str, object]:
+    commands = Commands()
+    commands.add(On.NAMED_NODE, sample)
+    return commands["sample"].check(given)
+
+
+def test_defaults_are_filled_in_and_pass_the_check_on_the_executing_node() -> None:
+    arguments = check(name="q")
+    assert arguments == {"name": "q", "count": 1, "force": False, "tags": [], "table": None}
+    assert check(**arguments) == arguments
+
+
+@pytest.mark.parametrize(
+    ("given", "text"),
+    [
+        ({}, "a string as 'name'"),
+        ({"name": None}, "a string as 'name'"),
+        ({"name": "q", "count": True}, "a whole number as 'count'"),
+        ({"name": "q", "force": 1}, "true or false as 'force'"),
+        ({"name": "q", "tags": "ab"}, "a list of strings as 'tags'"),
+        ({"name": "q", "tags": [1]}, "a list of strings as 'tags'"),
+        ({"name": "q", "table": []}, "an object as 'table'"),
+        ({"name": "q", "self": 1}, "no argument 'self'"),
+    ],
+)
+def test_a_bad_argument_is_named(given: dict[str, object], text: str) -> None:
+    with pytest.raises(CommandError) as caught:
+        check(**given)
+    assert (caught.value.code, caught.value.text) == ("bad-argument", f"sample takes {text}")

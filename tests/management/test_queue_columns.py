@@ -1,0 +1,14 @@
+"""One declaration gives a queue column its getter, its API field and its gauges."""
+
+from amqbroker.api import metric_table
+from amqbroker.management.listing import QUEUES
+from amqbroker.management.queue_columns import QUEUE_COLUMNS
+
+
+def test_names_are_unique() -> None:
+    assert len(QUEUES.columns) == len(QUEUE_COLUMNS)
+    assert len({each.name for each in metric_table.QUEUES}) == len(metric_table.QUEUES)
+
+
+def test_a_column_with_a_gauge_is_hidden_while_the_leader_is_down() -> None:
+    assert all(column.leader_only for column in QUEUE_COLUMNS if column.gauges)
