@@ -161,7 +161,7 @@ async def declare_queue(api: Api, request: Request) -> Answer:
         durable=asked.flag("durable"),
         auto_delete=asked.flag("auto_delete"),
         arguments=arguments,
-        user=request.user.name,
+        user=request.user.qualified_name(),
         node=asked.text("node"),
     )
     return created() if is_new else done()
@@ -213,7 +213,11 @@ async def retry_now(api: Api, request: Request) -> Answer:
 async def change_queue(api: Api, request: Request) -> Answer:
     """Give a queue the arguments in the body; null removes one."""
     return await _change(
-        api, request, "change_queue", arguments=request.document().found, user=request.user.name
+        api,
+        request,
+        "change_queue",
+        arguments=request.document().found,
+        user=request.user.qualified_name(),
     )
 
 

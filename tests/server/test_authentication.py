@@ -53,7 +53,7 @@ def by_command(running, name, password):
     return True
 
 
-@pytest.mark.parametrize("log_in", [over_amqp, over_http])
+@pytest.mark.parametrize("log_in", [over_amqp, over_http, by_command])
 def test_logins(running, log_in):
     for password in ("wrong", "crash", "token:guest"):
         assert not log_in(running, "bob", password)

@@ -23,10 +23,12 @@ from amqbroker.admin.registry import (
     Result,
     Rows,
 )
-from amqbroker.auth.passwords import SALT_SIZE, hash_password, verify
+from amqbroker.auth.passwords import SALT_SIZE, hash_password
+from amqbroker.auth.sasl import Credentials
 from amqbroker.core.broker import Broker
 from amqbroker.management import feature_flags, parameters, policies, users, vhosts
 from amqbroker.management.access_listing import PERMISSIONS, RULE_KINDS, Item
+from amqbroker.server.authentication import authenticate
 from amqbroker.server.runner import Runner
 
 # A function of management/ that takes the broker and returns the journal position to wait for.
@@ -158,9 +160,9 @@ class AccessCommands:
 
     async def authenticate_user(self, name: str, password: str) -> Result:
         """Fail unless this is the user's password."""
-        stored = users.password_hash(self._runner.node.broker, name)
         secret = password.encode("utf-8", "surrogateescape")
-        if not await anyio.to_thread.run_sync(verify, stored, secret):
+        authenticators = self._runner.node.broker.authenticators
+        if await authenticate(authenticators, Credentials(name, secret)) is None:
             raise CommandError(BAD_DATA, f"user '{name}' - invalid credentials")
         return {}
 
