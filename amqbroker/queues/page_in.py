@@ -4,6 +4,8 @@ What a client rejects may have left memory while it was out for delivery (core/p
 waits here until a piece of its segment was read, and so does all that its queue discards after it:
 dead letters keep their order. No more is read than `dead_lettering.py` takes at once. Until then an
 entry belongs to its old queue, neither ready nor outstanding, as one whose letter is refused.
+
+Loading continues after the queue is deleted, from segment files that are kept until it is done.
 """
 
 from __future__ import annotations
@@ -38,6 +40,8 @@ class DeadLetterLoader(Reader):
         self._queue = backlog.queue
         self._discards: list[Discard] = []
         self._is_reading = False
+        # Once the queue is deleted: the segment of each paged-out entry, by line id and index.
+        self._pinned: dict[tuple[int, int], Segment] = {}
 
     def add(self, entries: list[QueueEntry], reason: int) -> None:
         """Discard more entries, behind the earlier ones."""
@@ -65,22 +69,38 @@ class DeadLetterLoader(Reader):
                 del self._discards[0]
             else:
                 entry = first.entries[first.place]
-                segment = _copy_of(entry)
+                segment = self._segment_of(entry)
                 self._ask(entry, segment, segment.offset_of(entry.index), SMALL_READ_BYTES)
         if not self._discards:
-            self._backlog.loader = None
+            self.let_go()
 
     def let_go(self) -> None:
-        """Another node has these messages now: what is being read is not wanted any more."""
+        """Stop loading, because all entries are done or another node now leads the queue."""
+        for segment in self._pinned.values():
+            self._queue.turn.memory.outbox.unpin(segment)
+        self._pinned = {}
         self._discards = []
         self._backlog.loader = None
 
-    def give_up(self) -> None:
-        """The queue is deleted."""
-        entries = self.entries()
-        self.let_go()
-        for entry in entries:
-            entry.line.settle(entry)
+    def outlive_queue(self) -> None:
+        """Prepare for the deletion of the queue: keep the segments that are still to be read."""
+        queue = self._queue
+        for entry in self.entries():
+            if entry.message.is_absent():
+                segment = self._segment_of(entry)
+                self._pinned[(entry.line.id, entry.index)] = segment
+                queue.turn.memory.outbox.pin(segment)
+        # The deletion may end the backpressure from delayed messages.
+        queue.wake()
+
+    def _segment_of(self, entry: QueueEntry) -> Segment:
+        segment = self._pinned.get((entry.line.id, entry.index))
+        if segment is None:
+            backlog = entry.line.backlog
+            assert backlog is not None, entry.index
+            segment = backlog.copy_of(entry.index)
+            assert segment is not None, entry.index
+        return segment
 
     def _take_loaded(self, discard: Discard) -> list[QueueEntry]:
         loaded: list[QueueEntry] = []
@@ -116,7 +136,7 @@ class DeadLetterLoader(Reader):
         if data is None:
             self._lose(turn, request, reason)
         else:
-            segment = _copy_of(entry)
+            segment = self._segment_of(entry)
             reader = SegmentReader(data, request.offset, segment.offset, segment.crc)
             self._load(first, reader)
             for offset, what in reader.problems:
@@ -169,14 +189,6 @@ class DeadLetterLoader(Reader):
             f"{request.name}: {reason}",
             queue=self._queue.name,
         )
-
-
-def _copy_of(entry: QueueEntry) -> Segment:
-    backlog = entry.line.backlog
-    assert backlog is not None, entry.index
-    segment = backlog.copy_of(entry.index)
-    assert segment is not None, entry.index
-    return segment
 
 
 def has_absent(entries: list[QueueEntry]) -> bool:

@@ -711,7 +711,7 @@ class Queue:
         if self.pruner is not None:
             self.pruner.cancel_timer()
         if self.dead_letters is not None and self.dead_letters.loader is not None:
-            self.dead_letters.loader.give_up()
+            self.dead_letters.loader.outlive_queue()
         if self.watermark is not None:
             self.watermark.reset()
         count = self.waiting_count()

@@ -65,6 +65,8 @@ class SegmentOutbox:
         # So many of them were to go before the last batch was taken.
         self._named: i64 = 0
         self.set_aside: list[str] = []
+        # Segments of deleted queues that are still being read, by name.
+        self._pinned: dict[str, Segment] = {}
         # Segments that go since others take the places of their messages: they stay until those are
         # on disk. And those of the last batch.
         self.replaced: dict[str, bool] = {}
@@ -101,8 +103,21 @@ class SegmentOutbox:
 
     def unlink(self, segment: Segment) -> None:
         """This file is to go."""
-        self.unlinks[segment.name] = segment.size
+        if segment.name not in self._pinned:
+            self.unlinks[segment.name] = segment.size
         self._forget(segment)
+
+    def pin(self, segment: Segment) -> None:
+        """Keep the file of a segment whose queue is about to be deleted, until `unpin`.
+
+        The journal forgets the segment with its queue, so a restart removes the file.
+        """
+        self._pinned[segment.name] = segment
+
+    def unpin(self, segment: Segment) -> None:
+        """Delete the file of a pinned segment. Repeated calls do nothing."""
+        if self._pinned.pop(segment.name, None) is not None:
+            self.unlink(segment)
 
     def keep_aside(self, segment: Segment) -> None:
         """This file is to get another name."""

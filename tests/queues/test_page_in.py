@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+from pamqp.commands import Queue
 from pamqp.common import FieldTable
 
+from amqbroker.management.queue_settings import change_queue
 from amqbroker.queues.memory import SMALL_READ_BYTES
 from amqbroker.queues.paging import READ_ATTEMPTS_MAX, RETRY_S
 from tests.core.house import PERSISTENT, House, core
@@ -96,16 +99,53 @@ def test_until_they_are_sent_on_a_crash_brings_them_back(house: House, ch: Chann
     assert house.queue("q").ready_count() == COUNT
 
 
-def test_a_queue_that_is_deleted_gives_them_up(house: House, ch: Channel) -> None:
-    tags = rejected(house, ch)
-    house.paused = True
+def reject_all_and_delete(house: House, ch: Channel, tags: list[int]) -> None:
+    """Delete `q` before the first of its dead letters has been read from disk."""
+    house.disk_is_slow = True
     ch.nack(tags[-1], multiple=True, requeue=False)
-    house.hand_over()
-    house.paused = False
-    ch.delete_queue("q")
+    ch.send(Queue.Delete(queue="q"))
+    house.disk_is_slow = False
+    ch.expect(Queue.DeleteOk)
     house.advance(0.1)
-    assert core(house.node).memory.unloaded == 0
-    assert core(house.node).memory.bytes == 0
+
+
+def assert_nothing_is_left(house: House) -> None:
+    house.advance(1.0)
+    memory = core(house.node).memory
+    assert (memory.unloaded, memory.bytes, house._disk.segments) == (0, 0, {})
+
+
+def test_a_deleted_queue_still_sends_its_dead_letters(house: House, ch: Channel) -> None:
+    reject_all_and_delete(house, ch, rejected(house, ch))
+    assert numbers(ch) == list(range(COUNT))
+    assert_nothing_is_left(house)
+
+
+def delete_while_the_target_is_full(house: House, ch: Channel) -> None:
+    tags = rejected(house, ch)
+    limit: FieldTable = {"x-max-length": 5, "x-overflow": "reject-publish"}
+    change_queue(core(house.node), "/", "dead", limit)
+    core(house.node).dead_letters.held_max = 10
+    reject_all_and_delete(house, ch, tags)
+    assert core(house.node).memory.unloaded > 0
+
+
+def test_a_deleted_queue_keeps_its_segments_while_the_target_is_full(
+    house: House, ch: Channel
+) -> None:
+    delete_while_the_target_is_full(house, ch)
+    assert numbers(ch) == list(range(COUNT))
+    assert_nothing_is_left(house)
+
+
+@pytest.mark.parametrize("clean", [True, False])
+def test_a_restart_removes_the_segments_that_a_deleted_queue_kept(
+    house: House, ch: Channel, clean: bool
+) -> None:
+    delete_while_the_target_is_full(house, ch)
+    house.restart(clean=clean)
+    assert numbers(house.channel()) == list(range(5))
+    assert_nothing_is_left(house)
 
 
 def test_what_is_damaged_is_said_and_left_out(house: House, ch: Channel) -> None:
