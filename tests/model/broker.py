@@ -181,8 +181,7 @@ class Broker:
         assert not view.deliveries, f"not the next of their queues: {view.deliveries}"
         assert not view.deaths, f"unexpected dead letters: {view.deaths}"
         if self.pages:
-            # A deleted queue takes along the dead letters that it had yet to read from disk.
-            self.letters = [each for each in self.letters if each.target or not each.source.deleted]
+            self.letters = [each for each in self.letters if not each.may_be_deleted_unseen()]
         missing = [letter.content for letter in self.letters if not letter.target]
         assert not missing, f"missing dead letters: {missing}"
         for queue in self.queues.values():

@@ -75,6 +75,14 @@ class Letter:
         limit."""
         return self.content.death[1] != "maxlen"
 
+    def may_be_deleted_unseen(self):
+        """Return whether the source may have been deleted before its rules reached the message.
+
+        Expiry and length limits act on a paged-out message only after reading it.
+        """
+        is_by_rule = self.content.death[1] in ("expired", "maxlen")
+        return is_by_rule and self.source.deleted and not self.target
+
 
 @dataclass(eq=False)
 class Queue:

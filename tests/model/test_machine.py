@@ -22,7 +22,10 @@ SLOT_COMES_LATE = 3001021
 ROOM_AT_CONSUMERS = 3001159
 # A requeued message must not keep an older message of its group blocked.
 OLDER_STAYS_BLOCKED = 3000559
+# A queue is deleted while its dead letters are still being read from disk.
+DELETED_WHILE_LOADING = 2000157
 RARE_CASES = [
+    DELETED_WHILE_LOADING,
     OLDER_STAYS_BLOCKED,
     ACK_IN_PARTS,
     LAST_TIMEOUT,
