@@ -1,4 +1,4 @@
-"""Release numbers, and the first release that supports each option, limit and command.
+"""Release numbers, and the first release that supports each option and limit.
 
 A cluster can mix releases (core/older_nodes.py), and a data directory outlives the release that
 wrote it (queues/settings.py). Both cases need to know which features an older release ignores.
@@ -17,7 +17,6 @@ PUBLISH_LIMITS: Final = ("max-publish-rate", "max-publish-byte-rate")
 SINCE: Final[dict[str, int]] = {
     **{name: option.since for name, option in OPTIONS.items() if option.since},
     **dict.fromkeys(PUBLISH_LIMITS, 3),
-    **dict.fromkeys(("change_queue", "pause_queue", "resume_queue"), 3),
 }
 
 
