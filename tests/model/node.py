@@ -9,7 +9,7 @@ from amqbroker.admin.commands.definitions import Definitions
 from amqbroker.admin.commands.diagnostics import DiagnosticCommands
 from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.queues import QueueCommands
-from amqbroker.admin.control import Commands, Rows
+from amqbroker.admin.registry import Commands, Rows
 from amqbroker.api import queues as api_queues
 from amqbroker.api.api import Api
 from amqbroker.api.http import Request, encoded

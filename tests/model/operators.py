@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from amqbroker.admin.control import CommandError
+from amqbroker.admin.registry import CommandError
 from tests.model import rules
 from tests.model.node import Node
 from tests.model.queue import DELAYED, UNACKNOWLEDGED, WAITING
