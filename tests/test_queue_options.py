@@ -5,6 +5,7 @@ import pytest
 from amqbroker import queue_options as table
 from amqbroker.queues.backoff import read_backoff
 from amqbroker.queues.policies import effective_value
+from amqbroker.queues.types import CLASSIC_TYPE
 from tests.queue_options_page import PAGE, render
 
 
@@ -41,5 +42,5 @@ def test_backoff_follows_the_merge_rules_of_the_table(declared, from_policy):
     backoff = read_backoff(arguments, definition)
     kind = "failed" if backoff.delays_failed else "returned"
     assert [kind, backoff.min_ms, backoff.longest_ms, backoff.multiplier] == [
-        effective_value(name, arguments, definition, table.CLASSIC) for name in definition
+        effective_value(name, arguments, definition, CLASSIC_TYPE) for name in definition
     ]

@@ -37,6 +37,7 @@ from amqbroker.queues.placement import ALONE, ELSEWHERE
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules import NO_LIMIT, Rules
 from amqbroker.queues.turn import Turn
+from amqbroker.queues.types import type_of
 from amqbroker.queues.unacked import Holder, Lender
 from amqbroker.sessions.reply_to import ReplyConsumer
 from amqbroker.store.journal import Journal
@@ -254,7 +255,9 @@ class Broker:
         """A new queue, and the journal position after which it will outlive a crash (0: it never
         does). In a cluster, `client_node` is the node of the client that declares the queue, by
         default this one."""
-        queue = Queue(self.turn, self.next_queue_id, name, durable, auto_delete, owner, arguments)
+        queue = type_of(arguments).create_queue(
+            self.turn, self.next_queue_id, name, durable, auto_delete, owner, arguments
+        )
         self.next_queue_id += queue.ids()
         if self.others is not None:
             queue.vhost = vhost

@@ -446,7 +446,7 @@ class DeadLettering(TimerTarget):
             self._sent[key] = letter
             dying.sent.append(key)
         if turn.may_repeat and target.role == ALONE:
-            target.line_for(message).ready.mark_last()
+            target.mark_redelivered(message)
         turn.may_repeat = False
         return position
 

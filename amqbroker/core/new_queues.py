@@ -20,11 +20,10 @@ from amqbroker.exchanges.terms import field_type
 from amqbroker.queue_options import ARGUMENTS
 from amqbroker.queues.arguments import (
     MISSPELLING_SIMILARITY,
-    QUORUM,
     check_queue_arguments,
-    queue_type,
 )
 from amqbroker.queues.rules import NO_LIMIT
+from amqbroker.queues.types import CLASSIC_TYPE, type_named, type_of
 from amqbroker.spelling import did_you_mean
 
 # How many misspelt arguments, and queues with some, are remembered: clients may make up new ones
@@ -61,11 +60,13 @@ class Misspelt:
 def add_queue_type(
     vhost: VirtualHost, arguments: Table, durable: bool, exclusive: bool, auto_delete: bool
 ) -> None:
-    """Arguments without a type get the virtual host's default one, where the flags permit it."""
-    if "x-queue-type" in arguments or vhost.default_queue_type != QUORUM:
-        return
-    if durable and not exclusive and not auto_delete:
-        arguments["x-queue-type"] = QUORUM
+    """Add the virtual host's default queue type to arguments without one, if the flags allow it."""
+    default = type_named(vhost.default_queue_type)
+    # Classic is implied by the absence of the argument.
+    if default is not CLASSIC_TYPE and not default.invalid_property(
+        durable, exclusive, auto_delete
+    ):
+        arguments.setdefault("x-queue-type", default.name)
 
 
 def check_new_queue(
@@ -83,8 +84,9 @@ def check_new_queue(
     _check_dead_letter_exchange(user, vhost.name, name, arguments)
     check_queue_arguments(resource, arguments)
     check_arguments(others, resource, arguments)
-    if queue_type(arguments) == QUORUM:
-        _check_quorum(resource, durable, exclusive, auto_delete)
+    invalid = type_of(arguments).invalid_property(durable, exclusive, auto_delete)
+    if invalid:
+        raise precondition_failed(f"invalid property '{invalid}' for {resource}")
 
 
 def check_queue_limit(vhost: VirtualHost, name: str, count: int = 1) -> None:
@@ -109,14 +111,3 @@ def _check_dead_letter_exchange(user: User, vhost: str, name: str, arguments: Ta
         )
     user.check(READ, QUEUE, name, vhost)
     user.check(WRITE, EXCHANGE, exchange, vhost)
-
-
-def _check_quorum(resource: str, durable: bool, exclusive: bool, auto_delete: bool) -> None:
-    """Our strongest queue has RabbitMQ's rules for its own, in its order: there until it is
-    deleted, shared, and durable."""
-    if auto_delete:
-        raise precondition_failed(f"invalid property 'auto-delete' for {resource}")
-    if exclusive:
-        raise precondition_failed(f"invalid property 'exclusive-owner' for {resource}")
-    if not durable:
-        raise precondition_failed(f"invalid property 'non-durable' for {resource}")

@@ -16,7 +16,6 @@ from mypy_extensions import i64
 from amqbroker.core import definitions
 from amqbroker.core.work import Work
 from amqbroker.exchanges.base import Table
-from amqbroker.queues.arguments import queue_type
 from amqbroker.queues.policies import Policies, Policy
 from amqbroker.queues.rules import Rules
 
@@ -113,13 +112,12 @@ class PolicyChange(Work):
         policy = self._policy
         rules = queue.rules
         current = rules.operator_policy if self._operator else rules.policy
-        kind = queue_type(queue.arguments)
         if current is not None and current is self._removed:
-            found = _policies(self._vhost, self._operator).for_queue(queue.name, kind)
+            found = _policies(self._vhost, self._operator).for_queue(queue.name, queue.type)
         elif (
             policy is not None
             and (current is None or policy.precedes(current))
-            and policy.matches_queue(queue.name, kind)
+            and policy.matches_queue(queue.name, queue.type)
         ):
             found = policy
         else:

@@ -15,6 +15,7 @@ from amqbroker.queues.placement import read_placement
 from amqbroker.queues.policies import Policy
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.settings import read_settings
+from amqbroker.queues.types import type_of
 
 
 def read_vhost(broker: Broker, vhost: VirtualHost, table: Table) -> None:
@@ -30,7 +31,7 @@ def read_vhost(broker: Broker, vhost: VirtualHost, table: Table) -> None:
 def read_queue(broker: Broker, name: str, table: Table, durable: bool = True) -> Queue:
     """A queue without its messages, which nobody knows yet."""
     settings = read_settings(table)
-    queue = Queue(
+    queue = type_of(settings.arguments).create_queue(
         broker.turn,
         _number(table["id"]),
         name,

@@ -31,10 +31,10 @@ from amqbroker.exchanges.registry import (
     event_exchange,
     predeclared_exchanges,
 )
-from amqbroker.queues.arguments import CLASSIC, queue_type
 from amqbroker.queues.policies import ALTERNATE_EXCHANGE, Policies
 from amqbroker.queues.queue import Queue, QueueHost
 from amqbroker.queues.rules import NO_LIMIT, Rules
+from amqbroker.queues.types import CLASSIC_TYPE, type_of
 from amqbroker.store.journal import Journal
 from amqbroker.traffic import Traffic
 from amqbroker.wire.properties import property_as_text
@@ -102,7 +102,7 @@ class VirtualHost(QueueHost):
         self.description = ""
         self.tags: tuple[str, ...] = ()
         # That of queues that are declared without a type.
-        self.default_queue_type = CLASSIC
+        self.default_queue_type = CLASSIC_TYPE.name
         self.max_connections: int = NO_LIMIT
         self.max_queues: int = NO_LIMIT
         self.publish_limit = PublishLimit()
@@ -391,7 +391,7 @@ class VirtualHost(QueueHost):
 
     def rules_for(self, queue: Queue) -> Rules:
         """The rules that the queue's arguments and the policies that match it make."""
-        kind = queue_type(queue.arguments)
+        kind = type_of(queue.arguments)
         return Rules(
             queue.arguments,
             self.policies.for_queue(queue.name, kind),

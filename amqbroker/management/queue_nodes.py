@@ -7,7 +7,6 @@ a leader and members, the leader among them.
 from __future__ import annotations
 
 from amqbroker.core.broker import Broker
-from amqbroker.queues.arguments import QUORUM, queue_type
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.queue import Queue
 
@@ -26,7 +25,7 @@ def in_sync(broker: Broker, queue: Queue) -> list[str]:
 
 def members(broker: Broker, queue: Queue) -> list[str]:
     """The nodes of a quorum queue."""
-    if queue_type(queue.arguments) != QUORUM:
+    if not queue.type.has_members:
         return []
     if queue.placement is None:
         return [leader_of(broker, queue)]
@@ -36,7 +35,7 @@ def members(broker: Broker, queue: Queue) -> list[str]:
 def online(broker: Broker, queue: Queue) -> list[str]:
     """The members of a quorum queue that are running."""
     others = broker.others
-    if others is None or queue.placement is None or queue_type(queue.arguments) != QUORUM:
+    if others is None or queue.placement is None or not queue.type.has_members:
         return members(broker, queue)
     return _names(broker, [node for node in queue.placement.copies if others.is_up(node)])
 
@@ -55,7 +54,7 @@ def mirrors_in_sync(broker: Broker, queue: Queue) -> list[str]:
 
 def _mirrors(broker: Broker, queue: Queue) -> list[str]:
     others, placement = broker.others, queue.placement
-    if others is None or placement is None or queue_type(queue.arguments) == QUORUM:
+    if others is None or placement is None or queue.type.has_members:
         return []
     return [node for node in placement.copies if node != placement.leader and others.is_up(node)]
 

@@ -21,6 +21,7 @@ from amqbroker.queue_options import ARGUMENTS
 from amqbroker.queues.arguments import same_value
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.settings import Settings
+from amqbroker.queues.types import type_of
 from amqbroker.spelling import did_you_mean
 
 
@@ -94,6 +95,11 @@ def _validate(broker: Broker, user: User, queue: Queue, arguments: Table) -> Non
         )
     except AmqpError as error:
         raise declined(error) from None
+    old, new = queue.type, type_of(arguments)
+    if new is not old and not (old.is_convertible and new.is_convertible):
+        resource = queue_resource(queue.name, vhost.name)
+        text = f"the type of {resource} cannot change from {old.name} to {new.name}"
+        raise ManagementError(REFUSED, text)
 
 
 def _log_change(broker: Broker, queue: Queue, text: str) -> None:

@@ -22,13 +22,12 @@ from amqbroker.exchanges.base import Table
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.limits import check_nodes, checked_limits, publish_rates, shown_limits
 from amqbroker.management.lookup import check_name, check_tags, check_text, find_vhost
-from amqbroker.queues.arguments import CLASSIC, QUORUM
+from amqbroker.queue_options import QUEUE_TYPES
 from amqbroker.releases import PUBLISH_LIMITS
 
 MAX_CONNECTIONS: Final = "max-connections"
 MAX_QUEUES: Final = "max-queues"
 LIMITS: Final = (MAX_CONNECTIONS, MAX_QUEUES, *PUBLISH_LIMITS)
-QUEUE_TYPES: Final = (CLASSIC, QUORUM)
 TEXT_BYTES_MAX: Final = 4096
 # Records of rules that end with their virtual host.
 RULES: Final = (
@@ -62,8 +61,8 @@ def add_vhost(
     check_tags(tags or ())
     if default_queue_type is not None and default_queue_type not in QUEUE_TYPES:
         what = (
-            f"Unsupported default queue type '{default_queue_type}': {CLASSIC} and {QUORUM} are "
-            "supported"
+            f"Unsupported default queue type '{default_queue_type}': "
+            f"{' and '.join(QUEUE_TYPES)} are supported"
         )
         raise ManagementError(BAD_ARGUMENT, what)
     if description is not None:

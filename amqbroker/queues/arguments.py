@@ -20,8 +20,8 @@ from amqbroker.queue_options import (
     ID_HEADERS_MAX,
     INTEGER,
     Values,
-    arguments_for,
 )
+from amqbroker.queues.types import CLASSIC_TYPE, TYPES, QueueType, is_registered, type_of
 
 CLASSIC: Final = queue_options.CLASSIC
 QUORUM: Final = queue_options.QUORUM
@@ -35,39 +35,11 @@ NO_RETRY: Final = "disabled"
 GROUP_HEADER: Final = "x-group-header"
 GROUP_LIMIT: Final = "x-group-limit"
 
-# RabbitMQ compares these arguments of a quorum queue first, in this order, which decides the error
-# for a redeclaration with several differences. All others follow in the order of the table.
-_QUORUM_ORDER: Final = (
-    "x-dead-letter-exchange",
-    "x-dead-letter-routing-key",
-    "x-dead-letter-strategy",
-    "x-expires",
-    "x-max-length",
-    "x-max-length-bytes",
-    "x-max-in-memory-length",
-    "x-max-in-memory-bytes",
-    "x-overflow",
-    "x-single-active-consumer",
-    "x-queue-type",
-    "x-quorum-initial-group-size",
-    "x-delivery-limit",
-    "x-message-ttl",
-)
-# The arguments that each queue type accepts, in comparison order.
-ACCEPTED: Final[dict[str, tuple[str, ...]]] = {
-    CLASSIC: arguments_for(CLASSIC),
-    QUORUM: tuple(dict.fromkeys([*_QUORUM_ORDER, *arguments_for(QUORUM)])),
-}
 # The similarity (0 to 1) to a known argument from which an unknown one is reported as misspelt.
 MISSPELLING_SIMILARITY: Final = 0.85
-# The consumer arguments that each queue type accepts.
-CONSUMER_ARGUMENTS: Final = {
-    CLASSIC: ("x-cancel-on-ha-failover", "x-credit", "x-priority"),
-    QUORUM: ("x-credit", "x-priority"),
-}
-# These are rejected by queue types that do not accept them. Any other argument is ignored.
+# Consumer arguments that a queue type rejects unless it supports them. All others are ignored.
 KNOWN_CONSUMER_ARGUMENTS: Final = (
-    *CONSUMER_ARGUMENTS[CLASSIC],
+    *CLASSIC_TYPE.consumer_arguments,
     "x-stream-filter",
     "x-stream-match-unfiltered",
     "x-stream-offset",
@@ -75,9 +47,9 @@ KNOWN_CONSUMER_ARGUMENTS: Final = (
 
 
 def queue_type(arguments: Table) -> str:
-    """Return the queue type that the arguments select; `classic` by default."""
+    """Return the name of the requested queue type, which may be unknown; `classic` by default."""
     value = arguments.get("x-queue-type")
-    return value if isinstance(value, str) else CLASSIC
+    return value if isinstance(value, str) else CLASSIC_TYPE.name
 
 
 def check_queue_arguments(resource: str, arguments: Table) -> None:
@@ -87,15 +59,15 @@ def check_queue_arguments(resource: str, arguments: Table) -> None:
     accepts, then arguments that belong to other types.
     """
     _check_value(resource, "x-queue-type", arguments)
-    kind = queue_type(arguments)
-    for key, option in ARGUMENTS.items():
-        if kind in option.argument_types:
+    kind = type_of(arguments)
+    for key in ARGUMENTS:
+        if key in kind.arguments:
             _check_value(resource, key, arguments)
     for key in arguments:
-        if key in ARGUMENTS and kind not in ARGUMENTS[key].argument_types:
+        if key in ARGUMENTS and key not in kind.arguments:
             raise precondition_failed(
-                f"invalid arg '{key}' for {resource} of queue type rabbit_{kind}_queue",
-                f"{resource}: {key} is not for queues of type {kind}",
+                f"invalid arg '{key}' for {resource} of queue type rabbit_{kind.name}_queue",
+                f"{resource}: {key} is not for queues of type {kind.name}",
             )
 
 
@@ -118,6 +90,8 @@ def argument_error(key: str, arguments: Table) -> tuple[str, str] | None:
     if option is None or not option.validate_argument:
         return None
     value = arguments[key]
+    if key == "x-queue-type" and is_registered(value):
+        return None
     reason = value_error(option.values, value)
     if key == GROUP_HEADER and value == "":
         reason = _unacceptable_type(value)
@@ -134,7 +108,8 @@ def describe_invalid(key: str, value: object) -> str:
         shown = "an object" if isinstance(value, dict) else "a list"
     else:
         shown = "null" if value is None else format_value(value)
-    return f"{key} is {ARGUMENTS[key].values.description}, not {shown}"
+    expected = " or ".join(TYPES) if key == "x-queue-type" else ARGUMENTS[key].values.description
+    return f"{key} is {expected}, not {shown}"
 
 
 def value_error(values: Values, value: object) -> str:
@@ -205,12 +180,12 @@ def _conflict(key: str, arguments: Table) -> tuple[str, str] | None:
     return None
 
 
-def check_consumer_arguments(resource: str, kind: str, arguments: Table) -> None:
+def check_consumer_arguments(resource: str, kind: QueueType, arguments: Table) -> None:
     """Raise 406 for the first consumer argument that belongs to another queue type."""
     for key in arguments:
-        if key in KNOWN_CONSUMER_ARGUMENTS and key not in CONSUMER_ARGUMENTS[kind]:
+        if key in KNOWN_CONSUMER_ARGUMENTS and key not in kind.consumer_arguments:
             raise precondition_failed(
-                f"invalid arg '{key}' for {resource} of queue type rabbit_{kind}_queue"
+                f"invalid arg '{key}' for {resource} of queue type rabbit_{kind.name}_queue"
             )
 
 
@@ -238,12 +213,12 @@ def check_equivalent_arguments(
 
 def are_equivalent(received: Table, current: Table) -> bool:
     """Return whether two declarations of a queue have equivalent arguments."""
-    known = ACCEPTED[queue_type(current)]
+    known = type_of(current).arguments
     return all(_is_equivalent(key, received.get(key), current.get(key)) for key in known)
 
 
 def _is_equivalent(key: str, new: object, old: object) -> bool:
-    if key == "x-queue-type" and (new or CLASSIC) == (old or CLASSIC):
+    if key == "x-queue-type" and (new or CLASSIC_TYPE.name) == (old or CLASSIC_TYPE.name):
         return True
     return (key in ARGUMENTS and not ARGUMENTS[key].compared) or same_value(new, old)
 

@@ -28,17 +28,16 @@ from amqbroker.queue_options import (
     POLICY,
     POLICY_IF_QUORUM,
     POLICY_KEYS,
-    QUEUE_TYPES,
-    QUORUM,
     SAFER,
     SMALLER,
 )
+from amqbroker.queues.types import CLASSIC_TYPE, QUORUM_TYPE, QueueType
 
 ALL: Final = "all"
 QUEUES: Final = "queues"
 EXCHANGES: Final = "exchanges"
-CLASSIC_QUEUES: Final = "classic_queues"
-QUORUM_QUEUES: Final = "quorum_queues"
+CLASSIC_QUEUES: Final = CLASSIC_TYPE.policy_target
+QUORUM_QUEUES: Final = QUORUM_TYPE.policy_target
 STREAMS: Final = "streams"
 APPLY_TO: Final = (QUEUES, CLASSIC_QUEUES, QUORUM_QUEUES, STREAMS, EXCHANGES, ALL)
 
@@ -68,15 +67,15 @@ class Policy:
             # Formatted as an Erlang tuple, like RabbitMQ's error.
             raise ValueError(f'{{"{error.reason}",{error.position}}}') from None
         self._for_exchanges = apply_to in (ALL, EXCHANGES)
-        self._for_types = [
-            kind
-            for kind in QUEUE_TYPES
-            if apply_to in (ALL, QUEUES, f"{kind}_queues") and _supports(kind, definition)
-        ]
+        self._known_keys = frozenset([key for key in definition if key in POLICY_KEYS])
 
-    def matches_queue(self, name: str, queue_type: str) -> bool:
+    def matches_queue(self, name: str, queue_type: QueueType) -> bool:
         """Return whether this policy is a candidate for a queue with this name and type."""
-        return queue_type in self._for_types and self._pattern.is_in(name)
+        return (
+            self.apply_to in (ALL, QUEUES, queue_type.policy_target)
+            and self._known_keys <= queue_type.policy_keys
+            and self._pattern.is_in(name)
+        )
 
     def matches_exchange(self, name: str) -> bool:
         """Return whether this policy is a candidate for an exchange with this name."""
@@ -87,13 +86,6 @@ class Policy:
         if self.priority != other.priority:
             return self.priority > other.priority
         return self.name < other.name
-
-
-def _supports(queue_type: str, definition: Table) -> bool:
-    """Return whether the queue type supports every known key of the definition."""
-    return all(
-        queue_type in POLICY_KEYS[key].policy_types for key in definition if key in POLICY_KEYS
-    )
 
 
 @final
@@ -126,7 +118,7 @@ class Policies:
         """Return all policies in order of precedence, highest first."""
         return self._ranked.copy()
 
-    def for_queue(self, name: str, queue_type: str) -> Policy | None:
+    def for_queue(self, name: str, queue_type: QueueType) -> Policy | None:
         """Return the policy that applies to this queue, if any."""
         for policy in self._ranked:
             if policy.matches_queue(name, queue_type):
@@ -165,7 +157,9 @@ def effective_definition(policy: Policy | None, operator_policy: Policy | None) 
     return merged
 
 
-def effective_value(name: str, arguments: Table, definition: Table, queue_type: str) -> object:
+def effective_value(
+    name: str, arguments: Table, definition: Table, queue_type: QueueType
+) -> object:
     """Merge a queue's argument with its effective policy. Return None if neither sets the option.
 
     `name` has no `x-` prefix.
@@ -181,7 +175,7 @@ def effective_value(name: str, arguments: Table, definition: Table, queue_type: 
             if isinstance(value, int) and not isinstance(value, bool)
         ]
         return _stricter_limit(limits[0], limits[-1]) if limits else None
-    if option.merge == POLICY or (option.merge == POLICY_IF_QUORUM and queue_type == QUORUM):
+    if option.merge == POLICY or (option.merge == POLICY_IF_QUORUM and queue_type.prefers_policy):
         return declared if from_policy is None else from_policy
     return from_policy if declared is None else declared
 

@@ -18,7 +18,6 @@ from mypy_extensions import i64
 from amqbroker.exchanges.base import Table
 from amqbroker.message import Message
 from amqbroker.queues import delays, limits
-from amqbroker.queues.arguments import QUORUM, queue_type
 from amqbroker.queues.consumers import Consumers
 from amqbroker.queues.dead_letter_backlog import DeadLetterBacklog
 from amqbroker.queues.deduplication import see_ids
@@ -33,6 +32,7 @@ from amqbroker.queues.replicator import Replicator
 from amqbroker.queues.retries import count_returns, is_shorter
 from amqbroker.queues.rules import Rules
 from amqbroker.queues.settings import Settings
+from amqbroker.queues.types import QueueType, type_of
 from amqbroker.queues.watermark import Watermark, update_watermark
 from amqbroker.store.journal import Journal
 from amqbroker.traffic import Traffic
@@ -136,7 +136,7 @@ class Queue:
 
         # The only line, or the line of priority 0.
         self.line = Line(self, queue_id, turn.memory)
-        self.line.keeps_all = queue_type(arguments) == QUORUM
+        self.line.keeps_all = self.rules.queue_type.stores_transient
         # All lines of a priority queue, highest priority first.
         self.levels: list[Line] | None = [self.line] if self.rules.max_priority > 0 else None
         self.unacked_count: i64 = 0
@@ -172,6 +172,11 @@ class Queue:
     def arguments(self) -> Table:
         """The current arguments, which an administrator may have changed since the declaration."""
         return self._settings.arguments
+
+    @property
+    def type(self) -> QueueType:
+        """The queue type. Converting a queue to another type replaces its rules."""
+        return self.rules.queue_type
 
     def ensure_pruner(self) -> Pruner:
         """Return the pruner, creating it on first use."""
@@ -223,7 +228,7 @@ class Queue:
         self.consumers.single_active = is_single_active(settings.arguments)
         self.consumers.pause(settings.is_paused)
         # Mirrors keep all messages, too.
-        keeps_all = queue_type(settings.arguments) == QUORUM or self.placement is not None
+        keeps_all = type_of(settings.arguments).stores_transient or self.placement is not None
         for line in self.lines():
             line.keeps_all = keeps_all
 
@@ -312,6 +317,16 @@ class Queue:
             size += line.body_bytes()
         return size
 
+    def pushed_out_count(self) -> int:
+        """Return the total number of messages that length limits have dropped from the head."""
+        return sum([int(line.pushed_out) for line in self.lines()])
+
+    def has_committed_head(self) -> bool:
+        """Return whether `take` is certain to meet a committed message first. Priorities, rules and
+        consumers can all change the head before it is taken."""
+        is_plain = self.levels is None and not self.has_rules and not self.consumers.all
+        return is_plain and not self.line.is_head_uncommitted()
+
     # In and out.
 
     def publish(self, message: Message, publisher: int) -> i64:
@@ -349,6 +364,10 @@ class Queue:
         if self.levels is None:
             return self.line
         return self.level(min(priority_of(message.header), self.rules.max_priority))
+
+    def mark_redelivered(self, message: Message) -> None:
+        """Flag the message that was just enqueued as a possible duplicate."""
+        self.line_for(message).ready.mark_last()
 
     def admit(self, message: Message) -> i64:
         """Enqueue a message on the node that leads the queue."""

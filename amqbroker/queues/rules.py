@@ -15,9 +15,10 @@ from mypy_extensions import i64
 
 from amqbroker.exchanges.base import Table
 from amqbroker.queue_options import DEFAULT_CACHE_SIZE, DEFAULT_CACHE_TTL_MS, DEFAULT_RETRY_LIMIT
-from amqbroker.queues.arguments import GROUP_LIMIT, QUORUM, queue_type
+from amqbroker.queues.arguments import GROUP_LIMIT
 from amqbroker.queues.backoff import read_backoff
 from amqbroker.queues.policies import Policy, effective_definition, effective_value
+from amqbroker.queues.types import QueueType, type_of
 
 NO_LIMIT: Final = -1
 
@@ -70,6 +71,7 @@ class Rules:
         "operator_policy",
         "overflow",
         "policy",
+        "queue_type",
     )
 
     def __init__(
@@ -79,8 +81,8 @@ class Rules:
         self.policy = policy
         self.operator_policy = operator_policy
         definition = effective_definition(policy, operator_policy)
-        is_quorum = queue_type(arguments) == QUORUM
-        options = _Options(arguments, definition)
+        self.queue_type = type_of(arguments)
+        options = _Options(arguments, definition, self.queue_type)
         self.expires_ms: i64 = options.number("expires")
         self.message_ttl_ms: i64 = options.number("message-ttl")
         self.max_length: i64 = options.number("max-length")
@@ -89,7 +91,7 @@ class Rules:
         self.delivery_limit: i64 = options.number("delivery-limit")
         self.consumer_timeout_ms: i64 = options.number("consumer-timeout")
         self.overflow: i64 = _OVERFLOWS.get(options.string("overflow") or "", DROP_HEAD)
-        if self.overflow == REJECT_PUBLISH_DLX and is_quorum:
+        if self.overflow == REJECT_PUBLISH_DLX and not self.queue_type.supports_reject_publish_dlx:
             # As in RabbitMQ, quorum queues accept this value but do not implement it.
             self.overflow = DROP_HEAD
         self.group_header = options.string("group-header") or ""
@@ -108,7 +110,9 @@ class Rules:
         if self.backoff is not None and self.dead_letter_exchange is not None and not has_limit:
             self.delivery_limit = DEFAULT_RETRY_LIMIT
         self.counts_deliveries = (
-            is_quorum or self.delivery_limit != NO_LIMIT or self.backoff is not None
+            self.queue_type.counts_deliveries
+            or self.delivery_limit != NO_LIMIT
+            or self.backoff is not None
         )
         header = arguments.get(DEDUPLICATION_HEADER, DEDUPLICATION_HEADER)
         names = [str(name) for name in header] if isinstance(header, list) else [str(header)]
@@ -132,10 +136,10 @@ class Rules:
 class _Options:
     """Typed access to the merged arguments and policy of a queue, by option name."""
 
-    def __init__(self, arguments: Table, definition: Table) -> None:
+    def __init__(self, arguments: Table, definition: Table, queue_type: QueueType) -> None:
         self._arguments = arguments
         self._definition = definition
-        self._queue_type = queue_type(arguments)
+        self._queue_type = queue_type
 
     def get(self, name: str) -> object:
         return effective_value(name, self._arguments, self._definition, self._queue_type)

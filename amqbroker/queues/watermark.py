@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.queues.arguments import QUORUM, queue_type
 from amqbroker.queues.policies import ASYNC, REPLICATION, effective_definition
 
 if TYPE_CHECKING:
@@ -41,7 +40,7 @@ def update_watermark(queue: Queue) -> None:
     rules = queue.rules
     # An uncommitted message that a failover takes back is sent again under a new index. With
     # groups, a second worker would get it while the first one still has the group.
-    needs_replicas = queue_type(queue.arguments) == QUORUM or queue.groups is not None
+    needs_replicas = queue.type.delivers_after_commit or queue.groups is not None
     if (
         log is not None
         and ((needs_replicas and queue.placement is not None) or queue.seen is not None)

@@ -16,7 +16,7 @@ from amqbroker.errors import access_refused, not_allowed, not_implemented, preco
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.terms import field_type
 from amqbroker.queue_options import ARGUMENTS
-from amqbroker.queues.arguments import CLASSIC, check_consumer_arguments, queue_type, value_error
+from amqbroker.queues.arguments import check_consumer_arguments, value_error
 from amqbroker.queues.consumers import WaitingGet
 from amqbroker.sessions import access, leader_changes, remote_sessions
 from amqbroker.sessions.ack_timeouts import TIMEOUT_ARGUMENT, watch_consumer, watch_get
@@ -56,11 +56,10 @@ def consume(channel: Channel, frame: Frame) -> None:
     arguments: Table = dict(method.arguments or {})
     resource = queue_resource(name, vhost.name)
     # In RabbitMQ's order: the values that the queue's type knows, then what it does not know.
-    kind = queue_type(queue.arguments)
     priority = _priority(resource, arguments)
-    if kind == CLASSIC:
+    if "x-cancel-on-ha-failover" in queue.type.consumer_arguments:
         _check_failover(resource, arguments)
-    check_consumer_arguments(resource, kind, arguments)
+    check_consumer_arguments(resource, queue.type, arguments)
     _check_timeout(resource, arguments)
     consumers = queue.consumers
     if consumers.has_exclusive() or (
@@ -180,7 +179,7 @@ def get(channel: Channel, frame: Frame) -> None:
     queue = channel.find_queue(name)
     access.check_owner(client, queue, vhost.name)
     must_lead(queue)
-    if not _has_committed_head(queue) and waits_for_commit(channel, queue, frame):
+    if not queue.has_committed_head() and waits_for_commit(channel, queue, frame):
         return
     client.broker.queue_used(vhost, queue)
     # Administrators have no connection.
@@ -192,12 +191,6 @@ def get(channel: Channel, frame: Frame) -> None:
         queue.wake()
         return
     _answer_get(channel, queue, method.no_ack)
-
-
-def _has_committed_head(queue: Queue) -> bool:
-    """Whether basic.get takes a committed message, whatever is committed behind it."""
-    is_plain = queue.levels is None and not queue.has_rules and not queue.consumers.all
-    return is_plain and not queue.line.is_head_uncommitted()
 
 
 @final

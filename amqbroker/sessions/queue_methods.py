@@ -23,8 +23,6 @@ from amqbroker.core.new_queues import add_queue_type, check_new_queue, check_que
 from amqbroker.errors import access_refused, not_found, precondition_failed
 from amqbroker.exchanges.base import QUEUE, Binding, Destination, Table
 from amqbroker.queues.arguments import (
-    ACCEPTED,
-    CLASSIC,
     are_equivalent,
     check_equivalent_arguments,
     check_equivalent_flag,
@@ -32,6 +30,7 @@ from amqbroker.queues.arguments import (
 )
 from amqbroker.queues.policies import RELAXED_CHECKS, effective_definition
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.types import is_registered, type_named
 from amqbroker.sessions import access
 from amqbroker.sessions.commit_wait import waits_for_commit
 from amqbroker.sessions.exchange_methods import RESERVED_PREFIX, check_not_default
@@ -68,9 +67,10 @@ def declare(channel: Channel, frame: Frame) -> None:
     arguments: Table = dict(method.arguments or {})
     add_queue_type(channel.vhost, arguments, durable, method.exclusive, method.auto_delete)
     if not name:
-        if queue_type(arguments) != CLASSIC:
+        kind = queue_type(arguments)
+        if not is_registered(kind) or type_named(kind).is_permanent:
             raise precondition_failed(
-                f"Cannot declare a server-named queue for type rabbit_{queue_type(arguments)}_queue"
+                f"Cannot declare a server-named queue for type rabbit_{kind}_queue"
             )
         name = made_up_name("amq.gen", channel.client.broker.random)
     access.check(channel.client, access.CONFIGURE, access.QUEUE, name)
@@ -135,8 +135,7 @@ def _check_equivalent(
     if effective_definition(rules.policy, rules.operator_policy).get(RELAXED_CHECKS) is True:
         return
     if not any(are_equivalent(arguments, each) for each in queue.settings().earlier()):
-        known = ACCEPTED[queue_type(queue.arguments)]
-        check_equivalent_arguments(resource, arguments, queue.arguments, known)
+        check_equivalent_arguments(resource, arguments, queue.arguments, queue.type.arguments)
 
 
 def _declared(channel: Channel, queue: Queue, nowait: bool, position: int) -> None:

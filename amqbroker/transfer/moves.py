@@ -114,12 +114,12 @@ class Targets:
     def add(self, target: Queue) -> None:
         """Note a queue before a message is published to it."""
         if target.id not in self._known:
-            self._known[target.id] = (target, _pushed_out(target))
+            self._known[target.id] = (target, target.pushed_out_count())
 
     def look(self) -> None:
         """Count again. A head that is on disk is dropped only after it was read."""
         for target, before in self._known.values():
-            self._dropped[target.id] = _pushed_out(target) - before + _excess(target)
+            self._dropped[target.id] = target.pushed_out_count() - before + _excess(target)
 
     def dropped(self) -> int:
         """The number of messages that length limits have dropped in the queues of this node."""
@@ -146,10 +146,6 @@ class Targets:
                     "no consumer took at once"
                 )
         return found
-
-
-def _pushed_out(queue: Queue) -> int:
-    return sum([int(line.pushed_out) for line in queue.lines()])
 
 
 def _excess(queue: Queue) -> int:

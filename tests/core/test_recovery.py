@@ -13,6 +13,7 @@ from amqbroker.errors import DiskError
 from amqbroker.management import users
 from amqbroker.message import Entry
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.types import CLASSIC_TYPE
 from amqbroker.store.journal import Journal
 from amqbroker.store.recovery import Problem, Recovered, RecoveredFile, fold
 from amqbroker.wire.tables import decode_table, encode_table
@@ -233,7 +234,7 @@ def test_a_pattern_that_only_an_earlier_version_read_matches_nothing(house: Hous
     assert restored.may(CONFIGURE, QUEUE, "a", "/")
     assert not restored.may(WRITE, QUEUE, "a", "/")
     assert not restored.topic_permissions["/"]["amq.topic"].allow(WRITE, "a")
-    assert broker.vhosts["/"].policies.for_queue("a", "classic") is None
+    assert broker.vhosts["/"].policies.for_queue("a", CLASSIC_TYPE) is None
     house.run()
     said = [line for line in house.log_lines if "cannot be used, and matches nothing" in line]
     assert len(said) == 4

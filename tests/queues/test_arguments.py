@@ -12,15 +12,15 @@ from hypothesis import strategies as st
 
 from amqbroker.errors import PRECONDITION_FAILED, ChannelException
 from amqbroker.exchanges.base import Table
-from amqbroker.queue_options import ARGUMENTS, CLASSIC, QUORUM, TIME_MS_MAX
+from amqbroker.queue_options import ARGUMENTS, TIME_MS_MAX
 from amqbroker.queues.arguments import (
-    ACCEPTED,
     check_equivalent_arguments,
     check_equivalent_flag,
     check_queue_arguments,
     queue_type,
     same_value,
 )
+from amqbroker.queues.types import CLASSIC_TYPE, QUORUM_TYPE
 from amqbroker.values import LateTimestamp
 
 Q = "queue 'q' in vhost '/'"
@@ -197,7 +197,7 @@ def test_a_timestamp_is_no_number(key: str, moment: object) -> None:
 
 
 def test_the_known_arguments_are_those_of_both_types_and_more() -> None:
-    assert {*ACCEPTED[CLASSIC], *ACCEPTED[QUORUM]} < set(ARGUMENTS)
+    assert {*CLASSIC_TYPE.arguments, *QUORUM_TYPE.arguments} < set(ARGUMENTS)
 
 
 @given(st.dictionaries(st.sampled_from(list(ARGUMENTS)), VALUES, max_size=4))
@@ -211,7 +211,7 @@ def test_nothing_but_a_channel_exception(arguments: Table) -> None:
 
 def _difference(received: Table, current: Table) -> str:
     with pytest.raises(ChannelException) as caught:
-        check_equivalent_arguments(Q, received, current, ACCEPTED[CLASSIC])
+        check_equivalent_arguments(Q, received, current, CLASSIC_TYPE.arguments)
     return caught.value.explanation
 
 
@@ -227,7 +227,7 @@ def _difference(received: Table, current: Table) -> str:
     ],
 )
 def test_equivalent(received: Table, current: Table) -> None:
-    check_equivalent_arguments(Q, received, current, ACCEPTED[CLASSIC])
+    check_equivalent_arguments(Q, received, current, CLASSIC_TYPE.arguments)
 
 
 @pytest.mark.parametrize(

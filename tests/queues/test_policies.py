@@ -7,7 +7,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from amqbroker.exchanges.base import Table
-from amqbroker.queues.arguments import CLASSIC, QUORUM
 from amqbroker.queues.policies import (
     ALL,
     CLASSIC_QUEUES,
@@ -19,6 +18,7 @@ from amqbroker.queues.policies import (
     Policy,
     effective_definition,
 )
+from amqbroker.queues.types import CLASSIC_TYPE, QUORUM_TYPE
 
 
 def make(
@@ -47,15 +47,15 @@ def test_a_policy_holds_for_its_kinds(
     apply_to: str, classic: bool, quorum: bool, exchange: bool
 ) -> None:
     policy = make(apply_to=apply_to)
-    assert policy.matches_queue("q", CLASSIC) is classic
-    assert policy.matches_queue("q", QUORUM) is quorum
+    assert policy.matches_queue("q", CLASSIC_TYPE) is classic
+    assert policy.matches_queue("q", QUORUM_TYPE) is quorum
     assert policy.matches_exchange("q") is exchange
 
 
 def test_a_pattern_is_searched_for_anywhere() -> None:
     """Unless it is anchored."""
-    assert make(pattern="b").matches_queue("abc", CLASSIC)
-    assert not make(pattern="^b").matches_queue("abc", CLASSIC)
+    assert make(pattern="b").matches_queue("abc", CLASSIC_TYPE)
+    assert not make(pattern="^b").matches_queue("abc", CLASSIC_TYPE)
 
 
 @pytest.mark.parametrize("pattern", ["(", "*", "a{99999999999}"])
@@ -80,8 +80,8 @@ def test_a_setting_that_a_type_does_not_know_keeps_the_policy_from_it(
     setting: str, classic: bool, quorum: bool
 ) -> None:
     policy = make(definition={"max-length": 1, setting: 1})
-    assert policy.matches_queue("q", CLASSIC) is classic
-    assert policy.matches_queue("q", QUORUM) is quorum
+    assert policy.matches_queue("q", CLASSIC_TYPE) is classic
+    assert policy.matches_queue("q", QUORUM_TYPE) is quorum
     assert policy.matches_exchange("q")
 
 
@@ -90,7 +90,7 @@ def test_the_highest_priority_holds_then_the_first_name() -> None:
     for name, priority in (("c", 1), ("b", 5), ("a", 5), ("d", -1)):
         policies.put(make(name, priority=priority))
     assert [policy.name for policy in policies.ranked()] == ["a", "b", "c", "d"]
-    holds = policies.for_queue("q", CLASSIC)
+    holds = policies.for_queue("q", CLASSIC_TYPE)
     assert holds is not None
     assert holds.name == "a"
 
@@ -171,4 +171,4 @@ def test_the_policy_that_holds_is_the_best_of_all_that_match(
         policies.put(naive[name])
     matching = [policy for policy in naive.values() if policy.pattern in queue]
     expected = min(matching, key=lambda each: (-each.priority, each.name), default=None)
-    assert policies.for_queue(queue, CLASSIC) is expected
+    assert policies.for_queue(queue, CLASSIC_TYPE) is expected

@@ -389,7 +389,7 @@ class Forwarding(Publishers):
         else:
             position = queue.publish(message, publisher)
         if position != REFUSED and flags & AGAIN != 0 and queue.role != ELSEWHERE:
-            queue.line_for(message).ready.mark_last()
+            queue.mark_redelivered(message)
         queue.turn.room_is_known = room_was_known
         self._led.source = 0
         self._led.number = 0

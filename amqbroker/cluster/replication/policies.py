@@ -14,24 +14,15 @@ Source: RabbitMQ's `rabbit_queue_master_location_misc` and `rabbit_queue_locatio
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, final
+from typing import final
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.partitions import PARTITION_OF, partition_number
 from amqbroker.exchanges.base import Table
-from amqbroker.queues.arguments import QUORUM, queue_type
 from amqbroker.queues.policies import ASYNC, MIN_IN_SYNC, REPLICATION, effective_definition
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.types import CLIENT_LOCAL, QUORUM_REPLICAS, RANDOM
 from amqbroker.store.checksum import crc32
-
-QUORUM_COPIES: Final = 3
-GROUP_SIZE: Final = "x-quorum-initial-group-size"
-CLIENT_LOCAL: Final = "client-local"
-FEWEST: Final = "min-masters"
-ANY: Final = "random"
-# RabbitMQ's name of the setting, and that of the argument, for each type.
-MASTER_LOCATOR: Final = "queue-master-locator"
-LEADER_LOCATOR: Final = "queue-leader-locator"
 
 
 @final
@@ -54,10 +45,10 @@ def copies_of(broker: Broker, queue: Queue) -> Copies | None:
         return None
     if queue.delays:
         # Messages for queues of all sorts wait there.
-        return Copies(QUORUM_COPIES)
-    if queue_type(queue.arguments) == QUORUM:
-        size = queue.arguments.get(GROUP_SIZE)
-        return Copies(size if isinstance(size, int) and size > 0 else QUORUM_COPIES)
+        return Copies(QUORUM_REPLICAS)
+    count = queue.type.replica_count(queue.arguments)
+    if count is not None:
+        return Copies(count)
     definition = definition_of(queue)
     mode, wanted = definition.get("ha-mode"), definition.get("ha-params")
     if mode == "all":
@@ -78,28 +69,13 @@ def needed_in_sync(queue: Queue) -> int:
         return 1
     wanted = definition_of(queue).get(MIN_IN_SYNC)
     if not isinstance(wanted, int) or wanted < 1:
-        wanted = 2 if len(placement.copies) >= QUORUM_COPIES else 1
+        wanted = 2 if len(placement.copies) >= QUORUM_REPLICAS else 1
     return min(wanted, int(placement.most_in_sync))
 
 
 def is_async(queue: Queue) -> bool:
     """Whether confirms do not wait for mirrors."""
     return definition_of(queue).get(REPLICATION) == ASYNC
-
-
-def strategy_of(queue: Queue) -> str:
-    """The strategy that finds the first leader of this queue. For a classic queue the argument
-    comes first, for a quorum queue the policy."""
-    definition = definition_of(queue)
-    if queue_type(queue.arguments) == QUORUM:
-        argument = queue.arguments.get(f"x-{LEADER_LOCATOR}")
-        found = definition.get(LEADER_LOCATOR, argument)
-        # All others are older names of `balanced`.
-        return CLIENT_LOCAL if found in (None, CLIENT_LOCAL) else FEWEST
-    for found in (queue.arguments.get(f"x-{MASTER_LOCATOR}"), definition.get(MASTER_LOCATOR)):
-        if found in (CLIENT_LOCAL, FEWEST, ANY):
-            return str(found)
-    return CLIENT_LOCAL
 
 
 def first_leader(
@@ -111,10 +87,12 @@ def first_leader(
     if number >= 0:
         exchange = str(queue.arguments[PARTITION_OF])
         return able[(_hash(exchange) + number) % len(able)]
-    strategy = CLIENT_LOCAL if queue.owner != 0 else strategy_of(queue)
+    strategy = CLIENT_LOCAL
+    if queue.owner == 0:
+        strategy = queue.type.leader_strategy(queue.arguments, definition_of(queue))
     if strategy == CLIENT_LOCAL and home in able:
         return home
-    if strategy == ANY:
+    if strategy == RANDOM:
         return able[_hash(queue.name) % len(able)]
     counts = loads()
     return min(able, key=lambda node: (counts.get(node, 0), node != home, node))

@@ -34,8 +34,9 @@ from amqbroker.management.policy_settings import (
     is_only_for_user_policies,
 )
 from amqbroker.patterns import Pattern, PatternError
-from amqbroker.queue_options import CLASSIC, OPERATOR_POLICY_KEYS, POLICY_KEYS
+from amqbroker.queue_options import CLASSIC, OPERATOR_POLICY_KEYS, POLICY_KEYS, QUEUE_TYPES
 from amqbroker.queues.policies import ALL, APPLY_TO, Policy
+from amqbroker.queues.types import type_named
 from amqbroker.spelling import did_you_mean
 
 NO_QUEUE_TYPE: Final = "undefined"
@@ -64,7 +65,7 @@ class Rules:
                 reader.item[key] = metadata[key]
         description, tags = reader.text("description", ""), reader.words("tags")
         kind = reader.text("default_queue_type", NO_QUEUE_TYPE)
-        if kind not in (*vhosts.QUEUE_TYPES, NO_QUEUE_TYPE):
+        if kind not in (*QUEUE_TYPES, NO_QUEUE_TYPE):
             plan.note(
                 reader, f"default queue type '{kind}' is not known here; classic in its place"
             )
@@ -285,7 +286,7 @@ class Rules:
             ranked = planned.operator_policies if operator else planned.policies
             unmet = {name: lacking for name, lacking in policies.items() if lacking}
             for queue, kind in self._plan.queues_of(vhost):
-                policy = ranked.for_queue(queue, kind)
+                policy = ranked.for_queue(queue, type_named(kind))
                 lacking = "" if policy is None else policies.get(policy.name, "")
                 if policy is not None and lacking:
                     unmet.pop(policy.name, None)

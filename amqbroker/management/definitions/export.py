@@ -26,7 +26,6 @@ from amqbroker.exchanges.registry import EVENT_EXCHANGE, PREDECLARED
 from amqbroker.management import parameters, policies, users, vhosts
 from amqbroker.management.listing import destination_kind
 from amqbroker.management.values import table_to_json
-from amqbroker.queues.arguments import queue_type
 from amqbroker.queues.queue import Queue
 
 # The lists of a file, in the order in which they are imported.
@@ -224,7 +223,7 @@ def _queue(vhost: VirtualHost, queue: Queue) -> Item:
     item: Item = {
         "name": queue.name,
         "vhost": vhost.name,
-        "type": queue_type(queue.arguments),
+        "type": queue.type.name,
         "durable": queue.durable,
         "auto_delete": queue.auto_delete,
         "arguments": table_to_json(queue.arguments),

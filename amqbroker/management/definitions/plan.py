@@ -12,7 +12,6 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.management.definitions.losses import Losses
 from amqbroker.management.definitions.reader import Reader
-from amqbroker.queues.arguments import queue_type
 
 # Names that clients may not give, and that RabbitMQ imports neither.
 RESERVED: Final = "amq."
@@ -86,7 +85,7 @@ class Plan:
         there = self.broker.vhosts.get(vhost)
         known = {} if there is None else dict(there.queues)
         for queue in known.values():
-            yield queue.name, queue_type(queue.arguments)
+            yield queue.name, queue.type.name
         for (place, name), kind in self.queues.items():
             if place == vhost and name not in known:
                 yield name, kind

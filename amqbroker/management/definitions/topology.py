@@ -25,7 +25,7 @@ from amqbroker.management.definitions.export import EARLIER_ARGUMENTS, PREDECLAR
 from amqbroker.management.definitions.losses import DECIDING, differences, ids_stay_longer
 from amqbroker.management.definitions.plan import RESERVED, Plan
 from amqbroker.management.definitions.reader import Reader
-from amqbroker.queue_options import ARGUMENTS, CLASSIC, QUEUE_TYPES, QUORUM, arguments_for
+from amqbroker.queue_options import ARGUMENTS, CLASSIC
 from amqbroker.queues.arguments import (
     MISSPELLING_SIMILARITY,
     argument_error,
@@ -35,6 +35,7 @@ from amqbroker.queues.arguments import (
     same_value,
 )
 from amqbroker.queues.settings import Settings
+from amqbroker.queues.types import is_registered, type_of
 from amqbroker.spelling import did_you_mean
 
 LEADER_LOCATOR: Final = "x-queue-leader-locator"
@@ -111,7 +112,7 @@ class Topology:
         if self._is_reserved(reader, QUEUE, vhost, name):
             return
         kind = queue_type(arguments)
-        if kind not in QUEUE_TYPES:
+        if not is_registered(kind):
             plan.left_out[(QUEUE, vhost, name)] = True
             what = f"{resource} has the type '{kind}', which is not known"
             plan.note(reader, f"{what}; left out, with its bindings")
@@ -133,7 +134,7 @@ class Topology:
             there.arguments, arguments
         ):
             plan.note(reader, f"{resource} is there already and differs; it stays as it is")
-            old = {**there.arguments, "type": queue_type(there.arguments), "durable": there.durable}
+            old = {**there.arguments, "type": there.type.name, "durable": there.durable}
             for difference in differences(old, {**arguments, "type": kind, "durable": durable}):
                 plan.losses.add(resource, difference)
 
@@ -142,7 +143,7 @@ class Topology:
         earlier = reader.field_tables(EARLIER_ARGUMENTS)
         for place, arguments in enumerate(earlier):
             kind = arguments.get("x-queue-type", CLASSIC)
-            if kind not in QUEUE_TYPES:
+            if not is_registered(kind):
                 reader.wrong(
                     f"{EARLIER_ARGUMENTS}[{place}]", describe_invalid("x-queue-type", kind)
                 )
@@ -151,8 +152,8 @@ class Topology:
     def _check_arguments(
         self, reader: Reader, resource: str, durable: bool, auto_delete: bool, arguments: Table
     ) -> None:
-        kind = queue_type(arguments)
-        accepted = arguments_for(kind)
+        kind = type_of(arguments)
+        accepted = kind.arguments
         for key in arguments:
             invalid = argument_error(key, arguments)
             if invalid is not None:
@@ -161,7 +162,7 @@ class Topology:
                 # RabbitMQ 4 knows it for classic queues, too.
                 self._plan.note(reader, f"argument {key} of {resource} is kept and has no effect")
             elif key in ARGUMENTS and key not in accepted:
-                reader.wrong(f"arguments.{key}", f"not for queues of type {kind}")
+                reader.wrong(f"arguments.{key}", f"not for queues of type {kind.name}")
             elif key.startswith("x-") and key not in (PARTITION_OF, *ARGUMENTS):
                 hint = did_you_mean(key, ARGUMENTS, MISSPELLING_SIMILARITY)
                 what = f"argument {key} of {resource} is kept and has no effect{hint}"
@@ -174,8 +175,8 @@ class Topology:
             reader.wrong("arguments", error.plain)
         if not isinstance(arguments.get("x-dead-letter-exchange", ""), str):
             reader.wrong("arguments.x-dead-letter-exchange", "a text is needed")
-        if kind == QUORUM and (not durable or auto_delete):
-            reader.wrong("", "a quorum queue is durable and not auto_delete")
+        if kind.invalid_property(durable, False, auto_delete):
+            reader.wrong("", f"a {kind.name} queue is durable and not auto_delete")
 
     def check_binding(self, reader: Reader) -> None:
         """A binding."""

@@ -1,0 +1,207 @@
+"""Queue types, and the registry that resolves `x-queue-type`.
+
+Code that depends on a queue's type reads an attribute of `queue.type` and never compares names.
+The type is resolved when a queue is declared, recovered or changed. The per-message path reads only
+flags derived from it, such as `Line.keeps_all`.
+
+To add a type, instantiate or subclass `QueueType` in its own package, and `register` it before the
+broker recovers its queues. queue_options.py lists the options of each type by its name.
+
+Source: RabbitMQ's `rabbit_queue_type`, `rabbit_classic_queue` and `rabbit_quorum_queue`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import mypyc_attr
+
+from amqbroker import queue_options
+from amqbroker.exchanges.base import Table
+from amqbroker.queue_options import arguments_for, policy_keys_for
+
+if TYPE_CHECKING:
+    from amqbroker.queues.queue import Queue
+    from amqbroker.queues.turn import Turn
+
+# The default number of replicas of a quorum queue.
+QUORUM_REPLICAS: Final = 3
+
+# Strategies for choosing the first leader of a queue, under the names of `queue-master-locator`.
+CLIENT_LOCAL: Final = "client-local"
+FEWEST_LEADERS: Final = "min-masters"
+RANDOM: Final = "random"
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class QueueType:
+    """The properties and behaviour that differ between types of queue."""
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        policy_target: str,
+        arguments: tuple[str, ...],
+        policy_keys: tuple[str, ...],
+        consumer_arguments: tuple[str, ...],
+        is_permanent: bool = False,
+        is_convertible: bool = False,
+        stores_transient: bool = False,
+        counts_deliveries: bool = False,
+        delivers_after_commit: bool = False,
+        supports_reject_publish_dlx: bool = False,
+        prefers_policy: bool = False,
+        has_members: bool = False,
+    ) -> None:
+        # The value of `x-queue-type`.
+        self.name = name
+        # The `apply-to` value of a policy that selects only this type.
+        self.policy_target = policy_target
+        # The accepted queue arguments, in the order in which a redeclaration compares them.
+        self.arguments = arguments
+        # A policy with any other known key does not match queues of this type.
+        self.policy_keys = frozenset(policy_keys)
+        self.consumer_arguments = consumer_arguments
+        # Queues must be durable and named by the client, and cannot be exclusive or auto-delete.
+        self.is_permanent = is_permanent
+        # `change_queue` can convert a queue in place between two types that both have this set.
+        self.is_convertible = is_convertible
+        # Transient messages are written to disk like persistent ones.
+        self.stores_transient = stores_transient
+        # Redeliveries carry `x-delivery-count` even without a delivery limit.
+        self.counts_deliveries = counts_deliveries
+        # A replicated queue delivers a message only once its in-sync replicas have stored it.
+        self.delivers_after_commit = delivers_after_commit
+        # The overflow mode `reject-publish-dlx` is implemented. Otherwise it acts as `drop-head`.
+        self.supports_reject_publish_dlx = supports_reject_publish_dlx
+        # A policy overrides the argument for options whose merge rule is POLICY_IF_QUORUM.
+        self.prefers_policy = prefers_policy
+        # Listings show the replicas as a leader and members, instead of a master and mirrors.
+        self.has_members = has_members
+
+    def create_queue(
+        self,
+        turn: Turn,
+        queue_id: int,
+        name: str,
+        durable: bool,
+        auto_delete: bool,
+        owner: int,
+        arguments: Table,
+    ) -> Queue:
+        """Create the object for a queue that is declared, recovered or learned from another node.
+
+        A type with state of its own overrides this method to attach its component.
+        """
+        # Imported here because queue.py depends on this module.
+        from amqbroker.queues.queue import Queue
+
+        return Queue(turn, queue_id, name, durable, auto_delete, owner, arguments)
+
+    def invalid_property(self, durable: bool, exclusive: bool, auto_delete: bool) -> str:
+        """Return RabbitMQ's name for the first flag that this type forbids, or an empty string."""
+        if not self.is_permanent:
+            return ""
+        if auto_delete:
+            return "auto-delete"
+        if exclusive:
+            return "exclusive-owner"
+        return "" if durable else "non-durable"
+
+    def replica_count(self, arguments: Table) -> int | None:
+        """Return a queue's number of replicas, or None to let `ha-mode` and `cluster.copies`
+        decide."""
+        return None
+
+    def leader_strategy(self, arguments: Table, definition: Table) -> str:
+        """Return the strategy that chooses a queue's first leader, given its effective policy."""
+        for value in (
+            arguments.get("x-queue-master-locator"),
+            definition.get("queue-master-locator"),
+        ):
+            if value in (CLIENT_LOCAL, FEWEST_LEADERS, RANDOM):
+                return str(value)
+        return CLIENT_LOCAL
+
+
+@final
+class _QuorumType(QueueType):
+    def replica_count(self, arguments: Table) -> int | None:
+        size = arguments.get("x-quorum-initial-group-size")
+        return size if isinstance(size, int) and size > 0 else QUORUM_REPLICAS
+
+    def leader_strategy(self, arguments: Table, definition: Table) -> str:
+        value = definition.get("queue-leader-locator", arguments.get("x-queue-leader-locator"))
+        # Every other value is `balanced` or an older name for it.
+        return CLIENT_LOCAL if value in (None, CLIENT_LOCAL) else FEWEST_LEADERS
+
+
+# RabbitMQ compares these arguments of a quorum queue first, in this order, which decides the error
+# for a redeclaration with several differences. All others follow in the order of the table.
+_QUORUM_ORDER: Final = (
+    "x-dead-letter-exchange",
+    "x-dead-letter-routing-key",
+    "x-dead-letter-strategy",
+    "x-expires",
+    "x-max-length",
+    "x-max-length-bytes",
+    "x-max-in-memory-length",
+    "x-max-in-memory-bytes",
+    "x-overflow",
+    "x-single-active-consumer",
+    "x-queue-type",
+    "x-quorum-initial-group-size",
+    "x-delivery-limit",
+    "x-message-ttl",
+)
+
+CLASSIC_TYPE: Final = QueueType(
+    queue_options.CLASSIC,
+    policy_target="classic_queues",
+    arguments=arguments_for(queue_options.CLASSIC),
+    policy_keys=policy_keys_for(queue_options.CLASSIC),
+    consumer_arguments=("x-cancel-on-ha-failover", "x-credit", "x-priority"),
+    is_convertible=True,
+    supports_reject_publish_dlx=True,
+)
+QUORUM_TYPE: Final[QueueType] = _QuorumType(
+    queue_options.QUORUM,
+    policy_target="quorum_queues",
+    arguments=tuple(dict.fromkeys([*_QUORUM_ORDER, *arguments_for(queue_options.QUORUM)])),
+    policy_keys=policy_keys_for(queue_options.QUORUM),
+    consumer_arguments=("x-credit", "x-priority"),
+    is_permanent=True,
+    is_convertible=True,
+    stores_transient=True,
+    counts_deliveries=True,
+    delivers_after_commit=True,
+    prefers_policy=True,
+    has_members=True,
+)
+
+# The registered types by name.
+TYPES: Final[dict[str, QueueType]] = {each.name: each for each in (CLASSIC_TYPE, QUORUM_TYPE)}
+
+
+def register(queue_type: QueueType) -> None:
+    """Make a type available to declarations. Raise ValueError if its name is taken."""
+    if queue_type.name in TYPES:
+        raise ValueError(f"the queue type '{queue_type.name}' is already registered")
+    TYPES[queue_type.name] = queue_type
+
+
+def is_registered(name: object) -> bool:
+    """Return whether an unvalidated value is the name of a queue type."""
+    return isinstance(name, str) and name in TYPES
+
+
+def type_named(name: object) -> QueueType:
+    """Return the type with this name. A missing or unknown name selects the classic type, so input
+    must be validated first."""
+    return TYPES.get(name, CLASSIC_TYPE) if isinstance(name, str) else CLASSIC_TYPE
+
+
+def type_of(arguments: Table) -> QueueType:
+    """Return the type that a queue's validated arguments select."""
+    return type_named(arguments.get("x-queue-type"))
