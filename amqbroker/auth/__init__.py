@@ -1,1 +1,1 @@
-"""Logins and permissions of users."""
+"""Authentication and authorization of users."""

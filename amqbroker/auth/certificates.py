@@ -1,9 +1,9 @@
-"""Reads the names and dates in certificates.
+"""Extracts names and validity dates from X.509 certificates.
 
-Names come from a certificate that was verified, in the form of `ssl.SSLSocket.getpeercert`. Dates
-and distinguished names are read from the encoded certificate itself: the standard library shows
-dates for verified peers only, and the broker wants to know them of its own; and it has no text for
-a whole name.
+Common and alternative names come from a verified certificate, as `ssl.SSLSocket.getpeercert`
+returns it. Dates and distinguished names are parsed from the DER encoding. The standard library
+exposes dates only for verified peers, not for the broker's own certificate, and it cannot format a
+distinguished name.
 
 Source: RFC 5280 section 4.1 (Certificate, Validity, Name), X.690 (DER), RFC 4514; RabbitMQ's
 `rabbit_cert_info`.
@@ -15,12 +15,12 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Final, final
 
-# Kinds of names, as the configuration has them, and as getpeercert() has them.
+# Name types in the configuration. ALTERNATIVE_NAMES maps them to the labels of getpeercert().
 COMMON_NAME: Final = "common_name"
 DISTINGUISHED_NAME: Final = "distinguished_name"
 ALTERNATIVE_NAMES: Final[dict[str, str]] = {"dns": "DNS", "email": "email", "uri": "URI"}
 
-# What RabbitMQ calls the parts of a distinguished name; others are numbers.
+# RabbitMQ's keywords for the attributes of a distinguished name. Others are printed as OIDs.
 KEYWORDS: Final[dict[str, str]] = {
     "0.9.2342.19200300.100.1.1": "UID",
     "0.9.2342.19200300.100.1.25": "DC",
@@ -43,20 +43,21 @@ KEYWORDS: Final[dict[str, str]] = {
 OBJECT_IDENTIFIER: Final = 0x06
 SEQUENCE: Final = 0x30
 SET: Final = 0x31
-# Texts that are neither ASCII nor UTF-8.
+# Encodings of the DER string types that are neither ASCII nor UTF-8, by tag.
 ENCODINGS: Final[dict[int, str]] = {0x14: "latin-1", 0x1C: "utf-32-be", 0x1E: "utf-16-be"}
 EXPLICIT_VERSION: Final = 0xA0
 UTC_TIME: Final = 0x17
 GENERALIZED_TIME: Final = 0x18
-LONG_SIZE: Final = 0x80
+LONG_FORM_LENGTH: Final = 0x80
 
 
 @final
 class TlsPeer:
-    """The TLS of one connection. `handshake_s` is how long its handshake took.
+    """The result of a connection's TLS handshake, which took `handshake_s` seconds.
 
-    `has_certificate` means one that was verified; `user` is the name in it that logs in, empty if
-    it has none of the wanted kind; `valid_s` is how long it still holds.
+    `has_certificate` is true only for a verified client certificate. `user` is the login name in
+    that certificate, or empty if it has no name of the configured type. `valid_s` is the time until
+    the certificate expires.
     """
 
     __slots__ = ("cipher", "handshake_s", "has_certificate", "user", "valid_s", "version")
@@ -79,10 +80,9 @@ class TlsPeer:
 
 
 def name_in(certificate: Mapping[str, object], kind: str) -> str:
-    """The name of this kind in a verified certificate, or nothing.
+    """Return the name of the given type in a verified certificate, or "" if it has none.
 
-    Of several alternative names it is the first, of several common names the last, which is the
-    most specific.
+    If there are several, return the first alternative name or the last (most specific) common name.
     """
     if kind != COMMON_NAME:
         wanted = ALTERNATIVE_NAMES[kind]
@@ -107,22 +107,24 @@ def _pairs(value: object) -> list[tuple[str, str]]:
 
 
 def validity_of(der: bytes) -> tuple[datetime, datetime]:
-    """The start and the end of a certificate's validity. ValueError if this is no certificate."""
-    validity = _Der(_from_validity(der).value(SEQUENCE))
+    """Return a certificate's validity period as (start, end). Raises ValueError if malformed."""
+    validity = _Der(_seek_validity(der).value(SEQUENCE))
     return validity.time(), validity.time()
 
 
 def distinguished_name(der: bytes) -> str:
-    """The subject of a certificate as RabbitMQ writes it, the last part first: `CN=ann,O=Firm`.
-    ValueError if this is no certificate."""
-    fields = _from_validity(der)
+    """Return a certificate's subject in RabbitMQ's format, last part first: `CN=ann,O=Firm`.
+
+    Raises ValueError if the certificate is malformed.
+    """
+    fields = _seek_validity(der)
     fields.skip()
     subject = _Der(fields.value(SEQUENCE))
     parts: list[str] = []
-    while not subject.is_over():
+    while not subject.at_end():
         values = _Der(subject.value(SET))
         texts: list[str] = []
-        while not values.is_over():
+        while not values.at_end():
             value = _Der(values.value(SEQUENCE))
             kind = _dotted(value.value(OBJECT_IDENTIFIER))
             texts.append(f"{KEYWORDS.get(kind, kind)}={_escaped(value.text())}")
@@ -131,8 +133,8 @@ def distinguished_name(der: bytes) -> str:
     return ",".join(parts)
 
 
-def _from_validity(der: bytes) -> _Der:
-    """The fields of a certificate from its validity on."""
+def _seek_validity(der: bytes) -> _Der:
+    """Return a reader positioned at the certificate's validity field."""
     certificate = _Der(_Der(der).value(SEQUENCE))
     fields = _Der(certificate.value(SEQUENCE))
     if fields.next_is(EXPLICIT_VERSION):
@@ -144,16 +146,16 @@ def _from_validity(der: bytes) -> _Der:
 
 
 def _dotted(identifier: bytes) -> str:
-    """An object identifier as people write it."""
+    """Format a DER object identifier in dotted notation."""
     numbers: list[int] = []
     number = 0
-    for octet in identifier:
-        number = number << 7 | octet & 0x7F
-        if octet < 0x80:
+    for byte in identifier:
+        number = number << 7 | byte & 0x7F
+        if byte < 0x80:
             numbers.append(number)
             number = 0
     if numbers:
-        # The first two are encoded as one.
+        # DER packs the first two components into one number: 40 * first + second.
         first = min(numbers[0] // 40, 2)
         numbers[0] -= first * 40
         numbers.insert(0, first)
@@ -162,13 +164,17 @@ def _dotted(identifier: bytes) -> str:
 
 def _escaped(value: bytes) -> str:
     text = ""
-    for place, octet in enumerate(value):
-        char = chr(octet)
-        is_outer = place in (0, len(value) - 1)
-        if char in '"+,;<>\\' or (char == " " and is_outer) or (char == "#" and place == 0):
+    for position, byte in enumerate(value):
+        char = chr(byte)
+        is_first_or_last = position in (0, len(value) - 1)
+        if (
+            char in '"+,;<>\\'
+            or (char == " " and is_first_or_last)
+            or (char == "#" and position == 0)
+        ):
             text += f"\\{char}"
-        elif octet < 32 or octet >= 126:
-            text += f"\\{octet:02X}"
+        elif byte < 32 or byte >= 126:
+            text += f"\\{byte:02X}"
         else:
             text += char
     return text
@@ -176,49 +182,48 @@ def _escaped(value: bytes) -> str:
 
 @final
 class _Der:
-    """Reads values one after the other."""
+    """A sequential reader of DER values."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
         self._position = 0
 
     def next_is(self, tag: int) -> bool:
-        """Whether the next value has this tag."""
+        """Return whether the next value has this tag."""
         return self._position < len(self._data) and self._data[self._position] == tag
 
-    def is_over(self) -> bool:
-        """Whether there is no further value."""
+    def at_end(self) -> bool:
         return self._position >= len(self._data)
 
     def text(self) -> bytes:
-        """The next value, a text of any kind, as UTF-8."""
-        encoding = "" if self.is_over() else ENCODINGS.get(self._data[self._position], "")
-        octets = self.skip()
-        return octets.decode(encoding, "replace").encode() if encoding else octets
+        """Read a string of any DER string type and return it as UTF-8."""
+        encoding = "" if self.at_end() else ENCODINGS.get(self._data[self._position], "")
+        contents = self.skip()
+        return contents.decode(encoding, "replace").encode() if encoding else contents
 
     def value(self, tag: int) -> bytes:
-        """The contents of the next value."""
+        """Read the next value, which must have this tag, and return its contents."""
         if not self.next_is(tag):
             raise ValueError("not a certificate")
         return self.skip()
 
     def skip(self) -> bytes:
-        """The contents of the next value, whatever it is."""
+        """Advance past the next value, regardless of its tag, and return its contents."""
         start = self._position + 2
         if start > len(self._data):
-            raise ValueError("a certificate that is cut short")
+            raise ValueError("truncated certificate")
         size = self._data[self._position + 1]
-        if size >= LONG_SIZE:
-            count = size - LONG_SIZE
+        if size >= LONG_FORM_LENGTH:
+            count = size - LONG_FORM_LENGTH
             size = int.from_bytes(self._data[start : start + count], "big")
             start += count
         self._position = start + size
         if self._position > len(self._data):
-            raise ValueError("a certificate that is cut short")
+            raise ValueError("truncated certificate")
         return self._data[start : self._position]
 
     def time(self) -> datetime:
-        """The next value, as a moment. Two digits of a year are from 1950 to 2049."""
+        """Read a UTCTime or GeneralizedTime. Two-digit years range from 1950 to 2049."""
         if self.next_is(UTC_TIME):
             text = self.skip().decode("ascii")
             text = ("19" if text >= "5" else "20") + text

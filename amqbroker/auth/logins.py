@@ -1,9 +1,9 @@
-"""Logins that wait for a slow hash: whose turn it is.
+"""Fair scheduling of pending password checks.
 
-The edge works on few at a time. Addresses take turns, and so do the users that an address tries: a
-thousand wrong passwords a second from one place make logins from there slow, and hardly those from
-elsewhere. A network that has more addresses than anybody can count, as each IPv6 site has, counts
-as one.
+The I/O layer runs only a few checks at a time. They are served round-robin by client address, and
+within an address by user name. A flood of wrong passwords therefore slows down logins from its own
+address but barely affects others. An IPv6 /64 network counts as one address, because a single
+client can use any address in it.
 """
 
 from __future__ import annotations
@@ -46,13 +46,13 @@ class PasswordCheck:
 
 @final
 class Logins:
-    """All that wait: by address, and there by user. Who was served goes to the end."""
+    """The queue of pending password checks, round-robin by address and then by user name."""
 
     def __init__(self) -> None:
         self._sites: dict[str, dict[str, deque[PasswordCheck]]] = {}
 
     def add(self, host: str, user: str, check: PasswordCheck) -> None:
-        """One more."""
+        """Enqueue a check for `user`, who connects from `host`."""
         users = self._sites.setdefault(site_of(host), {})
         checks = users.get(user)
         if checks is None:
@@ -61,17 +61,17 @@ class Logins:
         checks.append(check)
 
     def take(self) -> PasswordCheck | None:
-        """The next one, if there is any."""
+        """Remove and return the next check, or None if the queue is empty."""
         for site in self._sites:
             users = self._sites.pop(site)
-            check = _take_of(users)
+            check = _take_round_robin(users)
             if users:
                 self._sites[site] = users
             return check
         return None
 
 
-def _take_of(users: dict[str, deque[PasswordCheck]]) -> PasswordCheck:
+def _take_round_robin(users: dict[str, deque[PasswordCheck]]) -> PasswordCheck:
     user = next(iter(users))
     checks = users.pop(user)
     check = checks.popleft()
@@ -81,7 +81,7 @@ def _take_of(users: dict[str, deque[PasswordCheck]]) -> PasswordCheck:
 
 
 def site_of(host: str) -> str:
-    """The owner of an address, as far as the address tells."""
+    """Return the scheduling key of an address: the IPv4 address or the IPv6 /64 prefix."""
     try:
         address = ip_address(host.partition("%")[0])
     except ValueError:

@@ -1,12 +1,12 @@
-"""Password hashes: argon2id for new ones, RabbitMQ's salted hashes for imported ones.
+"""Password hashing: argon2id for new passwords, RabbitMQ's salted hashes for imported ones.
 
-config/hashes.py says what they look like. An imported hash stays until the password changes.
+config/hashes.py defines the formats. An imported hash is kept until the password changes.
 
-Salts come from the caller. A check takes milliseconds by intent and is made in a thread. Every
-check that fails costs one argon2id, whether the user exists or not and however the password is
-stored, so the time tells nothing; one that succeeds costs what its hash costs.
+Callers supply the salts. Verification is deliberately slow, so it runs in a thread. To prevent
+timing attacks, every failed verification costs one argon2id hash, whether or not the user exists
+and however the password is stored. A successful one costs only as much as the stored hash.
 
-Source: RFC 9106; RabbitMQ's `rabbit_password_hashing_sha256` and its siblings.
+Source: RFC 9106; RabbitMQ's `rabbit_password_hashing_sha256` and related modules.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from argon2.low_level import ARGON2_VERSION, Type, hash_secret, verify_secret
 
 from amqbroker.config.hashes import RABBIT_DIGESTS, RABBIT_SALT_SIZE, is_argon2
 
-# 9 MiB and 20 to 40 ms: one of OWASP's equivalent choices, with little memory.
+# 9 MiB and 20 to 40 ms: a low-memory option among OWASP's equivalent recommendations.
 MEMORY_KIB: Final = 9216
 PASSES: Final = 4
 LANES: Final = 1
@@ -29,52 +29,53 @@ DIGEST_SIZE: Final = 32
 SALT_SIZE: Final = 16
 
 ARGON2ID: Final = "argon2id"
-# With the digest's function: the name of an algorithm in RabbitMQ's definitions.
+# Prefix of the algorithm names in RabbitMQ's definitions files; the digest name follows it.
 RABBIT_PREFIX: Final = "rabbit_password_hashing_"
 
-# What a password is checked against that nobody has.
-_NOBODY: Final = bytes(SALT_SIZE)
+# Salt of the dummy hash that makes all failed verifications take the same time.
+_DUMMY_SALT: Final = bytes(SALT_SIZE)
 
 
 def hash_password(password: bytes, salt: bytes) -> str:
-    """A password as it is stored; `salt` is SALT_SIZE random octets. Slow: call it in a thread."""
+    """Hash a password for storage. `salt` is SALT_SIZE random bytes. Slow: call it in a thread."""
     return argon2id(password, salt)
 
 
 def rabbit_hash(password: bytes, salt: bytes) -> str:
-    """A password as RabbitMQ stores it; `salt` is 4 random octets.
+    """Hash a password as RabbitMQ does. `salt` is 4 random bytes.
 
-    Quick to make and quick to guess: for passwords that are no secret.
+    This hash is cheap to compute and to brute-force, so use it only for passwords that are not
+    secret.
     """
     return b64encode(salt + hashlib.sha256(salt + password).digest()).decode()
 
 
 def hashing_algorithm(stored: str) -> str:
-    """The kind of a stored hash, by RabbitMQ's name if it is RabbitMQ's."""
+    """Return the name of a stored hash's algorithm, using RabbitMQ's names for its formats."""
     if is_argon2(stored):
         return ARGON2ID
     return RABBIT_PREFIX + _digest_name(b64decode(stored))
 
 
 def verify(stored: str | None, password: bytes) -> bool:
-    """Whether this is the password; None stands for a user that does not exist.
+    """Return whether `password` matches the hash `stored`, which is None for an unknown user.
 
-    Slow, and free of state: call it in a thread. `stored` passed `check_hash`. An empty password is
-    never right, as RabbitMQ has it.
+    Slow and stateless: call it in a thread. `stored` must have passed `check_hash`. As in RabbitMQ,
+    an empty password never matches.
     """
     if stored is not None and is_argon2(stored):
         return _verify_argon2(stored, password) and password != b""
     if stored is not None and password:
-        octets = b64decode(stored)
-        digest = hashlib.new(_digest_name(octets), octets[:RABBIT_SALT_SIZE] + password)
-        if hmac.compare_digest(digest.digest(), octets[RABBIT_SALT_SIZE:]):
+        decoded = b64decode(stored)
+        digest = hashlib.new(_digest_name(decoded), decoded[:RABBIT_SALT_SIZE] + password)
+        if hmac.compare_digest(digest.digest(), decoded[RABBIT_SALT_SIZE:]):
             return True
-    argon2id(password, _NOBODY)
+    argon2id(password, _DUMMY_SALT)
     return False
 
 
 def argon2id(password: bytes, salt: bytes) -> str:
-    """The hash of a password, at the cost that all new ones have."""
+    """Return the argon2id hash of a password, using the current cost parameters."""
     return hash_secret(
         password,
         salt,
@@ -94,5 +95,5 @@ def _verify_argon2(stored: str, password: bytes) -> bool:
         return False
 
 
-def _digest_name(octets: bytes) -> str:
-    return RABBIT_DIGESTS[len(octets) - RABBIT_SALT_SIZE]
+def _digest_name(decoded: bytes) -> str:
+    return RABBIT_DIGESTS[len(decoded) - RABBIT_SALT_SIZE]

@@ -1,14 +1,14 @@
-"""Permissions of a user in one virtual host: three regular expressions on the names of resources.
+"""A user's permissions in one virtual host: three regular expressions over resource names.
 
-`configure` is needed to declare and delete, `write` to publish and to bind to (the destination),
-`read` to consume, get, purge and bind from (the source). A pattern is searched for anywhere in the
-name, so `^amq` is a prefix and `amq` a part; the empty pattern matches nothing. The default
-exchange is checked as `amq.default`.
+`configure` is required to declare and delete. `write` is required to publish, and on the
+destination of a binding. `read` is required to consume, get and purge, and on the source of a
+binding. Patterns are not anchored, so `^amq` matches a prefix and `amq` a substring. The empty
+pattern matches nothing. The default exchange is checked as `amq.default`.
 
-Topic permissions come on top: where a user has them for a topic exchange, its patterns are searched
-for in the routing key of a message (`write`) and in the binding key (`read`). `{username}` and
-`{vhost}` in such a pattern stand for the user and the virtual host, to the letter. RabbitMQ's
-`{client_id}` is a word of MQTT: AMQP clients have none, and it stands for itself.
+Topic permissions are an additional restriction. If a user has them for a topic exchange, `write` is
+matched against routing keys and `read` against binding keys. In these patterns, `{username}` and
+`{vhost}` expand to the escaped names. RabbitMQ's `{client_id}` applies only to MQTT and is not
+expanded.
 
 Source: RabbitMQ's `rabbit_auth_backend_internal` and `rabbit_access_control`.
 """
@@ -34,10 +34,10 @@ EVERYTHING: Final = ".*"
 
 @final
 class NamePattern:
-    """One compiled pattern. ValueError if it is not a regular expression."""
+    """A compiled permission pattern. Raises ValueError for an invalid regular expression."""
 
     def __init__(self, text: str, variables: dict[str, str] | None = None) -> None:
-        """`variables` are put in where their names stand in braces."""
+        """Compile `text` after replacing each `{name}` with its value in `variables`."""
         self.text = text
         self._everything = text == EVERYTHING
         self._pattern: Pattern | None = None
@@ -53,7 +53,7 @@ class NamePattern:
             raise ValueError(f"bad permission pattern {text!r}: {error}") from None
 
     def matches(self, name: str) -> bool:
-        """Whether the pattern is somewhere in the name."""
+        """Return whether the pattern matches anywhere in the name."""
         if self._pattern is None:
             return self._everything
         return self._pattern.is_in(name)
@@ -61,7 +61,7 @@ class NamePattern:
 
 @final
 class Permissions:
-    """A user's rights in one virtual host."""
+    """A user's configure, write and read permissions in one virtual host."""
 
     def __init__(self, configure: str, write: str, read: str) -> None:
         self.configure = NamePattern(configure)
@@ -69,7 +69,7 @@ class Permissions:
         self.read = NamePattern(read)
 
     def allow(self, permission: str, name: str) -> bool:
-        """Whether CONFIGURE, WRITE or READ on the resource of this name is allowed."""
+        """Return whether CONFIGURE, WRITE or READ access to the named resource is allowed."""
         if permission == WRITE:
             return self.write.matches(name)
         if permission == READ:
@@ -80,7 +80,7 @@ class Permissions:
 
 @final
 class TopicPermission:
-    """A user's rights on the keys of one topic exchange."""
+    """A user's permissions on the routing and binding keys of one topic exchange."""
 
     def __init__(self, write: str, read: str, user: str, vhost: str) -> None:
         variables = {"username": user, "vhost": vhost}
@@ -88,20 +88,20 @@ class TopicPermission:
         self.read = NamePattern(read, variables)
 
     def allow(self, permission: str, key: str) -> bool:
-        """Whether WRITE with this routing key, or READ with this binding key, is allowed."""
+        """Return whether WRITE is allowed for a routing key, or READ for a binding key."""
         if permission == WRITE:
             return self.write.matches(key)
-        assert permission == READ, f"no permission on topics: {permission}"
+        assert permission == READ, f"no such topic permission: {permission}"
         return self.read.matches(key)
 
 
 def checked_name(kind: str, name: str) -> str:
-    """The name under which a resource is checked."""
+    """Return the name to match against patterns: `amq.default` for the default exchange."""
     return DEFAULT_EXCHANGE if kind == EXCHANGE and not name else name
 
 
 def refused(permission: str, kind: str, name: str, vhost: str, user: str) -> ChannelException:
-    """403 for a resource."""
+    """Return the 403 error for refused access to a queue or an exchange."""
     return access_refused(
         f"{permission} access to {kind} '{checked_name(kind, name)}' in vhost '{vhost}' "
         f"refused for user '{user}'"
@@ -111,7 +111,7 @@ def refused(permission: str, kind: str, name: str, vhost: str, user: str) -> Cha
 def topic_refused(
     permission: str, key: str, exchange: str, vhost: str, user: str
 ) -> ChannelException:
-    """403 for a routing key or a binding key."""
+    """Return the 403 error for a refused routing key or binding key."""
     return access_refused(
         f"{permission} access to topic '{key}' in exchange '{exchange}' in vhost '{vhost}' "
         f"refused for user '{user}'"

@@ -1,11 +1,12 @@
-"""SASL: responses to a user's name and password (PLAIN, AMQPLAIN), and EXTERNAL.
+"""Parses the responses of the SASL mechanisms PLAIN, AMQPLAIN and EXTERNAL.
 
     PLAIN      NUL user NUL password
-    AMQPLAIN   the entries of a field table, without its size, with LOGIN and PASSWORD
+    AMQPLAIN   a field table without its size prefix, containing LOGIN and PASSWORD
     EXTERNAL   empty: the name is in the client's TLS certificate
 
-All mechanisms need one response and no challenge. The name is text, the password octets: it is
-only ever hashed. A response that cannot be read is 502, which RabbitMQ does not send at this point.
+Each mechanism takes one response and no challenge. The user name is decoded to a string; the
+password stays bytes, since it is only hashed. A malformed response raises error 502, although
+RabbitMQ does not send it at this stage of the handshake.
 
 Source: RFC 4616; RabbitMQ's `rabbit_auth_mechanism_plain`, `rabbit_auth_mechanism_amqplain`,
 `rabbit_auth_mechanism_ssl`.
@@ -22,13 +23,13 @@ PLAIN: Final = "PLAIN"
 AMQPLAIN: Final = "AMQPLAIN"
 EXTERNAL: Final = "EXTERNAL"
 
-# What is offered unless a listener says otherwise, in this order.
+# The mechanisms that a listener offers by default, in order of preference.
 MECHANISMS: Final = (PLAIN, AMQPLAIN)
 
 
 @final
 class Credentials:
-    """The name and the password with which a client logs in."""
+    """The user name and password that a client presents at login."""
 
     def __init__(self, user: str, password: bytes) -> None:
         self.user = user
@@ -38,9 +39,9 @@ class Credentials:
 def read_response(
     mechanism: str, response: bytes, decode_table: Callable[[bytes], Mapping[str, object]]
 ) -> Credentials:
-    """The credentials in the response to one of the mechanisms with a password.
+    """Extract the credentials from a PLAIN or AMQPLAIN response.
 
-    `decode_table` reads a field table with its size; what it raises goes through.
+    `decode_table` decodes a size-prefixed field table; its exceptions propagate.
     """
     if mechanism == AMQPLAIN:
         return read_amqplain(decode_table(len(response).to_bytes(4, "big") + response))
@@ -49,15 +50,16 @@ def read_response(
 
 
 def offered_to(mechanisms: tuple[str, ...], has_certificate: bool) -> list[str]:
-    """The mechanisms of a listener that are offered to a client.
+    """Return the subset of a listener's mechanisms to offer to a client.
 
-    EXTERNAL only to those who can use it: py-amqp takes it whenever it is there.
+    EXTERNAL is offered only to clients with a certificate, because py-amqp always selects it when
+    it is available.
     """
     return [each for each in mechanisms if each != EXTERNAL or has_certificate]
 
 
 def read_plain(response: bytes) -> Credentials:
-    """The authorization identity before the first NUL has to be empty."""
+    """Parse a PLAIN response. The authorization identity before the first NUL must be empty."""
     parts = response.split(b"\x00")
     if len(parts) != 3 or parts[0]:
         raise syntax_error("PLAIN response is not NUL user NUL password")
@@ -65,7 +67,7 @@ def read_plain(response: bytes) -> Credentials:
 
 
 def read_amqplain(table: Mapping[str, object]) -> Credentials:
-    """Entries other than LOGIN and PASSWORD do not matter."""
+    """Extract LOGIN and PASSWORD from an AMQPLAIN table, ignoring other entries."""
     user = table.get("LOGIN")
     password = table.get("PASSWORD")
     if not isinstance(user, str | bytes) or not isinstance(password, str | bytes):
@@ -74,6 +76,6 @@ def read_amqplain(table: Mapping[str, object]) -> Credentials:
     return Credentials(name, password if isinstance(password, bytes) else password.encode())
 
 
-def name_of(octets: bytes) -> str:
-    """A user's name; one that is not UTF-8 is nobody's, and U+FFFD keeps it so."""
-    return octets.decode(errors="replace")
+def name_of(raw: bytes) -> str:
+    """Decode a user name. Invalid UTF-8 becomes U+FFFD, so that the name matches no user."""
+    return raw.decode(errors="replace")

@@ -1,10 +1,9 @@
-"""The users of the broker: names, password hashes, tags and permissions.
+"""Users with their password hashes, tags and permissions, and the store of internal users.
 
-A login has two steps, as checking a password is slow: `recall` answers at once if this user logged
-in with this password before; else `passwords.verify(stored, password)` with `stored =
-store.password_hash(name)` runs in a thread and, if it is True, `remember(name, stored, password)`
-keeps a fast digest of the password in memory. So a thousand clients that come back after a network
-failure cost a thousand hashes of microseconds. The digest is gone with the password it belongs to.
+Verifying a password is slow, so successful logins are cached. After a verification, `remember`
+keeps a fast digest of the password in memory, and `recall` compares later attempts with that
+digest. When a thousand clients reconnect after a network failure, each login then takes
+microseconds. Changing the password discards the digest.
 
 Source: RabbitMQ's `rabbit_access_control` and `rabbit_auth_backend_internal`.
 """
@@ -29,7 +28,7 @@ from amqbroker.auth.publish_limits import PublishLimit
 from amqbroker.config.hashes import check_hash
 
 ADMINISTRATOR: Final = "administrator"
-# May publish with another user's name in `user_id`.
+# The tag that allows publishing with another user's name in `user_id`.
 IMPERSONATOR: Final = "impersonator"
 NO_LIMIT: Final = -1
 # The `User.source` of users that the broker stores itself.
@@ -40,12 +39,14 @@ SOURCE_SEPARATOR: Final = "\x00"
 
 @final
 class User:
-    """One user. `password_hash` is one of the two kinds in `passwords`, None forbids every login
-    with a password.
+    """A user's identity, permissions and limits.
 
-    `permissions` goes by virtual host; no entry means no access. `topic_permissions` goes by
-    virtual host and exchange; no entry means no restriction. Open connections hold on to their
-    user, so a change acts on them at once; `connections` and `channels` count them.
+    `password_hash` has one of the formats in `passwords`; None disables password logins.
+    `permissions` is keyed by virtual host, and a missing entry denies access. `topic_permissions`
+    is keyed by virtual host and exchange, and a missing entry means no restriction.
+
+    Open connections refer to this object, so changes apply to them immediately. `connections` and
+    `channels` count those open on this node.
     """
 
     def __init__(
@@ -69,7 +70,7 @@ class User:
         self.publish_limit = PublishLimit()
         self.connections = 0
         self.channels = 0
-        # On other nodes of a cluster.
+        # The user's connections and channels on the other nodes of the cluster.
         self.connections_elsewhere = 0
         self.channels_elsewhere = 0
         self._digest = b""
@@ -85,15 +86,14 @@ class User:
         return self.source + SOURCE_SEPARATOR + self.name
 
     def set_password_hash(self, stored: str | None) -> None:
-        """Another password, or none. ValueError if this is no hash."""
+        """Replace the password hash, or clear it with None. Raises ValueError if it is invalid."""
         if stored is not None:
             check_hash(stored)
         self.password_hash = stored
         self._digest = b""
 
     def become(self, other: User) -> None:
-        """Take over all properties of the user as another node has decided them. This applies at
-        once, also to open connections."""
+        """Copy the settings of `other` in place, so that open connections see the change."""
         if other.password_hash != self.password_hash:
             self.set_password_hash(other.password_hash)
         self.tags = other.tags
@@ -104,21 +104,21 @@ class User:
         self.publish_limit = other.publish_limit
 
     def may_enter(self, vhost: str) -> bool:
-        """Whether the user may open the virtual host."""
+        """Return whether the user may open the virtual host."""
         return vhost in self.permissions
 
     def may(self, permission: str, kind: str, name: str, vhost: str) -> bool:
-        """Whether the user may CONFIGURE, WRITE or READ a queue or an exchange."""
+        """Return whether the user has CONFIGURE, WRITE or READ access to a queue or an exchange."""
         permissions = self.permissions.get(vhost)
         return permissions is not None and permissions.allow(permission, checked_name(kind, name))
 
     def check(self, permission: str, kind: str, name: str, vhost: str) -> None:
-        """403 unless the user `may`."""
+        """Raise 403 unless the user has this permission on the queue or exchange."""
         if not self.may(permission, kind, name, vhost):
             raise refused(permission, kind, name, vhost, self.name)
 
     def check_topic(self, permission: str, exchange: str, key: str, vhost: str) -> None:
-        """403 unless the user may WRITE with this routing key, or READ with this binding key."""
+        """Raise 403 unless the user may WRITE this routing key or READ this binding key."""
         exchanges = self.topic_permissions.get(vhost)
         if exchanges is None:
             return
@@ -127,11 +127,11 @@ class User:
             raise topic_refused(permission, key, exchange, vhost, self.name)
 
     def recall(self, password: bytes) -> bool:
-        """Whether this is the password that `remember` was called with."""
+        """Return whether the password matches the cached digest of an earlier login."""
         return self._digest != b"" and hmac.compare_digest(self._digest, self._digest_of(password))
 
     def remember(self, password: bytes) -> None:
-        """The password was verified."""
+        """Cache a digest of a password that has been verified."""
         self._digest = self._digest_of(password)
 
     def _digest_of(self, password: bytes) -> bytes:
@@ -141,48 +141,48 @@ class User:
 
 @final
 class UserStore:
-    """All users by name, in the order in which they came."""
+    """The internal users by name, in insertion order."""
 
     def __init__(self, users: Iterable[User], loopback_users: Iterable[str]) -> None:
         self.users: dict[str, User] = {user.name: user for user in users}
         self.loopback_users: dict[str, bool] = dict.fromkeys(loopback_users, True)
 
     def get(self, name: str) -> User | None:
-        """The user, if there is one."""
+        """Return the user with this name, or None."""
         return self.users.get(name)
 
     def put(self, user: User) -> None:
-        """Add a user, or replace the one of this name."""
+        """Add a user, replacing any user with the same name."""
         self.users[user.name] = user
 
     def remove(self, name: str) -> None:
-        """Forget a user; an unknown one is no mistake."""
+        """Remove a user. An unknown name is ignored."""
         self.users.pop(name, None)
 
     def password_hash(self, name: str) -> str | None:
-        """The hash to verify a password against. None for an unknown user takes as long as any."""
+        """Return the user's password hash, or None if the user is unknown or has no password."""
         user = self.users.get(name)
         return None if user is None else user.password_hash
 
     def recall(self, name: str, password: bytes) -> bool:
-        """Whether the user logged in with this password before."""
+        """Return whether the user has already logged in with this password."""
         user = self.users.get(name)
         return user is not None and user.recall(password)
 
     def remember(self, name: str, verified_hash: str, password: bytes) -> None:
-        """The password was verified; the user may have got another one since."""
+        """Cache a verified password, unless the user's hash changed during the verification."""
         user = self.users.get(name)
         if user is not None and user.password_hash == verified_hash:
             user.remember(password)
 
     def may_come_from(self, name: str, host: str) -> bool:
-        """Whether the user may log in from this address: some only from the broker's own host."""
+        """Return whether the user may log in from `host`. Some users are restricted to loopback."""
         return name not in self.loopback_users or is_loopback(host)
 
 
 @lru_cache(maxsize=1024)
 def is_loopback(host: str) -> bool:
-    """Whether a peer's address is this host; a Unix socket's peer has none."""
+    """Return whether a peer address is local. A Unix socket peer has an empty address."""
     if not host:
         return True
     try:

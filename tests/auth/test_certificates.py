@@ -1,4 +1,4 @@
-"""Names and dates in certificates."""
+"""Extraction of names and validity dates from certificates."""
 
 from __future__ import annotations
 

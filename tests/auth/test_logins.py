@@ -1,4 +1,4 @@
-"""Whose login is next."""
+"""Round-robin scheduling of pending password checks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Password hashes: known answers, every kind, and the same work for every failure."""
+"""Password hashes: test vectors, all supported formats, and the equal cost of every failure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Limits of messages a second, on a clock that the test sets."""
+"""Publish rate limits, tested with a simulated clock."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""SASL responses: PLAIN and AMQPLAIN as clients send them, and everything else refused."""
+"""Parsing of valid and malformed PLAIN and AMQPLAIN responses."""
 
 from __future__ import annotations
 

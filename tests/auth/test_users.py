@@ -1,4 +1,4 @@
-"""Users: what they may do, where they may come from, and which passwords are remembered."""
+"""User permissions, loopback restrictions, and the cache of verified passwords."""
 
 from __future__ import annotations
 
