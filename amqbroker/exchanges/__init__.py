@@ -1,5 +1,5 @@
-"""Exchanges: which destinations a message goes to.
+"""Exchange types, which map a message to its destinations.
 
-Pure tables of bindings, one module a type. They know nothing of queues, connections or storage;
-walking from exchange to exchange, alternate exchanges and CC are the virtual host's.
+Each type is a pure binding table in its own module, independent of queues, connections and storage.
+The virtual host handles exchange-to-exchange routing, alternate exchanges and CC.
 """

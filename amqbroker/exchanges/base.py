@@ -1,17 +1,16 @@
-"""The base of all exchange types: keeps bindings, and finds the destinations of a message.
+"""The base class of all exchange types, and helpers for storing and comparing bindings.
 
-An exchange knows destinations by name and kind only; the virtual host turns them into queues.
-Types are 50 to 150 lines each, pure, and know nothing of connections, queues or storage.
+An exchange refers to destinations only by kind and name; the virtual host resolves them.
 
-Binding identity is (destination, binding key, arguments with keys sorted), as in RabbitMQ
-(`rabbit_binding`). Arguments are compared by value, not by the width of their AMQP type: see
+As in RabbitMQ (`rabbit_binding`), a binding is identified by its destination, binding key and
+arguments. Arguments are compared by value, ignoring key order and the width of AMQP types: see
 `freeze`.
 
-How the work is shared: `Exchange` keeps all bindings under their destination, which gives
-identity, listing, and a removal that costs what the destination's own bindings cost. A type keeps
-only the index that it routes by, through `_added` and `_removed`. Every binding carries a serial
-number that grows with each one made; `Bucket` and `merge` use it to give destinations in binding
-order whatever the index looks like. Nothing iterates over a set.
+`Exchange` stores all bindings by destination. That is enough to detect duplicates, to list
+bindings, and to remove a destination without scanning the others. A subclass maintains only its
+routing index, in `_added` and `_removed`. Each binding has an increasing serial number, which
+`Bucket` and `merge` use to return destinations in binding order for any index. To keep routing
+deterministic, no code here iterates over a set.
 """
 
 from __future__ import annotations
@@ -28,16 +27,16 @@ Table = dict[str, object]
 QUEUE: Final = 0
 EXCHANGE: Final = 1
 
-# Tables and arrays nested deeper than this are alike to `freeze`: a peer chooses the depth, the
-# stack is ours.
+# `freeze` treats all values nested deeper than this as equal, so that a peer cannot overflow the
+# stack.
 NESTING_MAX: Final = 64
 
 
 @final
 class Destination:
-    """The far end of a binding: a queue or an exchange of the same virtual host, by name.
+    """The target of a binding: a named queue or exchange in the same virtual host.
 
-    Compared by value.
+    Instances compare by value.
     """
 
     __slots__ = ("_hash", "kind", "name")
@@ -61,7 +60,7 @@ class Destination:
 
 @final
 class Binding:
-    """One binding of a source exchange. `serial` grows with every binding of the exchange."""
+    """A binding of a source exchange. `serial` orders the exchange's bindings by creation."""
 
     __slots__ = ("arguments", "destination", "key", "serial")
 
@@ -75,11 +74,10 @@ class Binding:
 
 
 def freeze(value: object, depth: i64 = 0) -> object:
-    """A hashable stand-in for a field value: two are equal if and only if the AMQP values are.
+    """Return a hashable form of a field value, such that equal AMQP values have equal forms.
 
-    Integers of different widths are equal, as are a text and a byte array of the same bytes; 1,
-    1.0 and true are three different values. Tables are equal in any order of their keys, arrays
-    only in the same order.
+    Integers of different widths are equal, as are a string and a byte array with the same bytes. 1,
+    1.0 and true are all different. Order matters in arrays but not in tables.
     """
     if isinstance(value, str) or value is None:
         return value
@@ -88,7 +86,7 @@ def freeze(value: object, depth: i64 = 0) -> object:
     if isinstance(value, int):
         return value
     if isinstance(value, float):
-        # A NaN is not equal to itself: a binding made with one could never be found again.
+        # NaN is not equal to itself, so a binding that contains it could never be found again.
         return ("float", value if value == value else "nan")
     if isinstance(value, (bytes, bytearray)):
         try:
@@ -105,18 +103,18 @@ def freeze(value: object, depth: i64 = 0) -> object:
         return ("table", tuple(items))
     if isinstance(value, (list, tuple)):
         return ("array", tuple([freeze(item, depth + 1) for item in value]))
-    # A decimal equals no integer, a timestamp equals only a timestamp.
+    # The tag keeps decimals and timestamps distinct from values of other types.
     return ("decimal" if isinstance(value, Decimal) else "timestamp", value)
 
 
 def binding_identity(key: str, arguments: Table) -> object:
-    """A hashable value that is different for any two bindings between the same two ends."""
+    """Return a hashable key that distinguishes bindings with the same source and destination."""
     return (key, freeze(arguments)) if arguments else key
 
 
 @final
 class Bucket:
-    """Bindings that match together, in the order in which they were made."""
+    """A group of bindings that match the same messages, in creation order."""
 
     __slots__ = ("_targets", "bindings")
 
@@ -125,17 +123,17 @@ class Bucket:
         self._targets: list[Destination] | None = None
 
     def add(self, binding: Binding) -> None:
-        """Add the newest binding."""
+        """Add a binding, which must be newer than all others in the bucket."""
         self.bindings[binding.serial] = binding
         self._targets = None
 
     def remove(self, binding: Binding) -> None:
-        """Remove a binding that is here."""
+        """Remove a binding, which must be in the bucket."""
         del self.bindings[binding.serial]
         self._targets = None
 
     def destinations(self) -> list[Destination]:
-        """Each destination once, in binding order; a list of the caller's own."""
+        """Return a new list of the distinct destinations, in binding order."""
         if self._targets is None:
             distinct: dict[Destination, None] = {}
             for binding in self.bindings.values():
@@ -145,7 +143,7 @@ class Bucket:
 
 
 def merge(buckets: list[Bucket]) -> list[Destination]:
-    """The destinations of several buckets, each once, in binding order."""
+    """Return the distinct destinations of several buckets, in binding order."""
     if not buckets:
         return []
     if len(buckets) == 1:
@@ -157,7 +155,7 @@ def merge(buckets: list[Bucket]) -> list[Destination]:
 
 
 def in_order(found: dict[int, Binding]) -> list[Destination]:
-    """The destinations of bindings given by serial, each once, in binding order."""
+    """Return the distinct destinations of bindings keyed by serial number, in binding order."""
     distinct: dict[Destination, None] = {}
     for serial in sorted(found):
         distinct[found[serial].destination] = None
@@ -165,16 +163,16 @@ def in_order(found: dict[int, Binding]) -> list[Destination]:
 
 
 class Exchange:
-    """One exchange: its definition, its bindings, its routing."""
+    """An exchange's definition and bindings. Subclasses implement the routing."""
 
-    # Whether routing looks at the message's headers or at a property of it (then a route cannot be
-    # cached by address).
+    # Whether routing depends on a message's headers or properties. If so, routes cannot be cached
+    # by exchange and routing key.
     needs_headers: bool = False
-    # The name of the property that `route_all` wants to be given, "" for none.
+    # The message property whose value `route_all` needs, or "" if it needs none.
     needs_property: str = ""
-    # The exchange's arguments that its type gives a meaning: a redeclaration must agree on them.
+    # The arguments that this exchange type interprets. A redeclaration must match them.
     own_arguments: tuple[str, ...] = ()
-    # Whether messages may wait before they are routed (delayed.py).
+    # Whether messages can be delayed before routing (delayed.py).
     delays: bool = False
 
     def __init__(
@@ -192,10 +190,10 @@ class Exchange:
         self.auto_delete = auto_delete
         self.internal = internal
         self.arguments = arguments
-        # Where messages go that find no destination here; a policy may name it too.
+        # The alternate exchange, which receives unroutable messages. A policy can also set it.
         alternate = arguments.get("alternate-exchange")
         self.alternate = alternate if isinstance(alternate, str) else None
-        # How many queues are made with this exchange, and with which arguments.
+        # The number of partition queues created with this exchange, and their arguments.
         self.partitions = 0
         self.partition_arguments: Table = {}
         self._by_destination: dict[Destination, dict[object, Binding]] = {}
@@ -203,21 +201,21 @@ class Exchange:
         self.traffic = Traffic()
 
     def bind(self, destination: Destination, key: str, arguments: Table) -> bool:
-        """Add a binding; False if the very same binding is there already.
+        """Add a binding. Return False if an identical binding already exists.
 
-        Raises ChannelException 406 for a binding that this type does not accept.
+        Raises ChannelException 406 if this exchange type rejects the binding.
         """
         self._validate(key, arguments)
         identity = binding_identity(key, arguments)
-        own = self._by_destination.get(destination)
-        if own is None:
-            own = {}
-            self._by_destination[destination] = own
-        elif identity in own:
+        by_identity = self._by_destination.get(destination)
+        if by_identity is None:
+            by_identity = {}
+            self._by_destination[destination] = by_identity
+        elif identity in by_identity:
             return False
         binding = Binding(destination, key, arguments, self._next_serial)
         self._next_serial += 1
-        own[identity] = binding
+        by_identity[identity] = binding
         self._added(binding)
         return True
 
@@ -226,44 +224,45 @@ class Exchange:
         self._validate(key, arguments)
 
     def unbind(self, destination: Destination, key: str, arguments: Table) -> bool:
-        """Remove a binding; False if there is none."""
-        own = self._by_destination.get(destination)
-        if own is None:
+        """Remove a binding. Return False if it does not exist."""
+        by_identity = self._by_destination.get(destination)
+        if by_identity is None:
             return False
-        binding = own.pop(binding_identity(key, arguments), None)
+        binding = by_identity.pop(binding_identity(key, arguments), None)
         if binding is None:
             return False
-        if not own:
+        if not by_identity:
             del self._by_destination[destination]
         self._removed(binding)
         return True
 
     def unbind_destination(self, destination: Destination) -> int:
-        """Remove every binding to this destination (it was deleted); how many there were.
+        """Remove all bindings to a deleted destination and return their number.
 
-        Costs what the destination's own bindings cost, not what the exchange has.
+        The cost depends only on the number of bindings to that destination.
         """
-        own = self._by_destination.pop(destination, None)
-        if own is None:
+        by_identity = self._by_destination.pop(destination, None)
+        if by_identity is None:
             return 0
-        for binding in own.values():
+        for binding in by_identity.values():
             self._removed(binding)
-        return len(own)
+        return len(by_identity)
 
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
-        """Every destination that a message with this key and these headers goes to.
+        """Return the destinations of a message with this routing key and these headers.
 
-        Each is there once, in binding order. The list is the caller's own.
+        The list has no duplicates and is in binding order. The caller may modify it.
         """
         raise NotImplementedError
 
     def route_all(
         self, routing_keys: list[str], headers: Table | None, property_text: str | None
     ) -> list[Destination]:
-        """Every destination of a message that has several routing keys: its own, then those in CC
-        and BCC; `property_text` is the value of the property that `needs_property` names.
+        """Return the destinations of a message with several routing keys.
 
-        A destination may be there several times. The list is the caller's own.
+        `routing_keys` has the message's own key first, followed by its CC and BCC keys.
+        `property_text` is the value of the property named by `needs_property`. The result may
+        contain duplicates, and the caller may modify it.
         """
         found: list[Destination] = []
         for routing_key in routing_keys:
@@ -271,41 +270,40 @@ class Exchange:
         return found
 
     def bindings(self) -> list[Binding]:
-        """All bindings, in the order in which they were made."""
+        """Return all bindings in creation order."""
         by_serial: dict[int, Binding] = {}
-        for own in self._by_destination.values():
-            for binding in own.values():
+        for by_identity in self._by_destination.values():
+            for binding in by_identity.values():
                 by_serial[binding.serial] = binding
         return [by_serial[serial] for serial in sorted(by_serial)]
 
     def binding_count(self) -> int:
-        """How many bindings there are."""
         count = 0
-        for own in self._by_destination.values():
-            count += len(own)
+        for by_identity in self._by_destination.values():
+            count += len(by_identity)
         return count
 
     def bindings_to(self, destination: Destination) -> list[Binding]:
-        """The bindings to one destination, in the order in which they were made."""
-        own = self._by_destination.get(destination)
-        return [] if own is None else list(own.values())
+        """Return the bindings to one destination in creation order."""
+        by_identity = self._by_destination.get(destination)
+        return [] if by_identity is None else list(by_identity.values())
 
     def find(self, destination: Destination, key: str, arguments: Table) -> Binding | None:
-        """The binding that is the same as this one, as it was made; None if there is none."""
-        own = self._by_destination.get(destination)
-        return None if own is None else own.get(binding_identity(key, arguments))
+        """Return the stored binding with this destination, key and arguments, or None."""
+        by_identity = self._by_destination.get(destination)
+        return None if by_identity is None else by_identity.get(binding_identity(key, arguments))
 
     def has_bindings(self) -> bool:
-        """Whether this exchange is the source of any binding (if-unused, auto-delete)."""
+        """Return whether this exchange is the source of any binding (if-unused, auto-delete)."""
         return len(self._by_destination) > 0
 
     def _validate(self, key: str, arguments: Table) -> None:
         """Raise ChannelException 406 for a binding that this type does not accept."""
 
     def _added(self, binding: Binding) -> None:
-        """Put a new binding into the index that `route` uses."""
+        """Add a new binding to the routing index."""
         raise NotImplementedError
 
     def _removed(self, binding: Binding) -> None:
-        """Take a binding that was added out of the index."""
+        """Remove a binding from the routing index."""
         raise NotImplementedError

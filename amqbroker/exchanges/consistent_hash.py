@@ -1,29 +1,30 @@
-"""The consistent-hash exchange: each message goes to one destination, the same for the same key.
+"""The consistent-hash exchange, which routes messages with equal keys to the same destination.
 
-The binding key is a weight, a whole number from 1: a destination with twice the weight gets twice
-the keys. Weights of several bindings to one destination add up. What is hashed is the routing key
-(the message's own, not CC), or what the exchange's arguments name: `hash-header` a header,
-`hash-property` one of message_id, correlation_id and timestamp. Messages without it go to one
-destination, all to the same.
+The binding key is a weight, a positive integer: a destination with twice the weight receives twice
+as many keys. The weights of several bindings to one destination add up. By default the exchange
+hashes the routing key, ignoring CC. The argument `hash-header` selects a header instead, and
+`hash-property` selects message_id, correlation_id or timestamp. All messages that lack the selected
+value go to the same destination.
 
-How a key finds its destination: its hash falls into one of SLOTS slots, and each slot belongs to
-the destination with the lowest score in it (weighted rendezvous hashing). A score depends on the
-slot, the destination's name and its weight, and on nothing else. So:
+The algorithm is weighted rendezvous hashing. A key hashes to one of SLOTS slots, and each slot
+belongs to the destination with the lowest score for it. A score depends only on the slot and on the
+destination's name and weight. For example, if A scores 0.7 and B scores 0.2 in a slot, B owns it. A
+new destination C takes over that slot only by scoring below 0.2; the slot cannot move to A.
+Therefore:
 
-- shares are proportional to the weights, whatever the weights are; a ring with points would want
-  many points a unit of weight for that, and memory for each;
-- a new binding takes slots for its own destination only, and a binding that goes gives back only
-  those: no key moves between two destinations that stay as they are. With RabbitMQ's numbered
-  buckets all keys behind the removed ones may move;
-- neither the order of the bindings nor a restart matters.
+- Shares are proportional to any weights. A hash ring would need many points per unit of weight, and
+  memory for each point.
+- Adding or removing a binding moves keys only to or from its own destination. With RabbitMQ's
+  numbered buckets, all keys after the removed buckets may move.
+- Routing does not depend on the order of the bindings and is stable across restarts.
 
-A slot's owner is found when a message first falls into it and kept until the bindings change: a
-message costs the same with ten destinations or a thousand, and a binding costs nothing until then.
-A share is even up to about the square root of destinations / SLOTS: 1 % with ten destinations.
+A slot's owner is computed on first use and cached until the bindings change. Binding is therefore
+cheap, and routing to a cached slot costs the same for ten destinations as for a thousand. The
+relative error of a share is about sqrt(destinations / SLOTS), or 1% with ten destinations.
 
-Source: RabbitMQ's `rabbit_exchange_type_consistent_hash` for arguments, checks and texts. Which
-destination a key meets is ours, and so is the sum of several bindings: RabbitMQ 3.13 ignores all
-but the first one to a queue.
+Source: RabbitMQ's `rabbit_exchange_type_consistent_hash` for arguments, validation and error texts.
+The mapping of keys to destinations differs from RabbitMQ's, as does the summing of weights:
+RabbitMQ 3.13 uses only the first binding to a queue.
 """
 
 from __future__ import annotations
@@ -43,19 +44,19 @@ HASH_HEADER: Final = "hash-header"
 HASH_PROPERTY: Final = "hash-property"
 PROPERTIES: Final = ("correlation_id", "message_id", "timestamp")
 
-# Not RabbitMQ's: queues that are made with the exchange, see core/partitions.py.
+# An amqbroker extension: queues that are created with the exchange (core/partitions.py).
 PARTITIONS: Final = "x-partitions"
 PARTITION_ARGUMENTS: Final = "x-partition-arguments"
 PARTITIONS_MAX: Final = 1000
 
 SLOTS: Final = 65_536
-# What the 32 bits of a hash are divided by to lie between 0 and 1.
+# The divisor that scales a 32-bit hash to the interval [0, 1).
 RANGE: Final = 4_294_967_296.0
 
 
 @final
 class _Member:
-    """A destination with the sum of its weights, and what tells its scores from all others'."""
+    """A destination with its total weight and the 64-bit seed of its scores (`high`, `low`)."""
 
     __slots__ = ("destination", "high", "low", "scale", "weight")
 
@@ -69,18 +70,21 @@ class _Member:
         self.scale = 0.0
 
     def add(self, weight: int) -> None:
-        """A binding of this weight came; below 0, one of the opposite went."""
+        """Add a binding's weight, which is negative when the binding is removed."""
         self.weight += weight
         self.scale = 1.0 / self.weight if self.weight > 0 else 0.0
 
     def score(self, slot: i64) -> float:
-        """The lowest one of a slot wins it: with a probability in proportion to its weight."""
+        """Return this member's score for a slot; the lowest score wins.
+
+        Scores are exponentially distributed with the weight as their rate, so the probability of
+        winning is proportional to the weight.
+        """
         drawn = mix(mix(slot ^ self.low) ^ self.high)
         return -math.log((float(drawn) + 0.5) / RANGE) * self.scale
 
     def precedes(self, other: _Member) -> bool:
-        """Whether this member wins at the same score. The order of the bindings has no
-        influence."""
+        """Return whether this member wins a tie. The result does not depend on binding order."""
         if self.high != other.high:
             return self.high < other.high
         return self.low < other.low
@@ -100,20 +104,20 @@ class ConsistentHashExchange(Exchange):
         arguments: Table,
     ) -> None:
         super().__init__(name, type_name, durable, auto_delete, internal, arguments)
-        self._header = _text_argument(arguments, HASH_HEADER)
-        named = _text_argument(arguments, HASH_PROPERTY)
-        if named is not None:
+        self._header = _string_argument(arguments, HASH_HEADER)
+        hash_property = _string_argument(arguments, HASH_PROPERTY)
+        if hash_property is not None:
             if self._header is not None:
                 raise precondition_failed("hash-header and hash-property are mutually exclusive")
-            if named not in PROPERTIES:
-                raise precondition_failed(f"Unsupported property: {named}")
-            self.needs_property = named
-        self.needs_headers = self._header is not None or named is not None
+            if hash_property not in PROPERTIES:
+                raise precondition_failed(f"Unsupported property: {hash_property}")
+            self.needs_property = hash_property
+        self.needs_headers = self._header is not None or hash_property is not None
         self.own_arguments = (HASH_HEADER, HASH_PROPERTY, PARTITIONS, PARTITION_ARGUMENTS)
         self.partitions = _partitions(arguments)
         self.partition_arguments = _partition_arguments(arguments)
         self._members: dict[Destination, _Member] = {}
-        self._owners: dict[int, Destination] = {}  # by slot, as far as they are known
+        self._owners: dict[int, Destination] = {}  # cache, keyed by slot
 
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
         return self.route_all([routing_key], headers, None)
@@ -136,7 +140,7 @@ class ConsistentHashExchange(Exchange):
         return [owner]
 
     def _find_owner(self, slot: i64) -> Destination:
-        """The destination that a slot belongs to; there is at least one."""
+        """Return the destination that owns a slot. The exchange must have at least one binding."""
         best: _Member | None = None
         lowest = math.inf
         for member in self._members.values():
@@ -167,8 +171,8 @@ class ConsistentHashExchange(Exchange):
         self._owners = {}
 
 
-def _text_argument(arguments: Table, name: str) -> str | None:
-    """A text among the exchange's arguments, None if it is not there. Raises 406."""
+def _string_argument(arguments: Table, name: str) -> str | None:
+    """Return a string argument of the exchange, or None if absent. Raises 406 for other types."""
     if name not in arguments:
         return None
     value = arguments[name]
@@ -178,7 +182,7 @@ def _text_argument(arguments: Table, name: str) -> str | None:
 
 
 def _partitions(arguments: Table) -> int:
-    """How many partitions these arguments ask for, 0 for none. Raises 406."""
+    """Return the requested number of partitions, or 0 if there are none. Raises 406 if invalid."""
     if PARTITIONS not in arguments:
         return 0
     value = arguments[PARTITIONS]
@@ -192,7 +196,7 @@ def _partitions(arguments: Table) -> int:
 
 
 def _partition_arguments(arguments: Table) -> Table:
-    """The arguments that the queues of the partitions get. Raises 406."""
+    """Return the arguments for the partition queues. Raises 406 if they are invalid."""
     if PARTITION_ARGUMENTS not in arguments:
         return {}
     value = arguments[PARTITION_ARGUMENTS]
@@ -206,15 +210,14 @@ def _partition_arguments(arguments: Table) -> Table:
 
 
 def _header_text(value: object) -> str | None:
-    """The text that is hashed of a header. Equal values give the same text, whatever their
-    width."""
+    """Return the string to hash for a header value. Integer width does not affect the result."""
     return value if value is None or isinstance(value, str) else term(value)
 
 
 def _weight(key: str) -> int:
-    """The weight that a binding key stands for. Raises 406 if it is no whole number."""
+    """Parse a binding key as a weight. Raises 406 if it is not an integer."""
     digits = key[1:] if key[:1] in ("-", "+") else key
     if not (digits.isascii() and digits.isdigit()):
         raise precondition_failed(f"The binding key must be an integer: {term(key)}")
-    # No more digits than a short string has: int() is bounded.
+    # A binding key has at most 255 bytes, which bounds the cost of int().
     return int(key)

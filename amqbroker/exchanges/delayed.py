@@ -1,10 +1,10 @@
-"""The delayed-message exchange: it routes as an exchange of another type, later.
+"""The delayed-message exchange, which delays messages and then routes them like another type.
 
-`x-delayed-type` names that type. A message whose header `x-delay` says a number of milliseconds is
-kept for that long and routed then, with the bindings of that time; any other is routed at once.
-How it is kept is queues/delays.py.
+The argument `x-delayed-type` names that type. A message with an `x-delay` header is held for that
+many milliseconds and then routed with the bindings that exist at that time. Other messages are
+routed immediately. queues/delays.py stores the delayed messages.
 
-Source: the plug-in `rabbitmq_delayed_message_exchange`, for arguments, values and texts.
+Source: the plug-in `rabbitmq_delayed_message_exchange`, for arguments, values and error texts.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from amqbroker.exchanges.base import Binding, Destination, Exchange, Table
 
 DELAYED_TYPE: Final = "x-delayed-type"
 DELAY: Final = "x-delay"
-# Some 49 days. What asks for more is routed at once, as by the plug-in.
+# About 49 days. As in the plug-in, a message with a longer delay is routed immediately.
 DELAY_MS_MAX: Final = 4_294_967_295
 
 
 @final
 class DelayedExchange(Exchange):
-    """Routes as `inner` does, which has the same bindings."""
+    """Delegates routing to `inner`, an exchange that holds a copy of the bindings."""
 
     def __init__(
         self,
@@ -60,25 +60,25 @@ class DelayedExchange(Exchange):
 
 
 def delayed_type(arguments: Table) -> str:
-    """The type that a delayed-message exchange routes as. Raises 406 unless it is named."""
-    named = arguments.get(DELAYED_TYPE)
-    if not isinstance(named, str):
+    """Return the exchange type in `x-delayed-type`. Raises 406 if it is missing or not a string."""
+    type_name = arguments.get(DELAYED_TYPE)
+    if not isinstance(type_name, str):
         raise precondition_failed(
             f"Invalid argument, '{DELAYED_TYPE}' must be an existing exchange type"
         )
-    return named
+    return type_name
 
 
 def delay_ms(headers: Table) -> int:
-    """The milliseconds for which a message with these headers is to be kept; 0 if it is not."""
+    """Return the delay in the `x-delay` header in milliseconds, or 0 if absent or invalid."""
     value = headers.get(DELAY)
     delay = 0
     if isinstance(value, str):
-        # No more digits than there may be: int() is bounded.
+        # The length check bounds the cost of int().
         if value.isascii() and value.isdigit() and len(value) <= len(str(DELAY_MS_MAX)):
             delay = int(value)
     elif isinstance(value, float):
-        # Not an infinite one, and no NaN.
+        # The range check also excludes infinity and NaN, which int() rejects.
         delay = int(value) if 0.0 < value <= DELAY_MS_MAX else 0
     elif isinstance(value, int) and not isinstance(value, bool):
         delay = value

@@ -1,6 +1,7 @@
-"""The direct exchange: a message goes where the binding key equals its routing key.
+"""The direct exchange, which matches bindings whose key equals the routing key.
 
-One dict lookup a message, however many bindings there are.
+Routing takes one dict lookup per message, regardless of the number of bindings.
+
 Source: AMQP 0-9-1 section 3.1.3.1, RabbitMQ's `rabbit_exchange_type_direct`.
 """
 
@@ -13,7 +14,7 @@ from amqbroker.exchanges.base import Binding, Bucket, Destination, Exchange, Tab
 
 @final
 class DirectExchange(Exchange):
-    """Routes by equality of the key."""
+    """Routes by exact match of the routing key."""
 
     def __init__(
         self,

@@ -1,6 +1,7 @@
-"""The fanout exchange: every destination gets every message.
+"""The fanout exchange, which routes every message to every destination.
 
-Keys and headers do not matter; several bindings to one destination still give it one copy.
+Keys and headers are ignored. A destination with several bindings still receives one copy.
+
 Source: AMQP 0-9-1 section 3.1.3.2, RabbitMQ's `rabbit_exchange_type_fanout`.
 """
 
@@ -13,7 +14,7 @@ from amqbroker.exchanges.base import Binding, Bucket, Destination, Exchange, Tab
 
 @final
 class FanoutExchange(Exchange):
-    """Routes to every destination that it has."""
+    """Routes to all bound destinations."""
 
     def __init__(
         self,

@@ -1,9 +1,10 @@
-"""A hash of text that is the same in every process and on every machine.
+"""A string hash that is stable across processes and machines.
 
-Python's own `hash` is not: it changes with every start. CRC-32 is fixed by its standard and fast;
-as it is linear, texts that differ in few places keep a pattern in its bits, which `mix` destroys.
+Python's `hash` is randomized per process. CRC-32 is standardized and fast, but it is linear, so
+similar strings have correlated bits. `mix` removes that correlation.
 
-Sums stay below 2**63, so compiled (64 bits) and interpreted (no limit) agree.
+Intermediate values stay below 2**63, so compiled code (64-bit integers) and interpreted code
+(unbounded integers) agree.
 """
 
 from __future__ import annotations
@@ -18,12 +19,12 @@ FACTOR: Final = 0x45D9F3B
 
 
 def mix(value: i64) -> i64:
-    """A permutation of the numbers of 32 bits in which every input bit reaches every output bit."""
+    """Permute the 32-bit integers so that every input bit affects every output bit."""
     value = (((value >> 16) ^ value) * FACTOR) & MASK
     value = (((value >> 16) ^ value) * FACTOR) & MASK
     return (value >> 16) ^ value
 
 
 def hash_text(text: str) -> i64:
-    """32 well spread bits for any text, one that a peer sent in bad UTF-8 included."""
+    """Return a well-distributed 32-bit hash of a string, which may contain surrogates."""
     return mix(zlib.crc32(text.encode(errors="surrogatepass")))

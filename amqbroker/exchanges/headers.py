@@ -1,15 +1,15 @@
-"""The headers exchange: a message goes where a binding's arguments agree with its headers.
+"""The headers exchange, which matches a message's headers against the arguments of each binding.
 
-`x-match` of the binding says how: `all` (the default) wants every argument in the headers, `any`
-at least one. Both skip arguments whose names begin with `x-`; `all-with-x` and `any-with-x` skip
-only `x-match`. With nothing left to compare, `all` matches every message and `any` none. An
-argument without a value (void) asks for the header's presence; any other for an equal value, in
-the sense of `freeze`, to which a timestamp is the number of its seconds.
+The binding's `x-match` selects the mode: `all` (the default) requires every argument to match, and
+`any` at least one. Both ignore arguments whose names start with `x-`; `all-with-x` and `any-with-x`
+ignore only `x-match`. If no arguments remain, `all` matches every message and `any` matches none. A
+void argument requires only that the header is present. Other arguments require an equal value as
+defined by `freeze`, except that a timestamp is compared as its number of seconds.
 
-Bindings are indexed by what they ask for: an `any` binding under each of its conditions, an `all`
-binding under one of them, the one that the fewest others are under when it is made. A message
-looks up its own headers only, so the work follows from its headers and from the bindings that
-share such a condition, not from all bindings.
+Bindings are indexed by their conditions. An `any` binding is indexed under each condition. An `all`
+binding is indexed under just one: the condition with the fewest bindings at the time it is added.
+Routing looks up only the message's headers, so its cost depends on those headers and on the
+bindings indexed under them, not on the total number of bindings.
 
 Source: AMQP 0-9-1 section 3.1.3.4, RabbitMQ's `rabbit_exchange_type_headers`.
 """
@@ -31,7 +31,7 @@ MATCH_VALUES: Final = ("all", "any", "all-with-x", "any-with-x")
 
 @final
 class _Condition:
-    """A header that a binding asks for: with this frozen value, or with any if it is None."""
+    """A header that a binding requires. `value` is a frozen value, or None to accept any value."""
 
     __slots__ = ("name", "value")
 
@@ -42,7 +42,7 @@ class _Condition:
 
 @final
 class _Pattern:
-    """A binding with its conditions. `indexed` are those that it can be found under."""
+    """A binding with its conditions. `indexed` lists the conditions under which it is indexed."""
 
     __slots__ = ("binding", "conditions", "indexed", "is_any")
 
@@ -60,7 +60,7 @@ class _Pattern:
 
 @final
 class HeadersExchange(Exchange):
-    """Routes by header values; the routing key does not matter."""
+    """Routes by header values and ignores the routing key."""
 
     def __init__(
         self,
@@ -73,7 +73,7 @@ class HeadersExchange(Exchange):
     ) -> None:
         super().__init__(name, type_name, durable, auto_delete, internal, arguments)
         self.needs_headers = True
-        # By header name, then by value; a value of None stands for presence.
+        # Patterns by header name, value and serial number. The value None tests only for presence.
         self._index: dict[str, dict[object, dict[int, _Pattern]]] = {}
         self._unconditional: dict[int, Binding] = {}
         self._patterns: dict[int, _Pattern] = {}
@@ -86,11 +86,11 @@ class HeadersExchange(Exchange):
                 by_value = self._index.get(name)
                 if by_value is None:
                     continue
-                wanted = _frozen(value)
-                frozen[name] = wanted
+                frozen_value = _frozen(value)
+                frozen[name] = frozen_value
                 _collect(by_value.get(None), headers, frozen, found)
-                if wanted is not None:
-                    _collect(by_value.get(wanted), headers, frozen, found)
+                if frozen_value is not None:
+                    _collect(by_value.get(frozen_value), headers, frozen, found)
         return in_order(found)
 
     def _validate(self, key: str, arguments: Table) -> None:
@@ -141,7 +141,7 @@ class HeadersExchange(Exchange):
                     del self._index[condition.name]
 
     def _rarest(self, conditions: list[_Condition]) -> _Condition:
-        """The condition that the fewest patterns are under; the first of several."""
+        """Return the condition with the fewest indexed patterns, preferring the first in a tie."""
         best = conditions[0]
         fewest = self._count(best)
         for condition in conditions:
@@ -160,8 +160,7 @@ class HeadersExchange(Exchange):
 
 
 def _frozen(value: object) -> object:
-    """The form in which values of headers are compared. A timestamp is equal to no other kind of
-    number."""
+    """Return a header value in comparable form. A timestamp becomes its number of seconds."""
     if isinstance(value, datetime):
         return int(value.timestamp())
     if isinstance(value, LateTimestamp):
@@ -172,20 +171,20 @@ def _frozen(value: object) -> object:
 def _collect(
     candidates: dict[int, _Pattern] | None, headers: Table, frozen: Table, found: dict[int, Binding]
 ) -> None:
-    """Add those candidates that match: the condition that they are found under holds."""
+    """Add the matching candidates to `found`. Their indexed condition is already known to match."""
     if candidates is None:
         return
     for serial, pattern in candidates.items():
         if (
             pattern.is_any
             or len(pattern.conditions) == 1
-            or _all_hold(pattern.conditions, headers, frozen)
+            or _all_match(pattern.conditions, headers, frozen)
         ):
             found[serial] = pattern.binding
 
 
-def _all_hold(conditions: list[_Condition], headers: Table, frozen: Table) -> bool:
-    """Whether all conditions hold. `frozen` gains the header values that were looked at."""
+def _all_match(conditions: list[_Condition], headers: Table, frozen: Table) -> bool:
+    """Return whether the headers meet all conditions. `frozen` caches the frozen header values."""
     for condition in conditions:
         name = condition.name
         if name not in headers:

@@ -1,13 +1,13 @@
-"""The modulus-hash exchange: the hash of the routing key modulo the number of bindings.
+"""The modulus-hash exchange, which picks a binding by hash(routing key) modulo the binding count.
 
-Each message goes to one destination, the same for the same routing key (the message's own, not CC)
-as long as the bindings stay the same; binding keys do not matter. Shares are even, and twice as
-large for a destination that is bound twice. A binding more or less moves most keys: where that
-matters, the consistent-hash exchange is better. Bindings are numbered by the kind and name of their
-destination, not in the order in which they were made, so that a restart changes nothing.
+Each message goes to one destination. While the bindings are unchanged, equal routing keys go to the
+same destination. CC keys and binding keys are ignored. Each binding gets an equal share, so a
+destination that is bound twice gets twice as many keys. Adding or removing a binding remaps most
+keys; the consistent-hash exchange avoids that. Bindings are sorted by the kind and name of their
+destination rather than by creation order, so routing is stable across restarts.
 
-Source: RabbitMQ's `rabbit_sharding_exchange_type_modulus_hash`. Which destination a key meets is
-ours.
+Source: RabbitMQ's `rabbit_sharding_exchange_type_modulus_hash`. The mapping of keys to destinations
+differs from RabbitMQ's.
 """
 
 from __future__ import annotations
@@ -34,16 +34,18 @@ class ModulusHashExchange(Exchange):
         arguments: Table,
     ) -> None:
         super().__init__(name, type_name, durable, auto_delete, internal, arguments)
-        # One a binding; None until it is needed.
-        self._numbered: list[Destination] | None = None
+        # The sorted destinations, one per binding. Built lazily after the bindings change.
+        self._destinations: list[Destination] | None = None
 
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
-        if self._numbered is None:
-            self._numbered = sorted([made.destination for made in self.bindings()], key=_place)
-        count: i64 = len(self._numbered)
+        if self._destinations is None:
+            self._destinations = sorted(
+                [each.destination for each in self.bindings()], key=_sort_key
+            )
+        count: i64 = len(self._destinations)
         if count == 0:
             return []
-        return [self._numbered[hash_text(routing_key) % count]]
+        return [self._destinations[hash_text(routing_key) % count]]
 
     def route_all(
         self, routing_keys: list[str], headers: Table | None, property_text: str | None
@@ -51,11 +53,11 @@ class ModulusHashExchange(Exchange):
         return self.route(routing_keys[0], headers)
 
     def _added(self, binding: Binding) -> None:
-        self._numbered = None
+        self._destinations = None
 
     def _removed(self, binding: Binding) -> None:
-        self._numbered = None
+        self._destinations = None
 
 
-def _place(destination: Destination) -> tuple[int, str]:
+def _sort_key(destination: Destination) -> tuple[int, str]:
     return (destination.kind, destination.name)

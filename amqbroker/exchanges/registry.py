@@ -1,4 +1,4 @@
-"""The exchange types by name, and the exchanges that every virtual host has from the start."""
+"""The exchange types by name, and the predeclared exchanges of every virtual host."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ DEFAULT_EXCHANGE: Final = ""
 TRACE_EXCHANGE: Final = "amq.rabbitmq.trace"
 EVENT_EXCHANGE: Final = "amq.rabbitmq.event"
 
-# Name and type. All are durable; the trace exchange is internal.
+# (name, type) of each predeclared exchange. All are durable; the trace exchange is internal.
 PREDECLARED: Final[tuple[tuple[str, str], ...]] = (
     (DEFAULT_EXCHANGE, DIRECT),
     ("amq.direct", DIRECT),
@@ -41,18 +41,18 @@ PREDECLARED: Final[tuple[tuple[str, str], ...]] = (
 
 
 def check_type(type_name: str) -> None:
-    """Raise ChannelException 406 unless this is the name of an exchange type."""
+    """Raise ChannelException 406 unless `type_name` is a known exchange type."""
     if type_name not in EXCHANGE_TYPES:
-        why = "unknown" if type_name else "invalid"
-        raise precondition_failed(f"{why} exchange type '{type_name}'")
+        adjective = "unknown" if type_name else "invalid"
+        raise precondition_failed(f"{adjective} exchange type '{type_name}'")
 
 
 def make_exchange(
     name: str, type_name: str, durable: bool, auto_delete: bool, internal: bool, arguments: Table
 ) -> Exchange:
-    """A new exchange without bindings.
+    """Create an exchange without bindings.
 
-    Raises ChannelException 406 for a type that there is not, or arguments that it does not accept.
+    Raises ChannelException 406 for an unknown type or invalid arguments.
     """
     check_type(type_name)
     if type_name == DIRECT:
@@ -75,12 +75,12 @@ def make_exchange(
 
 
 def event_exchange() -> Exchange:
-    """The exchange that tells what happens, which one virtual host has."""
+    """Create the exchange for broker events, which exists in only one virtual host."""
     return make_exchange(EVENT_EXCHANGE, TOPIC, True, False, True, {})
 
 
 def predeclared_exchanges() -> list[Exchange]:
-    """The exchanges of a new virtual host, the default exchange first."""
+    """Create the exchanges of a new virtual host, starting with the default exchange."""
     return [
         make_exchange(name, type_name, True, False, name == TRACE_EXCHANGE, {})
         for name, type_name in PREDECLARED

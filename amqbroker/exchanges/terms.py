@@ -1,8 +1,9 @@
-"""Field values as RabbitMQ's error texts show them: the name of the AMQP type and the value as an
-Erlang term.
+"""Formats field values for RabbitMQ-compatible error texts: AMQP type names and Erlang terms.
 
-Decoded values no longer know their exact AMQP type. An integer counts as `signedint` where 32 bits
-hold it and as `long` elsewhere, which is what most clients send; a float counts as `double`.
+Decoding loses the exact AMQP type of a value. An integer is reported as `signedint` if it fits in
+32 bits and as `long` otherwise, which matches what most clients send. A float is reported as
+`double`.
+
 Source: RabbitMQ's `rabbit_binary_parser` for the names, Erlang's `io:format` with `~tp` for the
 terms.
 """
@@ -15,7 +16,7 @@ from typing import Final
 
 from mypy_extensions import i64
 
-# A peer chooses the depth, and in the 255 bytes of a reply text more would not be seen.
+# Limits recursion on untrusted input. Deeper levels would not fit in a 255-byte reply text.
 DEPTH_MAX: Final = 16
 
 SIGNED_INT_MIN: Final = -(2**31)
@@ -35,9 +36,9 @@ ESCAPES: Final[dict[int, str]] = {
 
 
 def field_type(value: object) -> str:
-    """The name of a field value's AMQP type.
+    """Return the name of a field value's AMQP type.
 
-    Bytes are a long string that is not UTF-8, a bytearray is a byte array.
+    `bytes` represents a long string that is not valid UTF-8, and `bytearray` a byte array.
     """
     if isinstance(value, (str, bytes)):
         return "longstr"
@@ -59,14 +60,14 @@ def field_type(value: object) -> str:
 
 
 def term(value: object, depth: i64 = 0) -> str:
-    """A field value as an Erlang term."""
+    """Format a field value as an Erlang term."""
     if isinstance(value, str):
-        return _text(value)
+        return _string_term(value)
     if isinstance(value, (bytes, bytearray)):
         try:
-            return _text(value.decode())
+            return _string_term(value.decode())
         except UnicodeDecodeError:
-            return _octets(bytes(value))
+            return _bytes_term(bytes(value))
     if isinstance(value, bool):
         return "true" if value else "false"
     if value is None:
@@ -84,18 +85,18 @@ def term(value: object, depth: i64 = 0) -> str:
 
 
 def _nested(value: object, depth: i64) -> str:
-    """A table or an array: a list of tuples with the type of each value."""
+    """Format a table or an array as a list of tuples that include each value's type."""
     parts: list[str] = []
     if isinstance(value, dict):
         for name, item in value.items():
-            parts.append(f"{{{_text(name)},{field_type(item)},{term(item, depth)}}}")
+            parts.append(f"{{{_string_term(name)},{field_type(item)},{term(item, depth)}}}")
     elif isinstance(value, list):
         parts = [f"{{{field_type(item)},{term(item, depth)}}}" for item in value]
     return f"[{','.join(parts)}]"
 
 
-def _text(text: str) -> str:
-    """A binary: quoted if Latin-1 can print it, else the octets of its UTF-8."""
+def _string_term(text: str) -> str:
+    """Format a string as an Erlang binary: quoted if printable Latin-1, else as UTF-8 bytes."""
     if not text:
         return "<<>>"
     quoted: list[str] = []
@@ -110,9 +111,9 @@ def _text(text: str) -> str:
             quoted.append(character)
             is_ascii = False
         else:
-            return _octets(text.encode(errors="surrogatepass"))
+            return _bytes_term(text.encode(errors="surrogatepass"))
     return f'<<"{"".join(quoted)}"{"" if is_ascii else "/utf8"}>>'
 
 
-def _octets(raw: bytes) -> str:
-    return f"<<{','.join([str(octet) for octet in raw])}>>"
+def _bytes_term(raw: bytes) -> str:
+    return f"<<{','.join([str(byte) for byte in raw])}>>"

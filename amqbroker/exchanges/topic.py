@@ -1,15 +1,18 @@
-"""The topic exchange: binding keys are patterns of words between dots.
+"""The topic exchange, whose binding keys are patterns of dot-separated words.
 
-`*` stands for exactly one word, `#` for zero or more. The empty key has no words at all (so `#`
-matches it and `*` does not), while `a.` has two, the second of them empty. A word is a wildcard
-only if it is all of the word.
+`*` matches exactly one word and `#` matches zero or more. The empty key has no words, so `#`
+matches it and `*` does not. `a.` has two words, of which the second is empty. `*` and `#` are
+wildcards only as whole words.
 
-Binding keys form a trie of words. Routing walks all of it that agrees with the message, word by
-word, with the list of nodes reached so far. A node is in that list at most once a word: a node
-under a plain word or `*` has one way in, and a `#` node, which may be entered from its parent or
-stay where it is, carries the number of the last step that reached it. So the work is at most words
-times the nodes that agree with some beginning of the key, for any number of `#`; bindings that do
-not match cost nothing. Unbinding prunes the trie.
+Binding keys are stored in a trie of words, and routing simulates it like an NFA: each word of the
+routing key advances a list of active nodes. With the bindings `a.*` and `a.#`, the word `a`
+activates the nodes `a` and `a.#`. A second word activates `a.*` and keeps `a.#` active, and a third
+leaves only `a.#`.
+
+A `#` node can be entered from its parent and from itself in the same step, so each node records the
+last step that reached it and is listed at most once per word. For any number of `#` wildcards, the
+cost is thus at most the number of words times the number of nodes that match a prefix of the key.
+Other nodes are never visited. Unbinding prunes the trie.
 
 Source: AMQP 0-9-1 section 3.1.3.3, RabbitMQ's `rabbit_exchange_type_topic`.
 """
@@ -28,20 +31,20 @@ ANY_WORDS: Final = "#"
 
 @final
 class _Node:
-    """A prefix of binding keys."""
+    """A trie node, which represents a prefix of one or more binding keys."""
 
     __slots__ = ("any_words", "bucket", "children", "is_any_words", "one_word", "step")
 
     def __init__(self, is_any_words: bool) -> None:
         self.is_any_words = is_any_words
-        self.step: i64 = 0  # the last step of a route that reached this node
-        self.children: dict[str, _Node] | None = None  # by the next word
-        self.one_word: _Node | None = None  # the next word is `*`
-        self.any_words: _Node | None = None  # the next word is `#`
+        self.step: i64 = 0  # the last routing step that reached this node
+        self.children: dict[str, _Node] | None = None  # children for literal words
+        self.one_word: _Node | None = None  # the child for `*`
+        self.any_words: _Node | None = None  # the child for `#`
         self.bucket: Bucket | None = None  # the bindings whose key ends here
 
     def child(self, word: str) -> _Node | None:
-        """The node for one more word of a binding key."""
+        """Return the child for a word of a binding key, or None."""
         if word == ONE_WORD:
             return self.one_word
         if word == ANY_WORDS:
@@ -49,7 +52,7 @@ class _Node:
         return None if self.children is None else self.children.get(word)
 
     def make_child(self, word: str) -> _Node:
-        """The same, made if there is none."""
+        """Return the child for a word of a binding key, creating it if necessary."""
         node = self.child(word)
         if node is not None:
             return node
@@ -65,7 +68,7 @@ class _Node:
         return node
 
     def drop_child(self, word: str) -> None:
-        """Forget the node for one more word."""
+        """Remove the child for a word of a binding key."""
         if word == ONE_WORD:
             self.one_word = None
         elif word == ANY_WORDS:
@@ -76,7 +79,7 @@ class _Node:
                 self.children = None
 
     def is_empty(self) -> bool:
-        """Whether no binding needs this node."""
+        """Return whether the node has neither bindings nor children."""
         return (
             self.bucket is None
             and self.children is None
@@ -86,12 +89,12 @@ class _Node:
 
 
 def split_words(key: str) -> list[str]:
-    """The words of a binding key or a routing key."""
+    """Split a binding key or routing key into words. The empty key has none."""
     return key.split(".") if key else []
 
 
 def _enter(first: _Node, reached: list[_Node], step: i64) -> None:
-    """Reach a node, and with it every `#` under it that stands for no word."""
+    """Activate a node and the chain of `#` nodes below it, since `#` can match zero words."""
     node: _Node | None = first
     while node is not None and node.step != step:
         node.step = step
@@ -101,7 +104,7 @@ def _enter(first: _Node, reached: list[_Node], step: i64) -> None:
 
 @final
 class TopicExchange(Exchange):
-    """Routes by patterns of words."""
+    """Routes by matching the routing key against wildcard patterns."""
 
     def __init__(
         self,
@@ -122,9 +125,9 @@ class TopicExchange(Exchange):
         _enter(self._root, reached, step)
         for word in split_words(routing_key):
             step += 1
-            before = reached
+            previous = reached
             reached = []
-            for node in before:
+            for node in previous:
                 if node.is_any_words:
                     _enter(node, reached, step)
                 if node.one_word is not None:

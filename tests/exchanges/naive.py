@@ -1,7 +1,7 @@
-"""Slow and obvious models of the exchange types: every binding is asked whether it matches.
+"""Brute-force reference models of the exchange types, which test every binding in turn.
 
-They share nothing with the code under test but its words, and restate the rules in another way: a
-topic pattern is matched by recursion, a headers binding by looking at each argument.
+They share no logic with the code under test and implement the rules differently: topic patterns are
+matched recursively, and headers bindings argument by argument.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def matches_topic(key: str, arguments: Table, routing_key: str, headers: Table) 
 
 
 def same(one: object, other: object) -> bool:
-    """Equality of plain values: texts, integers, floats, booleans, void."""
+    """Return whether two plain values (string, integer, float, boolean or void) are equal."""
     return type(one) is type(other) and one == other
 
 
@@ -58,7 +58,7 @@ def matches_headers(key: str, arguments: Table, routing_key: str, headers: Table
 
 
 class NaiveExchange:
-    """A list of bindings in the order in which they were made."""
+    """A list of bindings in creation order."""
 
     def __init__(self, matches: Matcher) -> None:
         self.matches = matches

@@ -1,4 +1,4 @@
-"""Bindings: identity, order, removal; the values that arguments are compared by."""
+"""Identity, order and removal of bindings, and the comparison of their arguments."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The consistent-hash exchange: shares by weight, and keys that stay where they are."""
+"""The consistent-hash exchange: weighted shares, and stable routing when bindings change."""
 
 from __future__ import annotations
 

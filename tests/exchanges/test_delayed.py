@@ -1,4 +1,4 @@
-"""The delayed-message exchange: the routing of another type, and what counts as a delay."""
+"""The delayed-message exchange: delegated routing and the parsing of `x-delay`."""
 
 from __future__ import annotations
 

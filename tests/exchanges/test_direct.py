@@ -1,4 +1,4 @@
-"""The direct exchange: equality of keys."""
+"""The direct exchange: exact matching of routing keys."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The fanout exchange: everyone gets everything."""
+"""The fanout exchange: every destination receives every message."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The hash that decides where keys live: fixed for ever, and well spread."""
+"""Stability and distribution of the routing hash."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The headers exchange: how conditions are compared, what is refused, what is looked at."""
+"""The headers exchange: matching, validation of bindings, and use of the index."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Random binds, unbinds and deletions, every type against its naive model after each step."""
+"""Compares each exchange type with its reference model after random changes to its bindings."""
 
 from __future__ import annotations
 

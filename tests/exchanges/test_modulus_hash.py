@@ -1,4 +1,4 @@
-"""The modulus-hash exchange: one destination a key, in even shares."""
+"""The modulus-hash exchange: one destination per key, with even shares."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Types by name, and what every virtual host starts with."""
+"""Lookup of exchange types by name, and the predeclared exchanges."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Names of field types, values as Erlang terms: as RabbitMQ prints them."""
+"""Formatting of field type names and Erlang terms, matching RabbitMQ's output."""
 
 from __future__ import annotations
 
