@@ -1,1 +1,1 @@
-"""Bytes to commands and back: framing, methods, content, the start of a connection."""
+"""The AMQP 0-9-1 wire protocol: framing, methods, content and the connection handshake."""

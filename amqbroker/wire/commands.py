@@ -1,7 +1,8 @@
-"""The commands that the parser hands to the broker, one object each, in the order of arrival.
+"""The command objects that the parser produces.
 
-A `Message` (amqbroker.message) is a basic.publish with its whole content, `Ack` is basic.ack, and
-everything else is a `Method` with pamqp's own frame object; wire/methods.py lists their names.
+A `Message` (amqbroker.message) is a basic.publish with its complete content, and an `Ack` is a
+basic.ack. Every other method becomes a `Method` that wraps a pamqp frame object; wire/methods.py
+lists their classes.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from pamqp.base import Frame
 
 @final
 class Ack:
-    """basic.ack."""
+    """A decoded basic.ack."""
 
     __slots__ = ("channel", "delivery_tag", "multiple")
 
@@ -26,7 +27,7 @@ class Ack:
 
 @final
 class Method:
-    """Any other method, decoded by pamqp."""
+    """Any method other than basic.publish and basic.ack, as a pamqp frame object."""
 
     __slots__ = ("channel", "frame")
 

@@ -1,4 +1,4 @@
-"""Numbers of the AMQP 0-9-1 framing layer.
+"""Constants of the AMQP 0-9-1 framing layer.
 
     octet   short     long   payload            octet
     +------+---------+------+------------------+------+
@@ -17,15 +17,15 @@ METHOD: Final = 1
 HEADER: Final = 2
 BODY: Final = 3
 HEARTBEAT: Final = 8
-# Between the nodes of a cluster only: where the message that follows stands in its queue.
+# Cluster-internal frame type: the position of the next message in its queue.
 PLACE: Final = 16
 END: Final = 0xCE
 
-# Type, channel and size before the payload; with the end octet it is 8 octets that are not payload.
+# The prefix holds type, channel and size. The overhead is the prefix plus the frame-end byte.
 PREFIX_SIZE: Final = 7
 OVERHEAD: Final = 8
 
-# RabbitMQ forgives clients that count frame_max without the overhead.
+# Like RabbitMQ, tolerate clients that do not count the overhead toward frame_max.
 SIZE_LENIENCY: Final = 8
 
 FRAME_SIZE_MIN: Final = 4096

@@ -1,13 +1,13 @@
-"""The start of a connection: protocol header, start, tune, open.
+"""The connection handshake: protocol header, start, tune, open.
 
-    HEADER_DUE --AMQP 0 0 9 1--> STARTING --start-ok--> SECURING --password right--> TUNING
+    HEADER_DUE --AMQP 0 0 9 1--> STARTING --start-ok--> SECURING --login accepted--> TUNING
                --anything else--> refused                                               |
                                                RUNNING <--open-- OPENING <--tune-ok-----+
 
-`Handshake` knows the order and what a client may send; who it is and which virtual host it gets is
-decided by its caller. A method out of order, a bad value or an unknown mechanism is a
-`ConnectionException` with RabbitMQ's text. RabbitMQ answers none of them but the one for tune-ok
-before the connection runs: it drops the socket.
+`Handshake` enforces the order and validates the client's values. Its caller authenticates the user
+and selects the virtual host. An out-of-order method, an invalid value or an unknown mechanism
+raises `ConnectionException` with RabbitMQ's text. During the handshake, RabbitMQ sends only the
+error for tune-ok; for the others it just closes the socket.
 
 Source: AMQP 0-9-1 sections 2.2.4 and 4.2.2; RabbitMQ's `rabbit_reader`.
 """
@@ -36,7 +36,7 @@ from amqbroker.wire.methods import (
     ConnectionTuneOk,
 )
 
-# States, and RabbitMQ's names for them in the text of 504.
+# Handshake states. STATE_NAMES has RabbitMQ's names for them, which appear in 504 errors.
 HEADER_DUE: Final = 0
 STARTING: Final = 1
 SECURING: Final = 2
@@ -45,14 +45,14 @@ OPENING: Final = 4
 RUNNING: Final = 5
 STATE_NAMES: Final = ("pre_init", "starting", "securing", "tuning", "opening", "running")
 
-# Verdicts on the first octets.
+# Results of checking the protocol header.
 MORE: Final = 0
 ACCEPTED: Final = 1
 REFUSED: Final = 2
 
 HEADER_SIZE: Final = 8
 PROTOCOL_HEADER: Final = b"AMQP\x00\x00\x09\x01"
-# What 0-9 clients send: the protocol is the same as far as it is used.
+# The header of AMQP 0-9 clients. The parts of 0-9 that they use are identical to 0-9-1.
 PROTOCOL_HEADER_0_9: Final = b"AMQP\x01\x01\x00\x09"
 
 TLS_HANDSHAKE: Final = b"\x16\x03"
@@ -90,10 +90,10 @@ CHANNEL_MAX_MIN: Final = 1
 
 @final
 class HeaderVerdict:
-    """The verdict on the first octets of a connection.
+    """The result of checking the protocol header.
 
-    MORE: wait. ACCEPTED: `rest` is what came after the header. REFUSED: send `answer`, close, and
-    log `diagnosis`.
+    With MORE, wait for more bytes. With ACCEPTED, `rest` holds the bytes after the header. With
+    REFUSED, send `answer`, close the socket and log `diagnosis`.
     """
 
     def __init__(self, verdict: int, rest: bytes, answer: bytes, diagnosis: str) -> None:
@@ -105,11 +105,10 @@ class HeaderVerdict:
 
 @final
 class Offer:
-    """The limits and properties that the server proposes to every client. 0 means no limit, for
-    heartbeats none at all.
+    """The limits and properties that the server proposes to every client.
 
-    `mechanisms` are the SASL mechanisms in the order of preference, `properties` the whole
-    server-properties table.
+    A limit of 0 means unlimited, and a heartbeat of 0 disables heartbeats. `mechanisms` lists the
+    SASL mechanisms in order of preference. `properties` is the complete server-properties table.
     """
 
     def __init__(
@@ -127,7 +126,7 @@ class Offer:
         self.heartbeat_s = heartbeat_s
 
     def with_mechanisms(self, mechanisms: list[str]) -> Offer:
-        """The same with other mechanisms."""
+        """Return a copy of this offer with different SASL mechanisms."""
         return Offer(
             self.properties, mechanisms, self.channel_max, self.frame_max, self.heartbeat_s
         )
@@ -135,7 +134,7 @@ class Offer:
 
 @final
 class Introduction:
-    """The client's properties and its choice of mechanism, from start-ok."""
+    """The contents of connection.start-ok: client properties, SASL mechanism and response."""
 
     def __init__(self, frame: ConnectionStartOk) -> None:
         properties = frame.client_properties
@@ -156,7 +155,7 @@ class Introduction:
 
 @final
 class Tuning:
-    """The negotiated limits; 0 means no limit, for heartbeats none at all."""
+    """The negotiated limits. A limit of 0 means unlimited; a heartbeat of 0 means disabled."""
 
     def __init__(self, channel_max: int, frame_max: int, heartbeat_s: int) -> None:
         self.channel_max = channel_max
@@ -166,24 +165,24 @@ class Tuning:
 
 @final
 class Handshake:
-    """One connection until it runs."""
+    """The handshake state machine of one connection."""
 
     def __init__(self, offer: Offer) -> None:
         self.offer = offer
         self.state = HEADER_DUE
-        self._octets = b""
+        self._header_buffer = b""
 
     def receive_header(self, data: bytes) -> HeaderVerdict:
-        """The first octets, in any pieces. Once they are ACCEPTED, send `start()`."""
-        self._octets += data
-        verdict = check_header(self._octets)
+        """Buffer and check the protocol header. Once it is ACCEPTED, send `start()`."""
+        self._header_buffer += data
+        verdict = check_header(self._header_buffer)
         if verdict.verdict == ACCEPTED:
-            self._octets = b""
+            self._header_buffer = b""
             self.state = STARTING
         return verdict
 
     def start(self) -> ConnectionStart:
-        """The first method."""
+        """Return the connection.start method to send."""
         return ConnectionStart(
             version_major=0,
             version_minor=9,
@@ -193,7 +192,7 @@ class Handshake:
         )
 
     def start_ok_received(self, frame: Frame) -> Introduction:
-        """The client's answer to start. Check its response, then call `authenticated`."""
+        """Handle connection.start-ok. The caller verifies the login, then calls `authenticated`."""
         if self.state != STARTING or not isinstance(frame, ConnectionStartOk):
             raise self.out_of_order(frame)
         introduction = Introduction(frame)
@@ -206,7 +205,7 @@ class Handshake:
         return introduction
 
     def authenticated(self) -> ConnectionTune:
-        """The password was right: the proposal to send."""
+        """Record a successful login and return the connection.tune method to send."""
         assert self.state == SECURING, f"authenticated in state {self.state}"
         self.state = TUNING
         return ConnectionTune(
@@ -216,7 +215,7 @@ class Handshake:
         )
 
     def tune_ok_received(self, frame: Frame) -> Tuning:
-        """The client's limits. 530 if they are over the offer, or under what AMQP demands."""
+        """Return the client's limits. Raises 530 if they are out of the allowed range."""
         if self.state != TUNING or not isinstance(frame, ConnectionTuneOk):
             raise self.out_of_order(frame)
         check_limit("frame_max", FRAME_SIZE_MIN, self.offer.frame_max, frame.frame_max)
@@ -225,33 +224,33 @@ class Handshake:
         return Tuning(frame.channel_max, frame.frame_max, frame.heartbeat)
 
     def open_received(self, frame: Frame) -> str:
-        """The name of the virtual host that the client asks for."""
+        """Handle connection.open and return the name of the requested virtual host."""
         if self.state != OPENING or not isinstance(frame, ConnectionOpen):
             raise self.out_of_order(frame)
         self.state = RUNNING
         return frame.virtual_host
 
     def out_of_order(self, frame: Frame) -> ConnectionException:
-        """504 for a method that has no place in this state."""
+        """Return the 504 error for a method that is not allowed in the current state."""
         return blame(unexpected_method(self.state_name()), frame)
 
     def state_name(self) -> str:
-        """RabbitMQ's name of the state."""
+        """Return RabbitMQ's name for the current state."""
         return STATE_NAMES[self.state]
 
 
-def check_header(octets: bytes) -> HeaderVerdict:
-    """Judge the first octets of a connection."""
-    if len(octets) < HEADER_SIZE:
+def check_header(data: bytes) -> HeaderVerdict:
+    """Check whether the bytes received so far start with a supported protocol header."""
+    if len(data) < HEADER_SIZE:
         return HeaderVerdict(MORE, b"", b"", "")
-    header = octets[:HEADER_SIZE]
+    header = data[:HEADER_SIZE]
     if header in (PROTOCOL_HEADER, PROTOCOL_HEADER_0_9):
-        return HeaderVerdict(ACCEPTED, octets[HEADER_SIZE:], b"", "")
+        return HeaderVerdict(ACCEPTED, data[HEADER_SIZE:], b"", "")
     return HeaderVerdict(REFUSED, b"", PROTOCOL_HEADER, diagnose(header))
 
 
 def diagnose(header: bytes) -> str:
-    """Name the protocol whose bytes probably came instead of an AMQP 0-9-1 header, for the log."""
+    """Guess which protocol sent this invalid header, and describe it for the log."""
     if header.startswith(TLS_HANDSHAKE):
         return "a TLS client hello on a port without TLS"
     if header.startswith(HTTP_STARTS):
@@ -259,7 +258,7 @@ def diagnose(header: bytes) -> str:
     if header.startswith(PROXY_STARTS):
         return "a PROXY protocol header, which is not supported"
     if header.startswith(b"AMQP"):
-        version = " ".join(str(octet) for octet in header[4:])
+        version = " ".join(str(byte) for byte in header[4:])
         if header[5:] == b"\x01\x00\x00":
             return f"an AMQP 1.0 client (AMQP {version}), this is an AMQP 0-9-1 port"
         return f"an unsupported protocol version (AMQP {version})"
@@ -269,9 +268,9 @@ def diagnose(header: bytes) -> str:
 def server_properties(
     product: str, version: str, cluster_name: str, extra: Mapping[str, str]
 ) -> FieldTable:
-    """The server-properties of start, keys sorted; `extra` overrides.
+    """Return the server-properties table with sorted keys. `extra` overrides the defaults.
 
-    Clients gate features on `capabilities`, kombu also on product and version.
+    Clients enable features based on `capabilities`; kombu also checks the product and version.
     """
     capabilities: FieldTable = dict.fromkeys(CAPABILITIES, True)
     properties: FieldTable = {
@@ -287,17 +286,17 @@ def server_properties(
     return {key: properties[key] for key in sorted(properties)}
 
 
-def check_limit(field: str, minimum: int, offered: int, wanted: int) -> None:
-    """530 unless the client's value is between the minimum and the offer; 0 is more than any."""
-    if wanted != 0 and wanted < minimum:
+def check_limit(field: str, minimum: int, offered: int, requested: int) -> None:
+    """Raise 530 unless the client's value is between the minimum and the offer. 0 is unlimited."""
+    if requested != 0 and requested < minimum:
         relation, bound, limit = "lower", "minimum", minimum
-    elif offered != 0 and (wanted == 0 or wanted > offered):
+    elif offered != 0 and (requested == 0 or requested > offered):
         relation, bound, limit = "higher", "maximum", offered
     else:
         return
-    detail = " (no limit)" if field == "channel_max" and wanted == 0 else ""
+    detail = " (no limit)" if field == "channel_max" and requested == 0 else ""
     error = not_allowed(
-        f"negotiated {field} = {wanted}{detail} is {relation} "
+        f"negotiated {field} = {requested}{detail} is {relation} "
         f"than the {bound} allowed value ({limit})"
     )
     error.class_id = CONNECTION_CLASS
@@ -306,12 +305,15 @@ def check_limit(field: str, minimum: int, offered: int, wanted: int) -> None:
 
 
 def unexpected_method(state: str) -> ConnectionException:
-    """504 for a connection method in the wrong state."""
+    """Return the 504 error for a connection method in the wrong state."""
     return channel_error(f"unexpected method in connection state {state}")
 
 
 def login_refused(mechanism: str) -> ConnectionException:
-    """403 for a wrong user or password: only for clients with `authentication_failure_close`."""
+    """Return the 403 error for a failed login.
+
+    It is sent only to clients with the `authentication_failure_close` capability.
+    """
     return ConnectionException(
         ACCESS_REFUSED,
         f"Login was refused using authentication mechanism {mechanism}. "
@@ -320,18 +322,18 @@ def login_refused(mechanism: str) -> ConnectionException:
 
 
 def blame(error: ConnectionException, frame: Frame) -> ConnectionException:
-    """Name the method to blame."""
+    """Set the error's class and method ids to those of the offending frame, and return it."""
     error.class_id = frame.index >> 16
     error.method_id = frame.index & 0xFFFF
     return error
 
 
 def octets_of(long_string: str | None) -> bytes:
-    """The octets of a method's long string, whether they were text or not."""
+    """Return the original bytes of a decoded long string, even if they are not valid UTF-8."""
     return (long_string or "").encode(errors="surrogateescape")
 
 
 def text_of(table: FieldTable, key: str) -> str:
-    """A string of a table, empty if it is missing or anything else."""
+    """Return a string field of a table, or "" if it is missing or has another type."""
     value = table.get(key)
     return value if isinstance(value, str) else ""

@@ -1,14 +1,14 @@
-"""Methods from bytes to pamqp's frame objects and back, strictly.
+"""A strict codec between method frames and pamqp's frame objects.
 
-Arguments are packed in order: octet 1, short 2, long 4, longlong 8 octets; bits in a row share one
-octet; shortstr has one octet of size, longstr and table four. pamqp's classes say which arguments a
-method has; their values are read and written here, because pamqp shortens what is cut short and
-refuses names that RabbitMQ takes.
+Arguments are packed in order. An octet takes 1 byte, a short 2, a long 4 and a longlong 8.
+Consecutive bits share a byte. A shortstr has a 1-byte length prefix; a longstr and a table have a
+4-byte one. pamqp's classes define each method's arguments, but the values are encoded here, because
+pamqp silently accepts truncated input and rejects names that RabbitMQ allows.
 
-Invariants: a payload is read to its last octet or refused; a peer's bytes raise nothing but
-`ConnectionException`. A delivery tag is read as signed, as the broker counts in 64-bit signed
-numbers: no tag that it gave is negative. A long string that is not UTF-8 (a password may be so) is
-text with surrogate escapes, since pamqp's classes promise text.
+Decoding either consumes the whole payload or fails, and invalid input raises only
+`ConnectionException`. Delivery tags are read as signed, because the broker uses signed 64-bit
+counters and never issues a negative tag. pamqp's classes require strings, so a long string that is
+not valid UTF-8 (such as a password) is decoded with surrogate escapes.
 
 Source: AMQP 0-9-1 section 4.2.5; RabbitMQ's `rabbit_framing_amqp_0_9_1`.
 """
@@ -31,7 +31,7 @@ from amqbroker.wire.tables import (
     table_end,
 )
 
-# How an argument is packed.
+# Argument types. For the integer types, the value is also the size in bytes.
 OCTET: Final = 1
 SHORT: Final = 2
 LONG: Final = 4
@@ -54,7 +54,7 @@ KINDS: Final[dict[str, int]] = {
 
 
 class Layout:
-    """The arguments of one method, in order."""
+    """The names and types of one method's arguments, in wire order."""
 
     def __init__(self, frame_class: type[Frame]) -> None:
         self.frame_class = frame_class
@@ -64,34 +64,37 @@ class Layout:
 
 
 class MethodCodec:
-    """Reads and writes the methods of these classes."""
+    """Encodes and decodes the methods in `frame_classes`."""
 
     def __init__(self, frame_classes: tuple[type[Frame], ...]) -> None:
         self._layouts = {each.index: Layout(each) for each in frame_classes}
 
     def decode(self, payload: bytes) -> Frame:
-        """The method in a method frame's payload: an instance of one of the classes.
+        """Decode the payload of a method frame into an instance of its frame class.
 
-        503 for an unknown method, 502 for arguments that are cut short, too long, not UTF-8 or
-        nested too deep.
+        Raises 503 for an unknown method, and 502 for arguments that are truncated, followed by
+        extra bytes, invalid UTF-8 or nested too deeply.
         """
         if len(payload) < 4:
-            raise syntax_error(f"method frame of {len(payload)} octets has no class and method")
+            raise syntax_error(
+                f"method frame of {len(payload)} bytes is too short for class and method ids"
+            )
         index = int(i64(read_i32_be(payload, 0)) & 0xFFFFFFFF)
         try:
             layout = self._layouts.get(index)
             if layout is None:
                 raise command_invalid("unimplemented method")
-            return _Arguments(payload).read(layout)
+            return _ArgumentReader(payload).read(layout)
         except AmqpError as error:
             error.class_id = index >> 16
             error.method_id = index & 0xFFFF
             raise
 
     def encode(self, channel: int, frame: Frame) -> bytes:
-        """A whole method frame.
+        """Encode a complete method frame.
 
-        The broker makes these, so what does not fit (a name over 255 bytes) is a ValueError.
+        The frame comes from the broker, not from a peer, so a name longer than 255 bytes raises
+        ValueError rather than a protocol error.
         """
         payload = _encode_payload(self._layouts[frame.index], frame)
         out = BytesWriter()
@@ -103,12 +106,12 @@ class MethodCodec:
         return out.getvalue()
 
 
-class _Arguments:
+class _ArgumentReader:
     """Reads the arguments of one method."""
 
     def __init__(self, data: bytes) -> None:
         self.data = data
-        # After class and method.
+        # Skip the class and method ids.
         self.position: i64 = 4
         self.size: i64 = len(data)
 
@@ -128,7 +131,7 @@ class _Arguments:
                 bits_left = 0
                 self.assign(frame, layout.names[index], kind)
         if self.position != self.size:
-            raise syntax_error(f"{self.size - self.position} octets after the last argument")
+            raise syntax_error(f"{self.size - self.position} extra bytes after the last argument")
         return frame
 
     def assign(self, frame: Frame, name: str, kind: int) -> None:
@@ -154,16 +157,16 @@ class _Arguments:
 
     def take(self, size: i64) -> bytes:
         if size > self.size - self.position:
-            raise cut_short()
+            raise _truncated()
         start = self.position
         self.position = start + size
         return self.data[start : self.position]
 
     def number(self, size: i64) -> i64:
-        """An unsigned number of 1, 2 or 4 octets, a signed one of 8."""
+        """Read an unsigned integer of 1, 2 or 4 bytes, or a signed one of 8 bytes."""
         start = self.position
         if size > self.size - start:
-            raise cut_short()
+            raise _truncated()
         self.position = start + size
         if size == OCTET:
             return self.data[start]
@@ -174,9 +177,9 @@ class _Arguments:
         return read_i64_be(self.data, start)
 
 
-def cut_short() -> ConnectionException:
-    """502 for arguments that end early."""
-    return syntax_error("the arguments are cut short")
+def _truncated() -> ConnectionException:
+    """Return the 502 error for truncated arguments."""
+    return syntax_error("the arguments are truncated")
 
 
 def _encode_payload(layout: Layout, frame: Frame) -> bytes:
@@ -202,7 +205,7 @@ def _encode_payload(layout: Layout, frame: Frame) -> bytes:
 
 
 def _write_argument(out: BytesWriter, kind: int, value: object) -> None:
-    """One argument that is not a bit."""
+    """Write one argument that is not a bit."""
     if kind == SHORT_STRING:
         name = cast("str", value).encode()
         if len(name) > 255:

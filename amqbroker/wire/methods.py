@@ -1,18 +1,18 @@
-"""AMQP 0-9-1's methods and RabbitMQ's extensions: a name each, `<Class><Method>`, and their codec.
+"""The methods of AMQP 0-9-1 and RabbitMQ's extensions, as classes named `<Class><Method>`.
 
-Each is a subclass of pamqp's class of that method, so that pamqp can still read and write it. Two
-things differ:
+Each class extends the corresponding pamqp class, so pamqp can still encode and decode it. There are
+two differences from pamqp:
 
-- `validate` accepts everything. pamqp refuses queue and exchange names outside of a list of
-  characters, and reserved arguments that are not zero, when a frame is made and when it is written.
-  RabbitMQ takes any name of at most 255 bytes and ignores reserved arguments.
-- access.request and access.request-ok exist. pamqp lacks the class `access`; old clients still ask
-  for a ticket.
+- `validate` accepts everything. pamqp restricts the characters in queue and exchange names and
+  requires reserved arguments to be zero, both when it creates a frame and when it encodes one.
+  RabbitMQ accepts any name of up to 255 bytes and ignores reserved arguments.
+- access.request and access.request-ok are defined. pamqp lacks the `access` class, but old clients
+  still request a ticket.
 
-`decode_method(payload)` gives an instance of one of these classes, `encode_method(channel, frame)`
-a whole frame; see `method_codec` for what they refuse.
+`decode_method(payload)` returns an instance of one of these classes, and `encode_method(channel,
+frame)` returns a complete frame. `method_codec` describes their errors.
 
-Not compiled: mypyc cannot subclass a class that is nested in another one.
+This module is not compiled, because mypyc cannot subclass a nested class.
 
 Source: AMQP 0-9-1 reference, "classes"; RabbitMQ's amqp-rabbitmq-0.9.1.json.
 """
@@ -28,7 +28,7 @@ from amqbroker.wire.method_codec import MethodCodec
 
 
 class _Unchecked:
-    """Goes before a pamqp class to take its check of the arguments away."""
+    """A mixin that disables pamqp's argument validation. It must precede the pamqp base class."""
 
     def validate(self) -> None:
         return
@@ -95,7 +95,7 @@ class ChannelOpen(_Unchecked, commands.Channel.Open):
 
 
 class ChannelOpenOk(_Unchecked, commands.Channel.OpenOk):
-    """channel.open-ok: 20, 11. RabbitMQ leaves its reserved argument empty, pamqp has "0"."""
+    """channel.open-ok: 20, 11. The reserved argument is "" as in RabbitMQ, not pamqp's "0"."""
 
     def __init__(self, channel_id: str = "") -> None:
         super().__init__(channel_id)
@@ -118,9 +118,9 @@ class ChannelCloseOk(commands.Channel.CloseOk):
 
 
 class AccessRequest(base.Frame):
-    """access.request: 30, 10. Gone from AMQP 0-9-1; RabbitMQ grants every ticket."""
+    """access.request: 30, 10. Removed in AMQP 0-9-1; RabbitMQ grants every ticket."""
 
-    __slots__: ClassVar[list[str]] = [  # noqa: RUF023 - in the order on the wire
+    __slots__: ClassVar[list[str]] = [  # noqa: RUF023 - in wire order
         "realm",
         "exclusive",
         "passive",
@@ -428,5 +428,5 @@ _NAMES: Final = {each.index: re.sub("(?<=[a-z])(?=[A-Z])", "-", each.name).lower
 
 
 def method_name(class_id: int, method_id: int) -> str:
-    """`basic.get-ok`, as the specification writes it; empty for numbers of no method."""
+    """Return the specification's name for a method, such as `basic.get-ok`, or "" if unknown."""
     return _NAMES.get(class_id << 16 | method_id, "")

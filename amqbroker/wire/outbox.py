@@ -1,9 +1,11 @@
 """The output buffer of one connection.
 
-Small frames are written one after the other into `small`. A large body is not copied: `small` is
-closed off as a piece, the body becomes a piece of its own, and the edge sends the pieces in order.
+Small frames are appended to the buffer `small`. A large body is not copied: the contents of `small`
+become a finished piece, and the body becomes the next piece. The I/O layer sends the pieces in
+order.
 
-Invariant: `size` is the sum of the closed pieces; everything written comes out once, in order.
+Invariants: `_closed_size` is the total size of the finished pieces, and every byte written is taken
+exactly once, in order.
 """
 
 from __future__ import annotations
@@ -13,52 +15,52 @@ from typing import Final, final
 from librt.strings import BytesWriter
 from mypy_extensions import i64
 
-# Whole frames, or a part of a body that stays where it is.
+# A chunk of output: encoded frames, or a zero-copy reference to all or part of a body.
 Piece = bytes | memoryview
 
-# From this size on, a copy costs more than one more piece to send.
+# For a body of at least this size, sending a separate piece is cheaper than copying.
 LARGE_BODY_BYTES: Final = 16_384
-# From this size on, an outbox goes on in a buffer that has grown before: growing its own would copy
-# all of its bytes once more.
+# At this size, an outbox switches to a pooled buffer that is already large, because growing its own
+# buffer would copy the contents repeatedly.
 GROWN_FROM_BYTES: Final = 4_096
-# What all outboxes together keep of such buffers: at most 8 MiB.
+# Limits of the shared buffer pool, which retains at most 8 MiB.
 GROWN_BUFFERS_MAX: Final = 16
 GROWN_BUFFER_MAX_BYTES: Final = 262_144
 
 
 @final
 class Outbox:
-    """Bytes that wait for the socket. `grown` are buffers that outboxes share, empty ones."""
+    """Output waiting to be sent. `grown` is a shared pool of large, empty buffers."""
 
-    __slots__ = ("_closed_size", "_grown", "_pieces", "answered", "has_grown", "small")
+    __slots__ = ("_closed_size", "_pieces", "_pool", "answered", "has_grown", "small")
 
     def __init__(self, grown: list[BytesWriter]) -> None:
         self.small = BytesWriter()
         self.has_grown = False
-        self._grown = grown
+        self._pool = grown
         self._pieces: list[Piece] = []
         self._closed_size: i64 = 0
-        # How many of the bytes are answers to what the client sent, and no deliveries.
+        # The number of buffered bytes that are replies to the client rather than deliveries.
         self.answered: i64 = 0
 
     def size(self) -> i64:
-        """How many bytes wait."""
+        """Return the number of buffered bytes."""
         return self._closed_size + i64(len(self.small))
 
     def answer(self, data: bytes) -> None:
-        """Append whole frames that are no delivery."""
+        """Append complete frames and count them as replies rather than deliveries."""
         self.answered += len(data)
         self.small.write(data)
 
     def write_large(self, data: Piece) -> None:
-        """Append bytes without a copy."""
+        """Append bytes without copying them."""
         self._close_piece()
         self._pieces.append(data)
         self._closed_size += len(data)
 
     def grow(self) -> BytesWriter:
-        """Move what is in `small` to a buffer that has grown before; where to write on."""
-        buffer = self._grown.pop() if self._grown else BytesWriter()
+        """Move the contents of `small` to a pooled buffer, and return that buffer."""
+        buffer = self._pool.pop() if self._pool else BytesWriter()
         buffer.write(self.small.getvalue())
         self.small = buffer
         self.has_grown = True
@@ -70,17 +72,17 @@ class Outbox:
             self._pieces.append(self.small.getvalue())
             self._closed_size += size
             if self.has_grown:
-                self._give_back(size)
+                self._return_to_pool(size)
             self.small = BytesWriter()
 
-    def _give_back(self, size: i64) -> None:
+    def _return_to_pool(self, size: i64) -> None:
         self.has_grown = False
-        if size <= GROWN_BUFFER_MAX_BYTES and len(self._grown) < GROWN_BUFFERS_MAX:
+        if size <= GROWN_BUFFER_MAX_BYTES and len(self._pool) < GROWN_BUFFERS_MAX:
             self.small.truncate(0)
-            self._grown.append(self.small)
+            self._pool.append(self.small)
 
     def take(self) -> list[Piece]:
-        """All that waits, as pieces in order; the outbox is empty afterwards."""
+        """Remove and return all buffered output, as pieces in order."""
         self._close_piece()
         pieces = self._pieces
         self._pieces = []

@@ -1,22 +1,22 @@
-"""Bytes in, commands out: frames, content assembly, and the two hot methods decoded by hand.
+"""An incremental parser that splits input into frames and assembles them into commands.
 
-`Parser.receive` never raises for what a peer sent. It returns the commands that were complete, in
-order, and keeps the first error in `error`. After that only the close handshake is read, into
-`after_error`; nothing at all if the error was in the framing (`lost`), as such a stream has no next
-frame.
+`Parser.receive` never raises on invalid input. It returns the complete commands in order and stores
+the first error in `error`. After an error it parses only connection.close and close-ok, into
+`after_error`. After a framing error (`lost`) it parses nothing, because the next frame boundary is
+unknown.
 
-Each channel is in one of three states, held by its `Assembly`:
+Each channel's `Assembly` is in one of three states:
 
     METHOD_DUE --basic.publish--> HEADER_DUE --body size 0--> METHOD_DUE
-                                  HEADER_DUE --body size n--> BODY_DUE --n octets--> METHOD_DUE
+                                  HEADER_DUE --body size n--> BODY_DUE --n bytes--> METHOD_DUE
 
-Frames of different channels may interleave freely; within a channel any other frame is 505.
+Frames of different channels may interleave freely. Any other frame on a channel is error 505.
 
-basic.publish and basic.ack are read here with librt, everything else by wire/methods.py through
-pamqp. A body in one frame is sliced once; one in many frames is joined once. The bytes of an
-unfinished frame are kept as they came and joined when the frame is whole, so that a client that
-sends octet by octet costs one copy, not one an octet. Those of a large body frame become parts of
-the body at once.
+basic.publish and basic.ack are on the hot path and are decoded here with librt; wire/methods.py
+decodes all other methods. A single-frame body is sliced once, and a multi-frame body is joined
+once. The chunks of an incomplete frame are kept as received and joined when the frame is complete,
+so input that arrives byte by byte is still copied only once. The chunks of a large body frame
+become parts of the body directly.
 
 Source: AMQP 0-9-1 section 4.2; RabbitMQ's `rabbit_command_assembler`, `rabbit_reader`.
 """
@@ -45,19 +45,19 @@ METHOD_DUE: Final = 0
 HEADER_DUE: Final = 1
 BODY_DUE: Final = 2
 
-# class, method and ticket before the first argument of basic.publish.
+# Offset of the exchange name in basic.publish, after the class id, method id and ticket.
 PUBLISH_ADDRESS: Final = 6
 HEADER_SIZE_MIN: Final = 14
 ACK_SIZE: Final = 13
 LARGE_FRAME_BYTES: Final = 16_384
 CONTENT_NOT_DUE: Final = "expected method frame, got non method frame instead"
-# Octets of a frame that an error text shows.
+# The number of payload bytes quoted in an error text.
 SNIPPET_SIZE: Final = 16
 
 
 @final
 class Assembly:
-    """The message that one channel is in the middle of."""
+    """The partially received message of one channel."""
 
     __slots__ = (
         "address",
@@ -78,10 +78,10 @@ class Assembly:
         self.bits: i64 = 0
         self.header = b""
         self.persistent = False
-        # Octets of the body that are in no whole frame yet.
+        # The number of body bytes not yet received in complete frames.
         self.remaining: i64 = 0
         self.parts: list[bytes | memoryview] = []
-        # The body is larger than the broker takes: it is counted, not kept.
+        # Whether the body exceeds the size limit, so that its bytes are counted and dropped.
         self.discard = False
 
 
@@ -117,13 +117,13 @@ class Parser:
         self._assembly = Assembly(0)
         self._assemblies: dict[int, Assembly] = {0: self._assembly}
         self._commands: list[object] = []
-        # An unfinished frame: its bytes as they came, and how many there must be before it is worth
-        # a look.
+        # The chunks of an incomplete frame, their total size, and the size at which parsing can
+        # resume.
         self._parts: list[bytes] = []
         self._parts_size: i64 = 0
         self._needed: i64 = 0
-        # An unfinished large body frame: the message that it belongs to, the size of its payload,
-        # how much of that is missing, and its first octets, for an error.
+        # An incomplete large body frame: its message, its payload size, the number of bytes still
+        # missing, and its first bytes for use in error texts.
         self._large: Assembly | None = None
         self._large_size: i64 = 0
         self._large_left: i64 = 0
@@ -134,13 +134,13 @@ class Parser:
         self.payload_size_max = frame_size_max - frames.OVERHEAD if frame_size_max else 0x7FFFFFFF
 
     def awaits_large_frame(self) -> bool:
-        """Whether the rest of a large frame is due: then it pays to read more at once."""
+        """Return whether a large frame is incomplete, in which case larger reads are worthwhile."""
         return self._large is not None or (
             self._needed >= LARGE_FRAME_BYTES and self._parts_size > 0
         )
 
     def unfinished_bytes(self) -> i64:
-        """The size of the frame and of the contents that are not whole yet."""
+        """Return the number of bytes buffered for incomplete frames and messages."""
         size = self._parts_size
         for assembly in self._assemblies.values():
             for part in assembly.parts:
@@ -148,7 +148,7 @@ class Parser:
         return size
 
     def forget_channel(self, channel: i64) -> None:
-        """The channel was closed or reopened: whatever it was in the middle of is gone."""
+        """Discard the partial message of a channel that was closed or reopened."""
         known = self._assemblies.get(channel)
         if known is not None:
             known.state = METHOD_DUE
@@ -157,10 +157,10 @@ class Parser:
                 del self._assemblies[channel]
 
     def receive(self, data: bytes) -> list[object]:
-        """The commands that these bytes complete: `Message`, `Ack` and `Method` objects, in order
-        of arrival.
+        """Parse `data` and return the completed `Message`, `Ack` and `Method` objects in order.
 
-        Heartbeats leave no trace: any bytes show that the peer lives. Look at `error` afterwards.
+        The caller must check `error` afterwards. Heartbeats produce no command, because any input
+        shows that the peer is alive.
         """
         if self.lost:
             return []
@@ -177,10 +177,9 @@ class Parser:
         return commands
 
     def _finish_frame(self, data: bytes) -> i64:
-        """Complete the unfinished frame, if there is one, with what it lacks; where in `data` the
-        next one begins.
+        """Continue a buffered incomplete frame, and return the offset of the next frame in `data`.
 
-        Only these bytes are joined: a read may hold many more frames.
+        Only the missing bytes are copied, because `data` may contain many more frames.
         """
         start: i64 = 0
         size: i64 = len(data)
@@ -196,12 +195,12 @@ class Parser:
             frame = b"".join(self._parts)
             self._parts = []
             self._parts_size = 0
-            # Seven octets only tell how many there must be: then the frame is kept again.
+            # If this is only the 7-byte prefix, `_scan` reads the size and buffers it again.
             self._scan(frame, 0)
         return start
 
     def _scan(self, data: bytes, position: i64) -> None:
-        """Read every whole frame from `position` on, keep the rest."""
+        """Parse all complete frames from `position` on, and buffer the remainder."""
         size: i64 = len(data)
         needed: i64 = frames.PREFIX_SIZE
         while size - position >= frames.PREFIX_SIZE:
@@ -235,25 +234,27 @@ class Parser:
             self._needed = needed
 
     def _begin_large(self, data: bytes, position: i64, length: i64) -> bool:
-        """Whether a large body frame begins here: then its payload needs no copy of its own."""
+        """Start receiving a large body frame directly into its message, which saves a copy.
+
+        Return False if the incomplete frame at `position` does not qualify.
+        """
         start: i64 = position + frames.PREFIX_SIZE
-        here: i64 = len(data) - start
-        if length < LARGE_FRAME_BYTES or here <= SNIPPET_SIZE or data[position] != frames.BODY:
+        available: i64 = len(data) - start
+        if length < LARGE_FRAME_BYTES or available <= SNIPPET_SIZE or data[position] != frames.BODY:
             return False
         assembly = self._switch(i64(read_i16_be(data, position + 1)) & 0xFFFF)
         if assembly.state != BODY_DUE or length > assembly.remaining or self.error is not None:
             return False
         self._large = assembly
         self._large_size = length
-        self._large_left = length - here
+        self._large_left = length - available
         self._large_start = data[start : start + SNIPPET_SIZE + 1]
         if not assembly.discard:
             assembly.parts.append(data[start:])
         return True
 
     def _finish_large(self, data: bytes) -> i64:
-        """Complete the unfinished large body frame with what it lacks; where in `data` the next
-        frame begins."""
+        """Continue a large body frame, and return the offset of the next frame in `data`."""
         assembly = self._large
         assert assembly is not None, "no large frame"
         size: i64 = len(data)
@@ -268,13 +269,13 @@ class Parser:
             reason = f"{{invalid_frame_end_marker,{data[left]}}}"
             raise bad_frame(frames.BODY, self._large_start, reason)
         if assembly.state != BODY_DUE:
-            # Its channel was closed in between.
+            # The channel was closed while this frame was arriving.
             self.error = unexpected_frame(CONTENT_NOT_DUE)
             return left + 1
         assembly.remaining -= self._large_size
         is_last = assembly.remaining == 0
         if left > 0 and not assembly.discard:
-            # A view keeps all of `data`.
+            # A view keeps all of `data` alive, so use one only if the join follows immediately.
             assembly.parts.append(memoryview(data)[:left] if is_last else data[:left])
         if is_last:
             self._join(assembly)
@@ -316,7 +317,7 @@ class Parser:
             raise bad_frame(kind, data[start:end], "unknown_frame")
 
     def _frame_after_error(self, data: bytes, position: i64, end: i64) -> None:
-        """The connection is being closed: only the close handshake counts."""
+        """Parse a frame after an error, ignoring everything but connection.close and close-ok."""
         start: i64 = position + frames.PREFIX_SIZE
         if data[position] != frames.METHOD or end - start < 4:
             return
@@ -325,11 +326,11 @@ class Parser:
             try:
                 self.after_error.append(Method(0, decode_method(data[start:end])))
             except AmqpError:
-                # A close that cannot be read is still a close.
+                # Even a malformed close ends the connection.
                 self.lost = True
 
     def _switch(self, channel: i64) -> Assembly:
-        """The assembly of another channel than the last frame's."""
+        """Make the channel's assembly the current one, creating it if necessary, and return it."""
         found = self._assemblies.get(channel)
         if found is None:
             found = Assembly(channel)
@@ -339,44 +340,46 @@ class Parser:
 
     def _method(self, assembly: Assembly, data: bytes, start: i64, end: i64) -> None:
         if end - start < 4:
-            raise syntax_error(f"method frame of {end - start} octets has no class and method")
+            raise syntax_error(
+                f"method frame of {end - start} bytes is too short for class and method ids"
+            )
         method: i64 = i64(read_i32_be(data, start))
         if method == frames.BASIC_PUBLISH:
             if assembly.channel == 0:
-                raise of_publish(channel_error("unexpected method in connection state running"))
+                raise _blame_publish(channel_error("unexpected method in connection state running"))
             self._publish(assembly, data, start, end)
         elif method == frames.BASIC_ACK:
             if end - start != ACK_SIZE:
-                raise syntax_error(f"basic.ack of {end - start} octets instead of {ACK_SIZE}")
+                raise syntax_error(f"basic.ack of {end - start} bytes instead of {ACK_SIZE}")
             multiple = data[start + 12] & 1 != 0
             self._commands.append(Ack(assembly.channel, read_i64_be(data, start + 4), multiple))
         else:
             self._commands.append(Method(assembly.channel, decode_method(data[start:end])))
 
     def _publish(self, assembly: Assembly, data: bytes, start: i64, end: i64) -> None:
-        """basic.publish: ticket, exchange, routing key, bits.
+        """Parse basic.publish: ticket, exchange, routing key and flag bits.
 
-        The two strings stay one slice, the address.
+        The exchange and routing key are kept undecoded in a single slice, the address.
         """
         address: i64 = start + PUBLISH_ADDRESS
         if address >= end:
-            raise syntax_error("basic.publish is cut short")
+            raise syntax_error("basic.publish is truncated")
         routing_key: i64 = address + 1 + i64(data[address])
         if routing_key >= end:
-            raise syntax_error("basic.publish is cut short in its exchange")
+            raise syntax_error("basic.publish is truncated in the exchange name")
         bits: i64 = routing_key + 1 + i64(data[routing_key])
         if bits + 1 != end:
-            raise syntax_error("basic.publish has a routing key of another length than it says")
+            raise syntax_error("basic.publish size does not match its routing key length")
         assembly.address = data[address:bits]
         assembly.bits = data[bits]
         assembly.state = HEADER_DUE
 
     def _header(self, assembly: Assembly, data: bytes, start: i64, end: i64) -> None:
         if end - start < HEADER_SIZE_MIN:
-            raise syntax_error(f"content header of {end - start} octets")
+            raise syntax_error(f"content header of {end - start} bytes is too short")
         class_id: i64 = i64(read_i16_be(data, start)) & 0xFFFF
         if class_id != frames.CLASS_BASIC:
-            raise of_publish(
+            raise _blame_publish(
                 unexpected_frame(
                     f"expected content header for class {frames.CLASS_BASIC}, "
                     f"got one for class {class_id} instead"
@@ -391,7 +394,7 @@ class Parser:
                 f"{frames.BODY_SIZE_MAX}"
             )
         header = data[start:end]
-        # Many messages of a publisher have the same header: it is checked once, and kept once.
+        # Publishers often repeat a header. Validate it once and share the bytes object.
         if header != assembly.header:
             assembly.persistent = check_properties(header)
             assembly.header = header
@@ -440,35 +443,35 @@ class Parser:
 
 
 def unsigned(value: i64) -> int:
-    """A 64-bit number that was read as signed."""
+    """Reinterpret a signed 64-bit integer as unsigned."""
     return int(value) & 0xFFFFFFFFFFFFFFFF
 
 
 def expected_content(assembly: Assembly) -> AmqpError:
-    """505 for a frame that breaks into a message, in RabbitMQ's words."""
+    """Return RabbitMQ's 505 error for a frame that interrupts a message."""
     text = "expected content body, got non content body frame instead"
     if assembly.state == HEADER_DUE:
         text = (
             f"expected content header for class {frames.CLASS_BASIC}, "
             "got non content header frame instead"
         )
-    return of_publish(unexpected_frame(text))
+    return _blame_publish(unexpected_frame(text))
 
 
-def of_publish(error: AmqpError) -> AmqpError:
-    """Name basic.publish as the method to blame."""
+def _blame_publish(error: AmqpError) -> AmqpError:
+    """Set the error's class and method ids to those of basic.publish, and return it."""
     error.class_id = frames.CLASS_BASIC
     error.method_id = frames.BASIC_PUBLISH & 0xFFFF
     return error
 
 
 def bad_frame(kind: int, payload: bytes, reason: str) -> AmqpError:
-    """501 with the first octets of the frame."""
+    """Return a 501 error that quotes the start of the frame's payload."""
     return frame_error(f"type {kind}, {snippet(payload)}: {reason}")
 
 
 def snippet(payload: bytes) -> str:
-    """The first octets of a frame, as RabbitMQ prints them: as text if all can be printed."""
+    """Format the start of a payload like RabbitMQ: quoted if printable, else as byte values."""
     which = "all" if len(payload) <= SNIPPET_SIZE else f"first {SNIPPET_SIZE}"
     first = payload[:SNIPPET_SIZE]
     octets = ",".join(str(octet) for octet in first)

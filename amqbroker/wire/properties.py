@@ -1,4 +1,4 @@
-"""Message properties in place: what the broker asks of a content header, without decoding it.
+"""Reads and edits message properties directly in the encoded content header.
 
 `header` is always the payload of a content header frame:
 
@@ -7,15 +7,15 @@
     | class | weight | body size | flags | content_type content_encoding headers ...          |
     +-------+--------+-----------+-------+----------------------------------------------------+
 
-A header is checked once, by `check_properties`, when it is published. Every other function relies
-on that: it walks the same octets without looking for errors, and never fails. Headers that the
-broker makes itself (`encode_header`, `with_headers` ...) are right by construction. What a rewrite
-does not name is kept octet by octet.
+`check_properties` validates a header once, at publish time. All other functions assume a valid
+header and do no error checking. Headers that the broker builds (`encode_header`, `with_headers` and
+so on) are valid by construction. An edit preserves all other properties byte for byte.
 
-A text that is not UTF-8 is legal and passes through; `property_text` shows bad octets as U+FFFD.
+String properties may be invalid UTF-8 and pass through unchanged; `property_text` replaces the
+invalid bytes with U+FFFD.
 
 Source: AMQP 0-9-1 section 4.2.6.1; RabbitMQ's `rabbit_framing_amqp_0_9_1` (`decode_properties`),
-which takes no octet after the last property and no second word of flags.
+which rejects trailing bytes and a second flags word.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from amqbroker.wire.tables import (
     table_end,
 )
 
-# Flags, in the order of the properties.
+# Property flags, in wire order.
 CONTENT_TYPE: Final = 0x8000
 CONTENT_ENCODING: Final = 0x4000
 HEADERS: Final = 0x2000
@@ -74,7 +74,7 @@ FLAGS: Final[dict[str, int]] = {
     "cluster_id": CLUSTER_ID,
 }
 
-# The properties that are neither short strings nor `headers`.
+# The properties that are not short strings, and those that take a single byte.
 NOT_TEXT: Final = HEADERS | DELIVERY_MODE | PRIORITY | TIMESTAMP
 ONE_OCTET: Final = DELIVERY_MODE | PRIORITY
 
@@ -87,15 +87,15 @@ SHORT_STRING_MAX: Final = 255
 
 
 def check_properties(header: bytes) -> bool:
-    """Check a header of a peer, the one pass that every publish gets; True if it is persistent.
+    """Validate a content header from a peer, and return whether the message is persistent.
 
-    502 if a property reaches over the end, if anything is left after the last, or if the headers
-    are malformed. `header` has its fixed 14 octets; class, weight and size are the parser's.
+    Raises 502 for a truncated property, trailing bytes or a malformed headers table. The parser has
+    already checked the 14-byte fixed part: class, weight and body size.
     """
     size: i64 = len(header)
     flags: i64 = i64(read_i16_be(header, FLAGS_AT)) & 0xFFFF
     if flags & ANOTHER_FLAG_WORD != 0:
-        raise syntax_error("content properties with a second word of flags")
+        raise syntax_error("content properties have a second flags word")
     position: i64 = PROPERTIES_AT
     persistent = False
     flag: i64 = CONTENT_TYPE
@@ -103,13 +103,13 @@ def check_properties(header: bytes) -> bool:
         if flags & flag != 0:
             if flag & NOT_TEXT == 0:
                 if position >= size:
-                    raise syntax_error("content properties are cut short")
+                    raise syntax_error("content properties are truncated")
                 position += 1 + i64(header[position])
             elif flag == HEADERS:
                 position = table_end(header, position, size, PEER_DEPTH)
             elif flag == DELIVERY_MODE:
                 if position >= size:
-                    raise syntax_error("content properties are cut short")
+                    raise syntax_error("content properties are truncated")
                 persistent = i64(header[position]) == PERSISTENT
                 position += 1
             elif flag == PRIORITY:
@@ -119,35 +119,35 @@ def check_properties(header: bytes) -> bool:
         flag >>= 1
     if position != size:
         if position > size:
-            raise syntax_error("content properties are cut short")
-        raise syntax_error(f"{size - position} octets after the last content property")
+            raise syntax_error("content properties are truncated")
+        raise syntax_error(f"{size - position} extra bytes after the last content property")
     return persistent
 
 
 def flags_of(header: bytes) -> i64:
-    """The flag bits of the properties that are set."""
+    """Return the property flags, which say which properties are present."""
     return i64(read_i16_be(header, FLAGS_AT)) & 0xFFFF
 
 
 def body_size_of(header: bytes) -> i64:
-    """How long the body is."""
+    """Return the body size in bytes."""
     return read_i64_be(header, BODY_SIZE_AT)
 
 
 def priority_of(header: bytes) -> i64:
-    """The priority octet, 0 if missing."""
+    """Return the priority, or 0 if it is absent."""
     position = find(header, PRIORITY)
     return i64(header[position]) if position >= 0 else 0
 
 
 def headers_of(header: bytes) -> FieldTable | None:
-    """The headers table, None if missing."""
+    """Return the decoded headers table, or None if it is absent."""
     position = find(header, HEADERS)
     return decode_checked_table(header, position) if position >= 0 else None
 
 
 def property_text(header: bytes, flag: i64) -> str | None:
-    """A text property by its flag, None if missing."""
+    """Return the string property with this flag, or None if it is absent."""
     position = find(header, flag)
     if position < 0:
         return None
@@ -156,9 +156,9 @@ def property_text(header: bytes, flag: i64) -> str | None:
 
 
 def property_as_text(header: bytes, name: str) -> str | None:
-    """A text property by its name, or the timestamp as the digits of its seconds; None if missing.
+    """Return a string property by name, or the timestamp as decimal seconds; None if absent.
 
-    Names are those of `decode_properties`.
+    The names are the keys of FLAGS.
     """
     flag = FLAGS[name]
     if flag != TIMESTAMP:
@@ -168,14 +168,14 @@ def property_as_text(header: bytes, name: str) -> str | None:
 
 
 def find(header: bytes, flag: i64) -> i64:
-    """The place where the property begins; -1 if it is missing."""
+    """Return the offset of a property, or -1 if it is absent."""
     if flags_of(header) & flag == 0:
         return -1
-    return _place(header, flag)
+    return _offset_of(header, flag)
 
 
-def _place(header: bytes, wanted: i64) -> i64:
-    """The place where the property begins, or would begin."""
+def _offset_of(header: bytes, wanted: i64) -> i64:
+    """Return the offset at which a property starts, or would start if it were present."""
     flags = flags_of(header)
     position: i64 = PROPERTIES_AT
     flag: i64 = CONTENT_TYPE
@@ -187,7 +187,7 @@ def _place(header: bytes, wanted: i64) -> i64:
 
 
 def _end_of(header: bytes, flag: i64, position: i64) -> i64:
-    """The end of the property that begins at `position`."""
+    """Return the end offset of the property that starts at `position`."""
     if flag & NOT_TEXT == 0:
         return position + 1 + i64(header[position])
     if flag & ONE_OCTET != 0:
@@ -198,56 +198,56 @@ def _end_of(header: bytes, flag: i64, position: i64) -> i64:
 
 
 def with_headers(header: bytes, table: FieldTable | None) -> bytes:
-    """The header with another headers table, or with none."""
+    """Return the header with its headers table replaced, or removed if `table` is None."""
     return _replaced(header, HEADERS, None if table is None else encode_table(table))
 
 
 def with_edited_headers(header: bytes, changes: FieldTable, removed: list[str]) -> bytes:
-    """The header with some headers changed: `changes` come first, all others keep their octets.
+    """Return the header with `changes` prepended to its headers table.
 
-    A key of `changes` or `removed` is taken out first, however often it occurs.
+    All existing entries with a key in `changes` or `removed` are deleted, including duplicates. The
+    other entries are preserved byte for byte.
     """
     return with_first_entries(header, encode_table(changes)[4:], [*changes, *removed])
 
 
 def with_first_entries(header: bytes, entries: bytes, removed: list[str]) -> bytes:
-    """The header with these octets of table entries before all other headers, of which those
-    `removed` are taken out."""
+    """Return the header with the encoded `entries` prepended and the `removed` keys deleted."""
     return _with_entries(header, entries + _split_headers(header, removed)[0])
 
 
 def with_last_entries(header: bytes, moved: list[str]) -> bytes:
-    """The header with these headers, if it has them, behind all others."""
+    """Return the header with any entries named in `moved` at the end of its headers table."""
     kept, taken = _split_headers(header, moved)
     return _with_entries(header, kept + taken)
 
 
 def may_have(header: bytes, field: bytes) -> bool:
-    """Whether these octets, the length and name of a field, are somewhere in the header.
+    """Return whether `field`, a length-prefixed field name, occurs anywhere in the header.
 
-    Python's `in` would try them as a number first, and take three times as long.
+    This uses `find` because `in` first tries its operand as an integer and is three times slower.
     """
     return header.find(field) >= 0
 
 
-def find_header(header: bytes, wanted: str) -> i64:
-    """The place of the first value of this header, with its type octet; -1 if it is missing."""
+def find_header(header: bytes, name: str) -> i64:
+    """Return the offset of the type byte of the first header with this name, or -1 if absent."""
     position = find(header, HEADERS)
     if position < 0:
         return -1
     end = _end_of(header, HEADERS, position)
-    octets = wanted.encode()
+    encoded = name.encode()
     position += 4
     while position < end:
         key_end: i64 = position + 1 + i64(header[position])
-        if header[position + 1 : key_end] == octets:
+        if header[position + 1 : key_end] == encoded:
             return key_end
         position = checked_value_end(header, key_end)
     return -1
 
 
-def _split_headers(header: bytes, wanted: list[str]) -> tuple[bytes, bytes]:
-    """The octets of the headers that are not wanted, and of those that are."""
+def _split_headers(header: bytes, names: list[str]) -> tuple[bytes, bytes]:
+    """Split the encoded header entries into (those not named in `names`, those named in it)."""
     others = BytesWriter()
     found = BytesWriter()
     position = find(header, HEADERS)
@@ -257,7 +257,7 @@ def _split_headers(header: bytes, wanted: list[str]) -> tuple[bytes, bytes]:
         while position < end:
             key_end: i64 = position + 1 + i64(header[position])
             entry_end = checked_value_end(header, key_end)
-            if header[position + 1 : key_end].decode() in wanted:
+            if header[position + 1 : key_end].decode() in names:
                 found.write(header[position:entry_end])
             else:
                 others.write(header[position:entry_end])
@@ -270,19 +270,19 @@ def _with_entries(header: bytes, entries: bytes) -> bytes:
 
 
 def with_reply_to(header: bytes, reply_to: str) -> bytes:
-    """The header with another reply_to."""
+    """Return the header with its reply_to property replaced."""
     return _replaced(header, REPLY_TO, _short_string(reply_to))
 
 
 def without_property(header: bytes, flag: i64) -> bytes:
-    """The header without one property."""
+    """Return the header with one property removed."""
     return _replaced(header, flag, None)
 
 
 def _replaced(header: bytes, flag: i64, value: bytes | None) -> bytes:
-    """The header with other octets for one property; None takes it away."""
+    """Return the header with one property set to the encoded `value`, or removed if it is None."""
     flags = flags_of(header)
-    start = _place(header, flag)
+    start = _offset_of(header, flag)
     end = _end_of(header, flag, start) if flags & flag != 0 else start
     out = BytesWriter()
     out.write(header[:FLAGS_AT])
@@ -297,7 +297,7 @@ def _replaced(header: bytes, flag: i64, value: bytes | None) -> bytes:
 
 
 def decode_properties(header: bytes) -> FieldTable:
-    """All properties that are set, by AMQP's names (`content_type` ... `cluster_id`)."""
+    """Return all properties that are present, keyed by their names in FLAGS."""
     found: FieldTable = {}
     flags = flags_of(header)
     position: i64 = PROPERTIES_AT
@@ -318,9 +318,10 @@ def decode_properties(header: bytes) -> FieldTable:
 
 
 def encode_header(body_size: int, properties: FieldTable) -> bytes:
-    """A content header for the broker's own messages; the names are those of `decode_properties`.
+    """Encode a content header for a message that the broker creates.
 
-    ValueError or TypeError for a name or a value that there cannot be.
+    The property names are the keys of FLAGS. Raises ValueError or TypeError for an unknown name or
+    an invalid value.
     """
     unknown = [name for name in properties if name not in FLAGS]
     if unknown:
@@ -358,7 +359,7 @@ def _encode_property(name: str, flag: int, value: object) -> bytes:
 
 
 def _short_string(text: str) -> bytes:
-    octets = text.encode()
-    if len(octets) > SHORT_STRING_MAX:
+    encoded = text.encode()
+    if len(encoded) > SHORT_STRING_MAX:
         raise ValueError(f"{text!r} is longer than {SHORT_STRING_MAX} bytes")
-    return bytes([len(octets)]) + octets
+    return bytes([len(encoded)]) + encoded

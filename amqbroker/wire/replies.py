@@ -1,8 +1,8 @@
-"""Reads the frames that a broker sends to its clients. A node that executes commands for another
-node's client answers in the frames that the client would get.
+"""Parses the frames that a broker sends to its clients.
 
-The bytes come from a node of this version and are whole frames, each content in one body frame at
-most; so nothing is checked but what reading needs.
+A node that executes commands for another node's client replies with the frames that the client
+would receive. This input comes from a trusted node and consists of complete frames, with at most
+one body frame per message, so it is not validated.
 """
 
 from __future__ import annotations
@@ -20,10 +20,11 @@ from amqbroker.wire.methods import decode_method
 
 @final
 class Content:
-    """basic.deliver or basic.get-ok with its message.
+    """A basic.deliver or basic.get-ok together with its message.
 
-    `tag` is the consumer's, None for basic.get-ok; `count` what that says is left. If the client is
-    to settle the message, `line_id` and `index` say where it stands in its queue.
+    `tag` is the consumer tag, or None for basic.get-ok. `count` is the number of remaining messages
+    that basic.get-ok reports. If the client must settle the message, `line_id` and `index` give its
+    position in the queue.
     """
 
     __slots__ = (
@@ -57,39 +58,39 @@ class Content:
 
 
 def read_replies(data: bytes) -> list[object]:
-    """`Content` and `Method` objects, in order."""
+    """Parse complete frames into `Content` and `Method` objects, in order."""
     found: list[object] = []
     content: Content | None = None
     line_id: i64 = 0
     index: i64 = 0
-    place: i64 = 0
+    position: i64 = 0
     end: i64 = len(data)
-    while place < end:
-        kind = data[place]
-        channel = i64(read_i16_be(data, place + 1)) & 0xFFFF
-        start = place + frames.PREFIX_SIZE
-        place = start + i64(read_i32_be(data, place + 3))
+    while position < end:
+        kind = data[position]
+        channel = i64(read_i16_be(data, position + 1)) & 0xFFFF
+        start = position + frames.PREFIX_SIZE
+        position = start + i64(read_i32_be(data, position + 3))
         if kind == frames.METHOD:
-            content = _content(data, start, place, channel)
+            content = _read_content_method(data, start, position, channel)
             if content is not None:
                 content.line_id = line_id
                 content.index = index
                 found.append(content)
             else:
-                found.append(Method(channel, decode_method(data[start:place])))
+                found.append(Method(channel, decode_method(data[start:position])))
         elif content is not None and kind == frames.HEADER:
-            content.message.header = data[start:place]
+            content.message.header = data[start:position]
         elif content is not None and kind == frames.BODY:
-            content.message.body = data[start:place]
+            content.message.body = data[start:position]
         elif kind == frames.PLACE:
             line_id = read_i64_be(data, start)
             index = read_i64_be(data, start + 8)
-        place += 1
+        position += 1
     return found
 
 
-def _content(data: bytes, start: i64, end: i64, channel: i64) -> Content | None:
-    """The method that a content begins with; None for one that has none."""
+def _read_content_method(data: bytes, start: i64, end: i64, channel: i64) -> Content | None:
+    """Parse a basic.deliver or basic.get-ok. Return None for any other method."""
     index = i64(read_i32_be(data, start))
     if index == frames.BASIC_DELIVER:
         after = start + 5 + i64(data[start + 4])

@@ -1,4 +1,4 @@
-"""Field tables: RabbitMQ's dialect of the AMQP 0-9-1 table grammar, to and from Python values.
+"""Encodes and decodes field tables in RabbitMQ's dialect of the AMQP 0-9-1 grammar.
 
     table   long size, then entries:  octet key size | key | octet type | value
     array   long size, then values:   octet type | value
@@ -9,17 +9,16 @@
 
 Invariants:
 
-- What `table_end` accepts, `decode_table` decodes: it checks every length, every type, every key's
-  UTF-8 and the depth before a value is made, so a header that was checked when it was published
-  never fails later.
-- A decoded table encodes to an equal table: bytes (a long string that is not UTF-8), bytearray,
-  Decimal, datetime and None included. The widths of numbers are not kept: integers are written as
-  `l` and floats as `d`, which every client reads; the `count` of x-death has to be an `l`, as Java
-  clients cast it.
-- A timestamp after the year 9999 decodes to a LateTimestamp, as there is no datetime for it.
+- Any table that `table_end` accepts can be decoded. It validates lengths, types, nesting depth and
+  the UTF-8 of keys, so a header that was validated at publish time never fails later.
+- Decoding and re-encoding yields an equal table, including bytes (a long string that is not UTF-8),
+  bytearray, Decimal, datetime and None. Numeric widths are not preserved: integers are written as
+  `l` and floats as `d`, which every client can read. The `count` in x-death must be an `l`, because
+  Java clients cast it.
+- A timestamp after the year 9999 decodes to a LateTimestamp, because datetime cannot represent it.
 
-pamqp reads and writes tables as well, but shortens what is cut short, loses the precision of
-doubles and the tail of long keys, and refuses bytes; so it is only the oracle in the tests.
+pamqp's table codec serves only as the oracle in tests. It silently accepts truncated input, loses
+the precision of doubles, truncates long keys and rejects bytes.
 
 Source: RabbitMQ's `rabbit_binary_parser` and `rabbit_binary_generator`, AMQP 0-9-1 errata.
 """
@@ -48,11 +47,11 @@ from amqbroker.errors import ConnectionException, syntax_error
 from amqbroker.values import LateTimestamp
 
 DEPTH_MAX: Final = 64
-# Tables of peers count from here, so that the broker can keep one inside of tables of its own.
+# The starting depth for a peer's tables, which leaves room to nest them in the broker's own.
 PEER_DEPTH: Final = 4
 KEY_BYTES_MAX: Final = 255
 
-# Type octets.
+# Field type codes.
 ARRAY: Final = 0x41
 UNSIGNED_BYTE: Final = 0x42
 DECIMAL: Final = 0x44
@@ -72,9 +71,9 @@ BOOL: Final = 0x74
 UNSIGNED_SHORT: Final = 0x75
 BINARY: Final = 0x78
 
-# How many octets a value of each type has, by the type octet.
+# SIZES maps a type code to the value's size in bytes, or to one of these markers.
 UNKNOWN: Final = 255
-SIZED: Final = 254  # has its size before it
+SIZED: Final = 254  # the value has a 4-byte length prefix
 
 
 def _sizes() -> bytes:
@@ -108,16 +107,16 @@ DATETIME_SECONDS_MAX: Final = 253402300799
 
 
 def table_end(data: bytes, offset: i64, limit: i64, depth: i64 = 0) -> i64:
-    """Check the table at `offset`, which must end at `limit` or before; returns where it ends.
+    """Validate the table at `offset` and return its end offset.
 
-    502 if malformed.
+    Raises 502 if the table is malformed or extends past `limit`.
     """
     end = _block_end(data, offset, limit, depth)
     position: i64 = offset + 4
     while position < end:
         key_end: i64 = position + 1 + i64(data[position])
         if key_end >= end:
-            raise malformed("a field is cut short")
+            raise malformed("a field is truncated")
         check_utf8(data, position + 1, key_end)
         position = value_end(data, key_end, end, depth)
     return end
@@ -132,19 +131,22 @@ def _array_end(data: bytes, offset: i64, limit: i64, depth: i64) -> i64:
 
 
 def _block_end(data: bytes, offset: i64, limit: i64, depth: i64) -> i64:
-    """The end of the table or array that begins with a size at `offset`."""
+    """Return the end offset of the table or array whose length prefix is at `offset`."""
     if depth >= DEPTH_MAX:
         raise malformed(f"nested deeper than {DEPTH_MAX} levels")
     if limit - offset < 4:
-        raise malformed("its size is cut short")
+        raise malformed("its length prefix is truncated")
     size: i64 = i64(read_i32_be(data, offset)) & 0xFFFFFFFF
     if size > limit - offset - 4:
-        raise malformed("it is longer than what holds it")
+        raise malformed("it extends past the end of its container")
     return offset + 4 + size
 
 
 def value_end(data: bytes, offset: i64, limit: i64, depth: i64 = 0) -> i64:
-    """The end of the value whose type octet is at `offset`, before `limit`. 502 if malformed."""
+    """Validate the value whose type code is at `offset` and return its end offset.
+
+    Raises 502 if the value is malformed or extends past `limit`.
+    """
     kind: i64 = data[offset]
     start: i64 = offset + 1
     size: i64 = SIZES[kind]
@@ -154,17 +156,17 @@ def value_end(data: bytes, offset: i64, limit: i64, depth: i64 = 0) -> i64:
         if kind == ARRAY:
             return _array_end(data, start, limit, depth + 1)
         if limit - start < 4:
-            raise malformed("a string is cut short")
+            raise malformed("a string is truncated")
         size = 4 + (i64(read_i32_be(data, start)) & 0xFFFFFFFF)
     elif size == UNKNOWN:
-        raise malformed(f"unknown type octet {kind}")
+        raise malformed(f"unknown type code {kind}")
     if size > limit - start:
-        raise malformed("a value is cut short")
+        raise malformed("a value is truncated")
     return start + size
 
 
 def checked_value_end(data: bytes, offset: i64) -> i64:
-    """The end of the value whose type octet is at `offset`, in a table that was checked before."""
+    """Return the end offset of the already validated value whose type code is at `offset`."""
     size: i64 = SIZES[data[offset]]
     if size == SIZED:
         size = 4 + (i64(read_i32_be(data, offset + 1)) & 0xFFFFFFFF)
@@ -172,7 +174,7 @@ def checked_value_end(data: bytes, offset: i64) -> i64:
 
 
 def check_utf8(data: bytes, start: i64, end: i64) -> None:
-    """502 unless these octets are UTF-8 text. Plain ASCII makes no object."""
+    """Raise 502 unless `data[start:end]` is valid UTF-8. ASCII is checked without allocating."""
     position: i64 = start
     while position < end:
         if i64(data[position]) >= 0x80:
@@ -184,32 +186,35 @@ def check_utf8(data: bytes, start: i64, end: i64) -> None:
         position += 1
 
 
-def malformed(what: str) -> ConnectionException:
-    """502 for a table."""
-    return syntax_error(f"malformed table: {what}")
+def malformed(reason: str) -> ConnectionException:
+    """Return the 502 error for a malformed table."""
+    return syntax_error(f"malformed table: {reason}")
 
 
 def decode_table(data: bytes, offset: i64 = 0) -> FieldTable:
-    """The table at `offset`, size included. 502 if malformed; what follows it is not looked at."""
+    """Decode the length-prefixed table at `offset`. Raises 502 if it is malformed.
+
+    Bytes after the table are ignored.
+    """
     end = table_end(data, offset, len(data))
     return _Reader(data, offset + 4).table(end)
 
 
 def decode_checked_table(data: bytes, offset: i64) -> FieldTable:
-    """The table at `offset` that `table_end` accepted before."""
+    """Decode the table at `offset`, which `table_end` has already validated."""
     end: i64 = offset + 4 + (i64(read_i32_be(data, offset)) & 0xFFFFFFFF)
     return _Reader(data, offset + 4).table(end)
 
 
 class _Reader:
-    """Decodes checked octets, in order."""
+    """A sequential decoder of validated table data."""
 
     def __init__(self, data: bytes, position: i64) -> None:
         self.data = data
         self.position: i64 = position
 
     def table(self, end: i64) -> FieldTable:
-        """Entries up to `end`. Of two equal keys the first wins, as in RabbitMQ's lookups."""
+        """Decode the entries up to `end`. As in RabbitMQ, the first of duplicate keys wins."""
         found: FieldTable = {}
         while self.position < end:
             key_start: i64 = self.position + 1
@@ -238,17 +243,17 @@ class _Reader:
                 return self.table(end)
             if kind == ARRAY:
                 return self.array(end)
-            octets = self.data[start + 4 : end]
+            raw = self.data[start + 4 : end]
             self.position = end
             if kind == BINARY:
-                return bytearray(octets)
-            return text_or_bytes(octets)
+                return bytearray(raw)
+            return text_or_bytes(raw)
         self.position = start + i64(SIZES[kind])
         return _fixed_value(self.data, kind, start)
 
 
 def _fixed_value(data: bytes, kind: i64, start: i64) -> FieldValue:
-    """The value of a type with a fixed size."""
+    """Decode a value of a fixed-size type."""
     if kind == BOOL:
         return data[start] != 0
     if kind == SIGNED_INT:
@@ -274,20 +279,20 @@ def _fixed_value(data: bytes, kind: i64, start: i64) -> FieldValue:
         return int(read_i16_be(data, start))
     if kind == UNSIGNED_SHORT:
         return int(i64(read_i16_be(data, start)) & 0xFFFF)
-    assert kind == UNSIGNED_INT, f"type octet {kind} was checked before"
+    assert kind == UNSIGNED_INT, f"unknown type code {kind} in a validated table"
     return int(i64(read_i32_be(data, start)) & 0xFFFFFFFF)
 
 
-def text_or_bytes(octets: bytes) -> str | bytes:
-    """A long string: text where it is UTF-8, else its octets."""
+def text_or_bytes(raw: bytes) -> str | bytes:
+    """Decode a long string as UTF-8, or return its bytes if it is not valid UTF-8."""
     try:
-        return octets.decode()
+        return raw.decode()
     except UnicodeDecodeError:
-        return octets
+        return raw
 
 
 def decode_timestamp(data: bytes, start: i64) -> FieldValue:
-    """Seconds since 1970, as a datetime or a LateTimestamp."""
+    """Decode a Unix timestamp as a datetime, or as a LateTimestamp after the year 9999."""
     seconds = int(read_i64_be(data, start)) & UINT64_MAX
     if seconds > DATETIME_SECONDS_MAX:
         return cast("FieldValue", LateTimestamp(seconds))
@@ -295,9 +300,9 @@ def decode_timestamp(data: bytes, start: i64) -> FieldValue:
 
 
 def encode_table(table: FieldTable) -> bytes:
-    """The table with its size, keys in the order of the dict.
+    """Encode a table with its length prefix, keeping the order of the keys.
 
-    ValueError or TypeError for what AMQP cannot hold.
+    Raises ValueError or TypeError for keys and values that AMQP cannot represent.
     """
     out = BytesWriter()
     for key, value in table.items():
@@ -307,25 +312,25 @@ def encode_table(table: FieldTable) -> bytes:
         out.append(len(name))
         out.write(name)
         _write_value(out, value)
-    return _sized(out.getvalue())
+    return _length_prefixed(out.getvalue())
 
 
 def _encode_array(values: list[FieldValue]) -> bytes:
     out = BytesWriter()
     for value in values:
         _write_value(out, value)
-    return _sized(out.getvalue())
+    return _length_prefixed(out.getvalue())
 
 
-def _sized(octets: bytes) -> bytes:
-    return len(octets).to_bytes(4, "big") + octets
+def _length_prefixed(raw: bytes) -> bytes:
+    return len(raw).to_bytes(4, "big") + raw
 
 
 def _write_value(out: BytesWriter, value: object) -> None:
-    """One value with its type octet."""
+    """Write a value's type code and its encoding."""
     if isinstance(value, str):
         out.append(LONG_STRING)
-        out.write(_sized(value.encode()))
+        out.write(_length_prefixed(value.encode()))
     elif isinstance(value, bool):
         out.append(BOOL)
         out.append(1 if value else 0)
@@ -353,10 +358,10 @@ def _write_value(out: BytesWriter, value: object) -> None:
         out.write(value.seconds.to_bytes(8, "big"))
     elif isinstance(value, bytearray):
         out.append(BINARY)
-        out.write(_sized(bytes(value)))
+        out.write(_length_prefixed(bytes(value)))
     elif isinstance(value, bytes):
         out.append(LONG_STRING)
-        out.write(_sized(value))
+        out.write(_length_prefixed(value))
     elif isinstance(value, Decimal):
         _write_decimal(out, value)
     else:
@@ -364,7 +369,7 @@ def _write_value(out: BytesWriter, value: object) -> None:
 
 
 def _write_decimal(out: BytesWriter, value: Decimal) -> None:
-    """Scale and mantissa."""
+    """Write a decimal as a 1-byte scale and a signed 32-bit mantissa."""
     sign, digits, exponent = value.as_tuple()
     if not isinstance(exponent, int):
         raise ValueError(f"a table cannot hold the decimal {value}")
@@ -384,7 +389,7 @@ def _write_decimal(out: BytesWriter, value: Decimal) -> None:
 
 
 def seconds_of(moment: datetime) -> int:
-    """Whole seconds since 1970; a datetime without a zone is UTC."""
+    """Return the Unix time in whole seconds. A naive datetime is treated as UTC."""
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=UTC)
     return (moment - EPOCH) // SECOND

@@ -1,9 +1,9 @@
-"""The hot frames that the broker sends, written by hand into a connection's output buffer.
+"""Hand-written encoders for the frames on the hot path.
 
-Every function appends whole frames to an `Outbox`. A basic.deliver is the consumer's prefix (class,
-method, consumer tag), the delivery tag, the redelivered bit and the message's address, copied as
-they stand; the content header and the body follow as they came. Everything else goes through
-wire/methods.py.
+The `write_*` functions append frames directly to an `Outbox`. A basic.deliver consists of the
+consumer's precomputed prefix (class, method and consumer tag), the delivery tag, the redelivered
+bit and the message's address (its encoded exchange and routing key). The content header and body
+follow exactly as they were published. wire/methods.py encodes all other methods.
 
 Source: AMQP 0-9-1 sections 1.8.3 (basic methods) and 4.2.
 """
@@ -19,9 +19,10 @@ from amqbroker.message import Message
 from amqbroker.wire import frames
 from amqbroker.wire.outbox import GROWN_FROM_BYTES, LARGE_BODY_BYTES, Outbox
 
-# Eight octets are written as one number, which is faster than one by one: the end of a frame with
-# type, channel and size of the next one, or these three with the first octet of a method, which is
-# 0 for all of class 60. The channel and the size are added. (0xCE is -0x32 as a signed octet.)
+# Templates for writing eight bytes as one 64-bit integer, which is faster than separate writes.
+# Callers OR in the channel and the size. METHOD_START covers a frame prefix and the high byte of
+# the class id, which is 0 for class 60. END_AND_* cover the end byte of one frame and the prefix of
+# the next. The integer is signed, so the end byte 0xCE appears as -0x32.
 METHOD_START: Final = frames.METHOD << 56
 END_AND_HEADER: Final = (frames.END - 0x100) << 56 | frames.HEADER << 48
 END_AND_BODY: Final = (frames.END - 0x100) << 56 | frames.BODY << 48
@@ -31,14 +32,18 @@ ACK_FRAME_SIZE: Final = ACK_PAYLOAD_SIZE + frames.OVERHEAD
 
 
 def as_i16(channel: i64) -> i16:
-    """A channel number for librt, which writes signed numbers; only compiled code would wrap it by
-    itself."""
+    """Convert a channel number to the signed 16-bit integer that librt writes.
+
+    Only compiled code would wrap around implicitly.
+    """
     return i16(channel - 0x10000 if channel > 0x7FFF else channel)
 
 
 def deliver_prefix(consumer_tag: str) -> bytes:
-    """The start of every basic.deliver to one consumer: class, method and consumer tag, without the
-    first octet."""
+    """Encode the class id, method id and consumer tag that start a consumer's basic.deliver.
+
+    The first byte is omitted, because METHOD_START includes it.
+    """
     tag = consumer_tag.encode()
     return frames.BASIC_DELIVER.to_bytes(4, "big")[1:] + bytes([len(tag)]) + tag
 
@@ -52,7 +57,7 @@ def write_deliver(
     message: Message,
     payload_size_max: i64,
 ) -> None:
-    """basic.deliver with its content; `prefix` comes from `deliver_prefix`."""
+    """Write basic.deliver and its content. `prefix` is the result of `deliver_prefix`."""
     out = outbox.small
     address = message.address
     size: i64 = 10 + i64(len(prefix)) + i64(len(address))
@@ -73,7 +78,7 @@ def write_get_ok(
     message_count: i64,
     payload_size_max: i64,
 ) -> None:
-    """basic.get-ok with its content; `message_count` is what is ready after this message."""
+    """Write basic.get-ok and its content. `message_count` counts the remaining ready messages."""
     before = outbox.size()
     out = outbox.small
     address = message.address
@@ -97,7 +102,7 @@ def write_return(
     message: Message,
     payload_size_max: i64,
 ) -> None:
-    """basic.return with its content."""
+    """Write basic.return and its content."""
     before = outbox.size()
     out = outbox.small
     address = message.address
@@ -114,8 +119,7 @@ def write_return(
 
 
 def write_place(outbox: Outbox, channel: i64, line_id: i64, index: i64) -> None:
-    """Write the line and the index of the next message, for another node's client. It settles the
-    message by them."""
+    """Write the queue position of the next message, which the client's node needs to settle it."""
     out = outbox.small
     out.append(frames.PLACE)
     write_i16_be(out, as_i16(channel))
@@ -128,18 +132,20 @@ def write_place(outbox: Outbox, channel: i64, line_id: i64, index: i64) -> None:
 def write_content(
     outbox: Outbox, channel: i64, header: bytes, body: bytes, payload_size_max: i64
 ) -> None:
-    """The end of the method frame, the header frame and as many body frames as the peer's frame
-    size asks for; none for an empty body."""
+    """Terminate the open method frame, then write the content header and body frames.
+
+    The body is split at the peer's frame size limit. An empty body has no body frame.
+    """
     out = outbox.small
     if not outbox.has_grown and i64(len(out)) >= GROWN_FROM_BYTES:
         out = outbox.grow()
-    number: i64 = channel << 32
+    channel_bits: i64 = channel << 32
     size: i64 = len(body)
-    write_i64_be(out, END_AND_HEADER | number | i64(len(header)))
+    write_i64_be(out, END_AND_HEADER | channel_bits | i64(len(header)))
     out.write(header)
     if size <= payload_size_max and size < LARGE_BODY_BYTES:
         if size > 0:
-            write_i64_be(out, END_AND_BODY | number | size)
+            write_i64_be(out, END_AND_BODY | channel_bits | size)
             out.write(body)
         out.append(frames.END)
         return
@@ -147,7 +153,7 @@ def write_content(
     start: i64 = 0
     while start < size:
         end: i64 = min(start + payload_size_max, size)
-        write_i64_be(out, END_AND_BODY | number | (end - start))
+        write_i64_be(out, END_AND_BODY | channel_bits | (end - start))
         outbox.write_large(body if end - start == size else view[start:end])
         out = outbox.small
         start = end
@@ -155,13 +161,13 @@ def write_content(
 
 
 def write_ack(outbox: Outbox, channel: i64, delivery_tag: i64, multiple: bool) -> None:
-    """basic.ack: a publisher confirm."""
+    """Write basic.ack as a publisher confirm."""
     outbox.answered += ACK_FRAME_SIZE
     append_ack(outbox.small, channel, delivery_tag, multiple)
 
 
 def append_ack(out: BytesWriter, channel: i64, delivery_tag: i64, multiple: bool) -> None:
-    """basic.ack, either way."""
+    """Append a basic.ack frame to `out`. The encoding is the same in both directions."""
     out.append(frames.METHOD)
     write_i16_be(out, as_i16(channel))
     write_i32_be(out, ACK_PAYLOAD_SIZE)
@@ -172,7 +178,7 @@ def append_ack(out: BytesWriter, channel: i64, delivery_tag: i64, multiple: bool
 
 
 def write_nack(outbox: Outbox, channel: i64, delivery_tag: i64, multiple: bool) -> None:
-    """basic.nack: the broker could not take responsibility for a publish."""
+    """Write basic.nack, which tells a publisher that the broker did not accept its message."""
     outbox.answered += ACK_FRAME_SIZE
     out = outbox.small
     out.append(frames.METHOD)

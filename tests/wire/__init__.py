@@ -1,1 +1,1 @@
-"""Tests of the codec: units, and agreement with pamqp on whatever hypothesis makes up."""
+"""Unit tests of the wire protocol, and property-based comparisons with pamqp."""

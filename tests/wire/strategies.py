@@ -116,13 +116,13 @@ properties = st.builds(
 
 
 def values_of(made: Frame) -> dict[str, object]:
-    """A frame's arguments by name."""
+    """Return a frame's arguments by name."""
     return {name: getattr(made, name) for name in made.attributes()}
 
 
 @st.composite
 def publishes(draw: st.DrawFn, channel: int) -> list[bytes]:
-    """The frames of one basic.publish, marshalled by pamqp, the body in any pieces."""
+    """Generate the frames of one basic.publish, encoded by pamqp, with the body split at random."""
     octets = draw(st.binary(max_size=200))
     publish = methods.BasicPublish(
         exchange=draw(names),
@@ -141,7 +141,7 @@ def publishes(draw: st.DrawFn, channel: int) -> list[bytes]:
 
 @st.composite
 def _commands(draw: st.DrawFn, channel: int) -> list[bytes]:
-    """The frames of one command on a channel."""
+    """Generate the frames of one command on a channel."""
     kind = draw(st.integers(0, 3))
     if kind == 0:
         return draw(publishes(channel))
@@ -155,7 +155,7 @@ def _commands(draw: st.DrawFn, channel: int) -> list[bytes]:
 
 @st.composite
 def conversations(draw: st.DrawFn) -> bytes:
-    """Commands of a few channels, their frames interleaved."""
+    """Generate commands on several channels, with their frames interleaved."""
     channels = draw(st.lists(CHANNELS, min_size=1, max_size=3, unique=True))
     lanes = [
         [each for command in draw(st.lists(_commands(channel), max_size=4)) for each in command]
@@ -170,7 +170,7 @@ def conversations(draw: st.DrawFn) -> bytes:
 
 @st.composite
 def chunked(draw: st.DrawFn, stream: bytes) -> list[bytes]:
-    """The stream in pieces: any cuts, or single octets."""
+    """Split a byte stream at random offsets or into single bytes."""
     if draw(st.booleans()) or len(stream) < 2:
         cuts = draw(st.lists(st.integers(0, len(stream)), max_size=12))
         bounds = sorted({0, len(stream), *cuts})

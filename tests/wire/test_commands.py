@@ -1,4 +1,4 @@
-"""Commands hold what they were given, with numbers of the full width."""
+"""Command objects store their fields without truncating integers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The numbers of the framing layer are pamqp's."""
+"""The framing constants agree with pamqp's."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The start of a connection, with RabbitMQ's answers and texts."""
+"""The connection handshake, including RabbitMQ-compatible replies and error texts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bodies that come in large frames and many pieces."""
+"""Parsing of large body frames that arrive in many chunks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Methods to bytes and back: agreement with pamqp, and strictness where pamqp has none."""
+"""The method codec agrees with pamqp, and rejects malformed input that pamqp accepts."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_an_unknown_method_is_503_and_named(index: int) -> None:
 
 @pytest.mark.parametrize("payload", [b"", b"\x00", b"\x00\x0a\x00"])
 def test_a_frame_without_a_method_is_502(payload: bytes) -> None:
-    with pytest.raises(ConnectionException, match="has no class and method"):
+    with pytest.raises(ConnectionException, match="too short for class and method"):
         decode_method(payload)
 
 

@@ -1,4 +1,4 @@
-"""The names of the methods: every one of RabbitMQ's, under its number."""
+"""Every method that RabbitMQ supports has a class with the correct name and ids."""
 
 from __future__ import annotations
 

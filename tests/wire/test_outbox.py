@@ -1,4 +1,4 @@
-"""The output buffer gives back everything once, in order, large pieces without a copy."""
+"""The output buffer returns all data once and in order, without copying large pieces."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Frames that are wrong, and what the parser answers: RabbitMQ's codes and texts."""
+"""The parser reports invalid frames with RabbitMQ's error codes and texts."""
 
 from __future__ import annotations
 
@@ -213,13 +213,13 @@ def test_no_limit_on_frames() -> None:
         (publish() + frame_of(2, 1, b"\x00\x3d" + bytes(12)), UNEXPECTED_FRAME, "class 61"),
         (publish() + frame_of(2, 1, b"\x00\x3c\x00\x01" + bytes(10)), UNEXPECTED_FRAME, "header"),
         (publish() + frame_of(2, 1, b"\x00\x3c" + bytes(13)), SYNTAX_ERROR, "after the last"),
-        (frame_of(1, 1, b"\x00\x3c"), SYNTAX_ERROR, "no class and method"),
-        (frame_of(1, 1, b"\x00\x3c\x00\x28\x00\x00"), SYNTAX_ERROR, "cut short"),
-        (frame_of(1, 1, b"\x00\x3c\x00\x28\x00\x00\x05a"), SYNTAX_ERROR, "cut short"),
+        (frame_of(1, 1, b"\x00\x3c"), SYNTAX_ERROR, "too short for class and method"),
+        (frame_of(1, 1, b"\x00\x3c\x00\x28\x00\x00"), SYNTAX_ERROR, "truncated"),
+        (frame_of(1, 1, b"\x00\x3c\x00\x28\x00\x00\x05a"), SYNTAX_ERROR, "truncated"),
         (frame_of(1, 1, b"\x00\x3c\x00\x28\x00\x00\x00\x05a\x00"), SYNTAX_ERROR, "routing key"),
         (frame_of(1, 1, b"\x00\x3c\x00\x28\x00\x00\x00\x00"), SYNTAX_ERROR, "routing key"),
         (frame_of(1, 1, b"\x00\x3c\x00\x28\x00\x00\x00\x00\x00a"), SYNTAX_ERROR, "routing key"),
-        (frame_of(1, 1, b"\x00\x3c\x00\x50" + bytes(8)), SYNTAX_ERROR, "basic.ack of 12 octets"),
+        (frame_of(1, 1, b"\x00\x3c\x00\x50" + bytes(8)), SYNTAX_ERROR, "basic.ack of 12 bytes"),
     ],
 )
 def test_wrong_frames(octets: bytes, code: int, text: str) -> None:

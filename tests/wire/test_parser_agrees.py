@@ -1,4 +1,4 @@
-"""The parser and pamqp read the same commands from any valid stream, cut anywhere."""
+"""The parser and pamqp decode the same commands from any valid stream, however it is split."""
 
 from __future__ import annotations
 

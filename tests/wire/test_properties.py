@@ -1,4 +1,4 @@
-"""Properties in place: the same as pamqp's full decoding, and every header checked to its end."""
+"""In-place property access agrees with pamqp's decoder, and headers are fully validated."""
 
 from __future__ import annotations
 

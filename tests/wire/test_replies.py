@@ -1,4 +1,4 @@
-"""Another node can read all that the writer makes for clients."""
+"""The reply parser can read every frame that the writer produces."""
 
 from amqbroker.message import Message
 from amqbroker.wire import methods as m

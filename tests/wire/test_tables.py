@@ -1,4 +1,4 @@
-"""Field tables: RabbitMQ's types, exact round trips, refusal of everything malformed."""
+"""Field tables: RabbitMQ's types, exact round trips, and rejection of malformed input."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_every_type_is_read(entry: bytes, value: FieldValue) -> None:
 
 @pytest.mark.parametrize("kind", [kind for kind in range(256) if kind not in b"tbBsuIilLfdDSxTFAV"])
 def test_other_types_are_refused(kind: int) -> None:
-    with pytest.raises(ConnectionException, match="unknown type octet"):
+    with pytest.raises(ConnectionException, match="unknown type code"):
         decode_table(table_of(bytes([kind]) + b"\x00" * 8))
 
 
@@ -140,12 +140,12 @@ def test_a_lying_octet_is_read_or_refused_but_never_breaks(
 def test_a_value_may_not_reach_over_the_end_of_its_table() -> None:
     inner = b"\x01kS\x00\x00\x00\x02a"
     octets = len(inner).to_bytes(4, "big") + inner + b"bcd"
-    with pytest.raises(ConnectionException, match="a value is cut short"):
+    with pytest.raises(ConnectionException, match="a value is truncated"):
         decode_table(octets)
 
 
 def test_a_key_without_a_value_is_refused() -> None:
-    with pytest.raises(ConnectionException, match="a field is cut short"):
+    with pytest.raises(ConnectionException, match="a field is truncated"):
         decode_table(b"\x00\x00\x00\x02\x01k")
 
 

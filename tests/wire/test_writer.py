@@ -1,4 +1,4 @@
-"""The hot frames, octet by octet; that pamqp reads them is tested in test_writer_agrees."""
+"""The exact bytes of the hot-path frames. test_writer_agrees.py checks them against pamqp."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""pamqp reads from the writer's frames what was put in, bodies split to any frame size."""
+"""pamqp decodes the writer's frames to the original values, at any frame size."""
 
 from __future__ import annotations
 
