@@ -50,7 +50,7 @@ from amqbroker.exchanges.registry import EXCHANGE_TYPES
 from amqbroker.management.definitions.export import SECTIONS
 from amqbroker.management.plugins import PLUGINS
 from amqbroker.management.statistics import OF_CHANNELS
-from amqbroker.queues.arguments import CLASSIC, QUORUM
+from amqbroker.queue_options import CLASSIC, QUORUM
 from amqbroker.server.tls import shown, validities
 from amqbroker.traffic import CHURN, SAMPLE_S
 
