@@ -160,6 +160,20 @@ class Trimming:
         self._kept = max(0, unknown_bytes)
 
 
+def apply_limits(runner: Runner, config: Config) -> None:
+    """Apply a configuration's alarm limits without waiting for the next measurement."""
+    set_limits(runner.node, config)
+    check_alarms(runner)
+
+
+def check_alarms(runner: Runner) -> None:
+    """Raise or clear the alarms according to the latest measurements."""
+    measured = runner.node.broker.alarms
+    runner.node.memory_measured(measured.memory_bytes, runner.now)
+    runner.node.disk_measured(measured.disk_free_bytes, runner.now)
+    runner.end_turn()
+
+
 @final
 class ResourceMonitor:
     """Measures, and tells the node, until it is cancelled."""

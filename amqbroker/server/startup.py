@@ -29,8 +29,8 @@ import anyio.lowlevel
 from amqbroker import __version__, build, slowness
 from amqbroker.admin.commands.access import AccessCommands
 from amqbroker.admin.commands.alarm_limits import AlarmLimits
-from amqbroker.admin.commands.application import Application
-from amqbroker.admin.commands.definitions import Definitions, DefinitionsError, import_file
+from amqbroker.admin.commands.application import add_application_commands
+from amqbroker.admin.commands.definitions import Definitions
 from amqbroker.admin.commands.diagnostics import DiagnosticCommands
 from amqbroker.admin.commands.health import Health
 from amqbroker.admin.commands.leases import LeaseCommands
@@ -38,7 +38,7 @@ from amqbroker.admin.commands.maintenance import Maintenance
 from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.admin.commands.queues import QueueCommands
-from amqbroker.admin.commands.reload import ConfigReloader, Reread
+from amqbroker.admin.commands.reload import ConfigCommands
 from amqbroker.admin.commands.statistics import Statistics
 from amqbroker.admin.commands.topology import TopologyCommands
 from amqbroker.admin.control import ControlServer
@@ -47,10 +47,13 @@ from amqbroker.config import Config
 from amqbroker.errors import DiskError
 from amqbroker.node import Node
 from amqbroker.server import logs
+from amqbroker.server.application import Application
 from amqbroker.server.cluster.service import ClusterService, Environment, Place
+from amqbroker.server.definitions_file import DefinitionsError, import_file
 from amqbroker.server.guest import warn_of_guest
 from amqbroker.server.listeners import ConfiguredError, Listeners, StartError
 from amqbroker.server.monitor import ResourceMonitor, resident_bytes, set_limits
+from amqbroker.server.reload import ConfigReloader, Reread
 from amqbroker.server.runner import Runner
 from amqbroker.server.service_manager import notify_ready
 from amqbroker.server.stalled import Stalled
@@ -247,9 +250,11 @@ def add_commands(
     DiagnosticCommands(runner, admin.commands)
     LeaseCommands(runner, admin.commands)
     reread = None if application is None else application.reread
-    reloading = ConfigReloader(runner, listeners, admin.commands, reread)
+    reloading = ConfigReloader(runner, listeners, reread)
+    ConfigCommands(runner, admin.commands, reloading)
     if application is not None:
-        application.begins(reloading, admin.commands)
+        application.begins(reloading)
+        add_application_commands(admin.commands, application)
 
 
 # A monotonic clock that goes on while the machine sleeps: the other nodes do.

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from amqbroker import testing
-from amqbroker.admin.commands.application import Application
+from amqbroker.admin.commands.application import add_application_commands
 
 RELEASED = sorted(Path(__file__).parent.glob("commands-*.txt"))
 
@@ -22,7 +22,7 @@ def command_facts() -> Iterator[str]:
     with testing.cluster(nodes=2) as nodes:
         commands = nodes._lives[0].outside.commands
     # Only a broker that has its own process registers stop_app and start_app.
-    Application(None, None).begins(None, commands)
+    add_application_commands(commands, None)
     for name in commands.names():
         specs = commands[name].parameters.values()
         yield f"{name} runs on {commands[name].on.value}"

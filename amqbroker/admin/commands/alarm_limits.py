@@ -14,26 +14,13 @@ from amqbroker.admin.registry import (
     On,
     Result,
 )
-from amqbroker.config import Config, ConfigError
+from amqbroker.config import ConfigError
 from amqbroker.config.changes import with_alarm_limit
 from amqbroker.core import alarms
-from amqbroker.server.monitor import set_limits
+from amqbroker.server.monitor import apply_limits, check_alarms
 from amqbroker.server.runner import Runner
 
 logger = logging.getLogger("amqbroker")
-
-
-def apply_limits(runner: Runner, config: Config) -> None:
-    """Apply the limits of this configuration at once, with the figures that were measured last."""
-    set_limits(runner.node, config)
-    _decide_again(runner)
-
-
-def _decide_again(runner: Runner) -> None:
-    measured = runner.node.broker.alarms
-    runner.node.memory_measured(measured.memory_bytes, runner.now)
-    runner.node.disk_measured(measured.disk_free_bytes, runner.now)
-    runner.end_turn()
 
 
 @final
@@ -63,7 +50,7 @@ class AlarmLimits:
         if on:
             state.raised.append(resource)
         logger.warning("the %s alarm is %s by command", resource, "raised" if on else "cleared")
-        _decide_again(self._runner)
+        check_alarms(self._runner)
         return {}
 
     def _set_limit(self, section: str, key: str, given: str) -> Result:

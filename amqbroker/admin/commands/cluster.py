@@ -5,8 +5,11 @@ from __future__ import annotations
 from base64 import b64decode
 from typing import Final, final
 
+import anyio
+
 from amqbroker.admin.registry import (
     BAD_ARGUMENT,
+    FAILED,
     REFUSED,
     CommandError,
     Commands,
@@ -14,6 +17,7 @@ from amqbroker.admin.registry import (
     Result,
 )
 from amqbroker.cluster.cluster import Cluster
+from amqbroker.cluster.definitions.log import NONE
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.replication.critical_queues import (
     endangered_queues,
@@ -23,6 +27,7 @@ from amqbroker.cluster.replication.critical_queues import (
 from amqbroker.core.apply_definitions import follow
 from amqbroker.core.broker import Broker
 from amqbroker.queues.arguments import queue_type
+from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.queue import Queue
 from amqbroker.server.cluster.coordination import Coordination
 from amqbroker.server.runner import Runner
@@ -33,6 +38,8 @@ DRAINING: Final = "draining"
 CUT_OFF: Final = "cut off"
 # So many queues an error names.
 NAMES_SHOWN: Final = 5
+# The timeout for each wait of `take_over` and `renew_cluster`.
+TAKE_OVER_S: Final = 10.0
 
 
 @final
@@ -57,6 +64,8 @@ class ClusterCommands:
         commands.add(On.NAMED_NODE, self.endangered_queues)
         commands.add(On.CONTROLLER, self.rebalance)
         commands.add(On.CONTROLLER, self.let_lead)
+        commands.add(On.NAMED_NODE, self.renew_cluster)
+        commands.add(On.NAMED_NODE, self.take_over)
 
     async def apply_configuration(self, changes: object) -> Result:
         """Apply the users and virtual hosts of one node's configuration file to the whole
@@ -187,6 +196,75 @@ class ClusterCommands:
         queues, position = self._runner.administer(forget)
         await self._runner.wait_durable(position)
         return {"queues": queues}
+
+    async def renew_cluster(self) -> Result:
+        """Write the membership to the coordinator again after it has lost its data."""
+        await self._must_have_definitions()
+        if not self._coordination.renew():
+            raise CommandError(
+                "refused",
+                "there is nothing to renew: this node finds no fault with what the coordinator has",
+            )
+        self._runner.end_turn()
+        return {}
+
+    async def _must_have_definitions(self) -> None:
+        """The knowledge of a node that is to decide for all must outlive its next crash."""
+        if self._cluster.election.cluster_id and self._cluster.commits.log.newest.is_same(NONE):
+            what = "this node never had the definitions of the cluster, and would delete all queues"
+            raise CommandError(REFUSED, f"{what}: use another node")
+        with anyio.move_on_after(TAKE_OVER_S):
+            while not self._cluster.commits.has_stored_all():
+                await self._runner.wait_turn()
+            return
+        raise CommandError(
+            FAILED, "the disk of this node has not taken the last definitions: see the log"
+        )
+
+    async def take_over(self, force: bool = False) -> Result:
+        """Make this node the controller and the leader of its replicas, even if it is behind."""
+        others, election = self._others, self._cluster.election
+        register = election.register
+        if register is None:
+            raise CommandError(REFUSED, "ZooKeeper does not answer: this node must write to it")
+        if others.is_up(register.controller) and not others.is_controller():
+            what = f"the controller, node '{others.name_of(register.controller)}', answers"
+            raise CommandError(REFUSED, f"{what}: use let_lead")
+        await self._must_have_definitions()
+        names = [each.name for each in register.members.values() if each.id != election.me.id]
+        warning = refusal_warning(self._runner.node.broker, others.home)
+        if not force:
+            what = (
+                f"this node may lack the last definitions and messages, which are on: "
+                f"{', '.join(sorted(names))}. They are lost if this node takes over. If these "
+                "nodes cannot return, say --force"
+            )
+            raise CommandError(REFUSED, f"{what}. {warning}" if warning else what)
+
+        def take_over(broker: Broker) -> int:
+            election.take_over(self._runner.now)
+            return sum(_is_mirrored_here(queue, others) for queue in broker.queues_by_id.values())
+
+        queues = self._runner.administer(take_over)
+        with anyio.move_on_after(TAKE_OVER_S):
+            await self._runner.wait_turn()
+            while not self._cluster.nodes.is_controller:
+                await self._runner.wait_turn()
+        if not others.is_controller():
+            raise CommandError(FAILED, "ZooKeeper did not let this node write who the members are")
+
+        def lead(_broker: Broker) -> None:
+            # Those whose last messages it has by its own knowledge it leads without a word.
+            others.placements.lead_alone(others.home)
+
+        self._runner.administer(lead)
+        return {"queues": queues, "warning": warning}
+
+
+def _is_mirrored_here(queue: Queue, others: ClusterGateway) -> bool:
+    """Whether this node has a copy of a queue that it does not lead."""
+    placement = queue.placement
+    return placement is not None and queue.role == ELSEWHERE and others.home in placement.copies
 
 
 def refusal_warning(broker: Broker, node: str) -> str:

@@ -17,18 +17,11 @@ from typing import Final, TypeVar, final
 
 import anyio
 
-from amqbroker.admin.commands.cluster import ClusterCommands, refusal_warning
-from amqbroker.admin.commands.definitions import check_file, import_file
+from amqbroker.admin.commands.cluster import ClusterCommands
 from amqbroker.admin.dispatch import CommandDispatcher
 from amqbroker.admin.registry import (
-    FAILED,
-    REFUSED,
-    CommandError,
     Commands,
-    On,
-    Result,
 )
-from amqbroker.cluster.definitions.log import NONE
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.join import Identity
 from amqbroker.cluster.membership.coordinator import Coordinator
@@ -36,13 +29,11 @@ from amqbroker.cluster.membership.register import Member, Register
 from amqbroker.config import Cluster, Config, NodeTls, Tls
 from amqbroker.config.clusters import address_of
 from amqbroker.core.apply_config import differences
-from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import KeyReader
-from amqbroker.queues.placement import ELSEWHERE
-from amqbroker.queues.queue import Queue
 from amqbroker.server.cluster.coordination import Coordination
 from amqbroker.server.cluster.identity import node_id
 from amqbroker.server.cluster.peers import PeerAccess, Peers
+from amqbroker.server.definitions_file import check_file, import_file
 from amqbroker.server.listeners import ConfiguredError, StartError, reason_of
 from amqbroker.server.runner import Runner
 from amqbroker.server.tls import TlsError, make_client_context, make_node_contexts
@@ -52,8 +43,6 @@ logger = logging.getLogger("amqbroker.cluster")
 
 T = TypeVar("T")
 
-# How long a node may take to become the controller by an operator's word.
-TAKE_OVER_S: Final = 10.0
 # Connection ids: the node's number, the last bits of its life, and a number of its own.
 NUMBER_BITS: Final = 44
 LIFE_BITS: Final = 32
@@ -181,10 +170,7 @@ class ClusterService:
         )
         self._everywhere = CommandDispatcher(runner, commands, others)
         ClusterCommands(runner, commands, cluster, others, self._coordination)
-        commands.add(On.NAMED_NODE, self.renew_cluster)
-        commands.add(On.NAMED_NODE, self.take_over)
         self._joined = anyio.Event()
-        self._took_over = anyio.Event()
         self._refusal = ""
         self._shown = ""
         runner.after_turn = self._turn_ended
@@ -232,75 +218,10 @@ class ClusterService:
             self._shown = shown
             logger.info("nodes of the cluster: %s", shown)
 
-    async def renew_cluster(self) -> Result:
-        """Write anew who the members are, after the coordinator has lost it."""
-        await self._must_have_definitions()
-        if not self._coordination.renew():
-            raise CommandError(
-                "refused",
-                "there is nothing to renew: this node finds no fault with what the coordinator has",
-            )
-        self._runner.end_turn()
-        return {}
-
-    async def _must_have_definitions(self) -> None:
-        """The knowledge of a node that is to decide for all must outlive its next crash."""
-        if self._cluster.election.cluster_id and self._cluster.commits.log.newest.is_same(NONE):
-            what = "this node never had the definitions of the cluster, and would delete all queues"
-            raise CommandError(REFUSED, f"{what}: use another node")
-        with anyio.move_on_after(TAKE_OVER_S):
-            while not self._cluster.commits.has_stored_all():
-                await self._runner.wait_turn()
-            return
-        raise CommandError(
-            FAILED, "the disk of this node has not taken the last definitions: see the log"
-        )
-
-    async def take_over(self, force: bool = False) -> Result:
-        """Let this node go on without those that know more, and lead all queues that it has."""
-        others, election = self._runner.node.broker.others, self._cluster.election
-        assert isinstance(others, ClusterGateway)
-        register = election.register
-        if register is None:
-            raise CommandError(REFUSED, "ZooKeeper does not answer: this node must write to it")
-        if others.is_up(register.controller) and not others.is_controller():
-            what = f"the controller, node '{others.name_of(register.controller)}', answers"
-            raise CommandError(REFUSED, f"{what}: use let_lead")
-        await self._must_have_definitions()
-        names = [each.name for each in register.members.values() if each.id != election.me.id]
-        warning = refusal_warning(self._runner.node.broker, others.home)
-        if not force:
-            what = (
-                f"this node may lack the last definitions and messages, which are on: "
-                f"{', '.join(sorted(names))}. They are lost if this node takes over. If these "
-                "nodes cannot return, say --force"
-            )
-            raise CommandError(REFUSED, f"{what}. {warning}" if warning else what)
-
-        def take_over(broker: Broker) -> int:
-            election.take_over(self._runner.now)
-            return sum(_is_mirrored_here(queue, others) for queue in broker.queues_by_id.values())
-
-        queues = self._runner.administer(take_over)
-        self._took_over = anyio.Event()
-        with anyio.move_on_after(TAKE_OVER_S):
-            await self._took_over.wait()
-        if not others.is_controller():
-            raise CommandError(FAILED, "ZooKeeper did not let this node write who the members are")
-
-        def lead(_broker: Broker) -> None:
-            # Those whose last messages it has by its own knowledge it leads without a word.
-            others.placements.lead_alone(others.home)
-
-        self._runner.administer(lead)
-        return {"queues": queues, "warning": warning}
-
     def _turn_ended(self) -> None:
         self._everywhere.flush()
         self._peers.flush()
         self._coordination.look()
-        if self._cluster.nodes.is_controller:
-            self._took_over.set()
         if self._joined.is_set():
             self._look_after_clients()
             return
@@ -343,9 +264,3 @@ class ClusterService:
             runner.end_turn()
         else:
             logger.info("this node is back in the cluster, and serves clients again")
-
-
-def _is_mirrored_here(queue: Queue, others: ClusterGateway) -> bool:
-    """Whether this node has a copy of a queue that it does not lead."""
-    placement = queue.placement
-    return placement is not None and queue.role == ELSEWHERE and others.home in placement.copies

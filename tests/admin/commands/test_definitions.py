@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from amqbroker.admin.commands.definitions import (
+from amqbroker.server.definitions_file import (
     LINES_MAX,
     DefinitionsError,
     import_file,

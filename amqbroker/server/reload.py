@@ -1,0 +1,101 @@
+"""The configuration read again while the broker runs: on SIGHUP, and by `amqbroker ctl reload`.
+
+All or nothing: with a mistake in it, or a certificate that is no good, everything stays as it was.
+What can change does: the log, limits, alarms, certificates, users and virtual hosts. What is made
+once at the start is named, if it differs.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import final
+
+from amqbroker.admin.registry import BAD_DATA
+from amqbroker.config import Config, ConfigError
+from amqbroker.config.changes import (
+    NEEDS_RESTART,
+    changed_settings,
+    taken_over,
+)
+from amqbroker.management.errors import REFUSED, ManagementError
+from amqbroker.server import logs
+from amqbroker.server.guest import warn_of_guest
+from amqbroker.server.listeners import Listeners
+from amqbroker.server.monitor import apply_limits
+from amqbroker.server.runner import Runner
+
+logger = logging.getLogger("amqbroker")
+
+# Reads the configuration again. Raises ConfigError.
+Reread = Callable[[], Config]
+
+
+@final
+class ConfigReloader:
+    """The configuration of one broker. Without `reread` only certificates are read again."""
+
+    def __init__(self, runner: Runner, listeners: Listeners, reread: Reread | None) -> None:
+        self._runner = runner
+        self._listeners = listeners
+        self._reread = reread
+
+    def hang_up(self) -> None:
+        """SIGHUP: what was done is in the log."""
+        with suppress(ManagementError):
+            self.reload()
+
+    def reload(self) -> tuple[list[str], list[str], int]:
+        """The settings that were changed, those that need a restart, and the journal position to
+        wait for. Raises ManagementError if nothing was done; the log says why as well."""
+        try:
+            return self._reload()
+        except ManagementError as error:
+            for line in error.text.splitlines():
+                logger.error("configuration not reloaded: %s", line)
+            raise
+
+    def _reload(self) -> tuple[list[str], list[str], int]:
+        if self._reread is None:
+            logger.info(
+                "the configuration was not read from a file: only certificates are read again"
+            )
+            self._reload_certificates(None)
+            return self._listeners.renewed_certificates(), [], 0
+        before = self._runner.node.broker.config
+        try:
+            after = self._reread()
+        except ConfigError as error:
+            text = "\n".join(str(problem) for problem in error.problems)
+            raise ManagementError(BAD_DATA, text) from None
+        self._reload_certificates(after)
+        differing = changed_settings(before, after)
+        restart = [path for path in differing if path in NEEDS_RESTART]
+        renewed = self._listeners.renewed_certificates()
+        changed = [path for path in {*differing, *renewed} if path not in NEEDS_RESTART]
+        changed.sort()
+        position = self._take_over(before, taken_over(before, after))
+        if "loopback_users" in changed or "users" in changed:
+            warn_of_guest(self._runner.node.broker)
+        logger.info("configuration reloaded: %s", ", ".join(changed) or "nothing has changed")
+        if restart:
+            logger.warning("changed settings that need a restart: %s", ", ".join(restart))
+        return changed, restart, position
+
+    def _reload_certificates(self, config: Config | None) -> None:
+        # A file that has no TLS listeners any more may have no certificates either.
+        tls = config.tls if config is not None and config.tls_listeners else None
+        problem = self._listeners.reload_certificates(tls)
+        if problem:
+            raise ManagementError(REFUSED, problem)
+
+    def _take_over(self, before: Config, config: Config) -> int:
+        runner = self._runner
+        if config.log != before.log:
+            logs.configure(config.log.level, config.log.format)
+        apply_limits(runner, config)
+        self._listeners.change_handshake_timeout(config.limits.handshake_timeout_s)
+        position = runner.node.reconfigure(config, runner.now)
+        runner.end_turn()
+        return position
