@@ -18,6 +18,7 @@ from amqbroker.api.topology import consumer_details, shown
 from amqbroker.management.columns import InApi
 from amqbroker.management.down_queues import DOWN, LEADER_ONLY
 from amqbroker.management.queue_columns import QUEUE_COLUMNS
+from amqbroker.queues.types import type_named
 from amqbroker.sessions.access import locked
 from amqbroker.traffic import SAMPLE_S
 
@@ -45,7 +46,7 @@ def _queue(row: Item) -> Item:
     in_sync = row["in_sync"]
     if not in_sync:
         del row["in_sync"]
-    if row["type"] == "quorum":
+    if type_named(row["type"]).has_members:
         row.update(leader=node, members=members, online=online)
     elif in_sync:
         row.update(slave_nodes=mirrors, synchronised_slave_nodes=whole)
