@@ -92,7 +92,7 @@ class Stage:
         return self.root / os.path.join(self.workdir, name).lstrip("/")
 
     def copy(self, source: Path, names: list[str]) -> None:
-        """Implement COPY. The last name is the target; a source directory contributes its contents."""
+        """Implement COPY. The last name is the target; a directory contributes its contents."""
         *sources, target = names
         for name in sources:
             found = source / name.lstrip("/")

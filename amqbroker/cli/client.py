@@ -1,15 +1,14 @@
-"""How the command line talks to a broker that runs: it finds it by its data folder, and asks
-through the control socket there.
+"""Client for the control socket in a running broker's data directory.
 
-Exit codes are those of RabbitMQ's tools, which are those of sysexits.h:
+Exit codes follow RabbitMQ's tools, which follow sysexits.h:
 
-    0   it was done
-    64  wrong use: an option, an argument, a name that does not exist as a column ...
-    65  wrong data: a password that is not right, definitions that cannot be imported
-    67  there is no such user
-    69  no broker answers; or it refuses: there is no such thing, not now, not here
-    70  it was tried, and went wrong
-    75  it took too long
+    0   success
+    64  usage error: an invalid option, argument or column name
+    65  invalid data: a wrong password, or definitions that cannot be imported
+    67  unknown user
+    69  the broker is unreachable or refused the request
+    70  the operation failed
+    75  timeout
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ EXIT_UNAVAILABLE: Final = 69
 EXIT_SOFTWARE: Final = 70
 EXIT_TIMEOUT: Final = 75
 
-# By the code of an error; any other is EXIT_UNAVAILABLE.
+# Exit code for each control socket error code. The default is EXIT_UNAVAILABLE.
 EXIT_CODES: Final[dict[str, int]] = {
     "bad-argument": EXIT_USAGE,
     "bad-request": EXIT_USAGE,
@@ -44,13 +43,13 @@ EXIT_CODES: Final[dict[str, int]] = {
     "failed": EXIT_SOFTWARE,
 }
 
-# How long a broker has for a look at itself; it may be in the middle of a long turn.
-ANSWER_TIMEOUT_S: Final = 30.0
+# Default response timeout. It is generous because the broker may be busy with a long turn.
+RESPONSE_TIMEOUT_S: Final = 30.0
 # A drain waits for replicas and for new leaders (admin/commands/maintenance.py).
 DRAIN_TIMEOUT_S: Final = 300.0
-# Suggestions of a shell are not worth waiting for.
+# Shell completion must not keep the user waiting.
 COMPLETION_TIMEOUT_S: Final = 1.0
-# What a socket takes is 2^31 ms; `--timeout infinity` is as good as that.
+# Socket timeouts are limited to 2**31 ms, so `--timeout infinity` is capped at this value.
 TIMEOUT_MAX_S: Final = 2_000_000.0
 
 _DATA_DIR: Final = "amqbroker.data_dir"
@@ -60,7 +59,7 @@ _TIMEOUT: Final = "amqbroker.timeout"
 _NODE: Final = "amqbroker.node"
 _LONG_NAMES: Final = "amqbroker.long_names"
 
-KEPT: Final = {
+_META_KEYS: Final = {
     "data_dir": _DATA_DIR,
     "config_file": _CONFIG,
     "timeout": _TIMEOUT,
@@ -68,15 +67,19 @@ KEPT: Final = {
     "longnames": _LONG_NAMES,
 }
 
-Answer = dict[str, object]
+Response = dict[str, object]
 Row = list[object]
+Answer = Response
 Seconds = TypeVar("Seconds", float, float | None)
 Command = TypeVar("Command", bound=Callable[..., None])
 
 
 class BrokerError(Exception):
-    """No broker answers, or it refuses. `code` is that of the control socket, or `unavailable` or
-    `timeout`. `text` may be in RabbitMQ's words; `plain` says the same in plain ones."""
+    """The broker is unreachable or refused a request.
+
+    `code` is a control socket error code, "unavailable" or "timeout". `text` may imitate RabbitMQ's
+    wording; `plain` is the readable version that `amqbroker ctl` prints.
+    """
 
     def __init__(self, code: str, exit_code: int, text: str, plain: str = "") -> None:
         super().__init__(code, exit_code, text)
@@ -87,8 +90,7 @@ class BrokerError(Exception):
 
 
 class BrokerCommand(click.Command):
-    """A command, or a group of them, whose wrong uses end with 64, and what a broker refuses with
-    its own code."""
+    """A command that exits with 64 on a usage error, and with a BrokerError's own exit code."""
 
     def make_context(
         self,
@@ -97,13 +99,11 @@ class BrokerCommand(click.Command):
         parent: click.Context | None = None,
         **extra: Any,
     ) -> click.Context:
-        """Parse its options and arguments."""
-        with wrong_use():
+        with usage_errors():
             return super().make_context(info_name, args, parent, **extra)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Carry it out."""
-        with wrong_use():
+        with usage_errors():
             try:
                 return super().invoke(ctx)
             except BrokerError as error:
@@ -111,36 +111,37 @@ class BrokerCommand(click.Command):
 
 
 @contextmanager
-def wrong_use() -> Iterator[None]:
-    """Show what is wrong with a use, and end with RabbitMQ's exit code for that."""
+def usage_errors() -> Iterator[None]:
+    """Print usage errors and exit with RabbitMQ's code for them, instead of click's 2."""
     try:
         yield
     except click.UsageError as error:
-        click.UsageError(text_of(error), error.ctx).show()
+        click.UsageError(usage_error_text(error), error.ctx).show()
         raise click.exceptions.Exit(EXIT_USAGE) from None
 
 
-def text_of(error: click.UsageError) -> str:
-    """The text of a mistake without passwords, because it goes to terminals and logs."""
-    takes = () if error.ctx is None else error.ctx.command.params
-    if "unexpected extra" in error.message and any(each.name in SECRETS for each in takes):
+def usage_error_text(error: click.UsageError) -> str:
+    """Return the error message with passwords redacted, since it ends up in terminals and logs."""
+    parameters = () if error.ctx is None else error.ctx.command.params
+    if "unexpected extra" in error.message and any(each.name in SECRETS for each in parameters):
         return "Too many arguments: a password with spaces needs quotes."
     return text_without_secrets(error.format_message())
 
 
 def broker_options(command: Command) -> Command:
-    """--data-dir and --config, which say which broker is meant, and --timeout; before or behind a
-    command. In a cluster --node names one of its nodes. A name that none of them has is passed
-    over, as is --longnames: rabbitmqctl finds a broker by them.
+    """Add the options that select a broker and a timeout, valid before or after the command name.
+
+    In a cluster, --node selects a node. Unknown node names and --longnames are ignored, because
+    scripts written for rabbitmqctl pass them to locate the broker.
     """
 
-    def keep(context: click.Context, option: click.Parameter, value: object) -> None:
+    def store(context: click.Context, option: click.Parameter, value: object) -> None:
         if isinstance(value, float):
             if math.isnan(value):
-                raise click.BadParameter("nan is no number of seconds")
+                raise click.BadParameter("nan is not a valid timeout")
             value = min(value, TIMEOUT_MAX_S)
         if value is not None:
-            context.meta[KEPT[str(option.name)]] = value
+            context.meta[_META_KEYS[str(option.name)]] = value
 
     command = click.option(
         "-t",
@@ -148,40 +149,40 @@ def broker_options(command: Command) -> Command:
         metavar="SECONDS",
         type=click.FloatRange(min=0, min_open=True),
         expose_value=False,
-        callback=keep,
-        help="How long the broker has for an answer (30), a start or a stop (300).",
+        callback=store,
+        help="Response timeout (default: 30, or 300 when waiting for startup or shutdown).",
     )(command)
 
     command = click.option(
-        "-l", "--longnames", is_flag=True, expose_value=False, callback=keep, hidden=True
+        "-l", "--longnames", is_flag=True, expose_value=False, callback=store, hidden=True
     )(command)
     command = click.option(
         "-n",
         "--node",
         metavar="NAME",
         expose_value=False,
-        callback=keep,
-        help="In a cluster, the node that is meant. Without it, that of the data folder.",
+        callback=store,
+        help="Cluster node to act on (default: the local node).",
     )(command)
     command = click.option(
         "--data-dir",
         metavar="DIR",
         expose_value=False,
-        callback=keep,
-        help="The broker's data folder; as for serve if it is left out.",
+        callback=store,
+        help="The broker's data directory (default: same as serve).",
     )(command)
     return click.option(
         "--config",
         "config_file",
         metavar="FILE",
         expose_value=False,
-        callback=keep,
-        help="Take the data folder from this YAML file.",
+        callback=store,
+        help="Read the data directory's path from this configuration file.",
     )(command)
 
 
 def node_option() -> tuple[str | None, bool]:
-    """The name after --node, and whether --longnames was there."""
+    """Return the values of --node and --longnames."""
     meta = click.get_current_context().meta
     return meta.get(_NODE), bool(meta.get(_LONG_NAMES))
 
@@ -191,99 +192,115 @@ def _node() -> str:
 
 
 def data_dir() -> Path:
-    """The data folder of the broker that is meant."""
+    """Return the data directory of the selected broker."""
     meta = click.get_current_context().meta
     return find_data_dir(meta.get(_CONFIG), meta.get(_DATA_DIR), EXIT_USAGE)
 
 
 def timeout_or(default: Seconds) -> Seconds | float:
-    """The seconds of --timeout, or else these."""
+    """Return the value of --timeout, or `default` if it was not given."""
     given: float | None = click.get_current_context().meta.get(_TIMEOUT)
     return default if given is None else given
 
 
-def ask(command: str, **arguments: object) -> Answer:
-    """The result of one command. Raises BrokerError."""
-    return _ask(command, arguments, DRAIN_TIMEOUT_S if command == "drain" else ANSWER_TIMEOUT_S)
+def request(command: str, **arguments: object) -> Response:
+    """Send a command to the broker and return its result. Raises BrokerError."""
+    return _request(
+        command, arguments, DRAIN_TIMEOUT_S if command == "drain" else RESPONSE_TIMEOUT_S
+    )
 
 
-def ask_rows(command: str, **arguments: object) -> tuple[list[str], list[Row]]:
-    """The columns and the rows of a command that lists. Raises BrokerError."""
+def request_rows(command: str, **arguments: object) -> tuple[list[str], list[Row]]:
+    """Send a list command and return its columns and rows. Raises BrokerError."""
     rows: list[Row] = []
-    result = _ask(command, arguments, ANSWER_TIMEOUT_S, rows.extend)
+    result = _request(command, arguments, RESPONSE_TIMEOUT_S, rows.extend)
     columns = result.get("columns")
     return (columns if isinstance(columns, list) else []), rows
 
 
-def ask_long(command: str, cancel_by: str = "", **arguments: object) -> Answer:
-    """The result of a command that takes its time; Ctrl-C cancels it by another one. Raises
-    BrokerError."""
+def request_long(command: str, cancel_by: str = "", **arguments: object) -> Response:
+    """Send a long-running command, with no default timeout. Raises BrokerError.
+
+    On Ctrl-C, the command `cancel_by` is sent over a second connection.
+    """
     path = data_dir()
     try:
-        return _ask(command, arguments, None)
+        return _request(command, arguments, None)
     except KeyboardInterrupt:
         if cancel_by:
-            with ControlClient(path, ANSWER_TIMEOUT_S, _node()) as other:
+            with ControlClient(path, RESPONSE_TIMEOUT_S, _node()) as other:
                 other.ask(cancel_by, {})
         raise
 
 
-def _ask(
+def _request(
     command: str,
-    arguments: Answer,
+    arguments: Response,
     timeout_s: float | None,
     on_rows: Callable[[list[Row]], None] | None = None,
-) -> Answer:
+) -> Response:
     path = data_dir()
     timeout_s = timeout_or(timeout_s)
     try:
         with ControlClient(path, timeout_s, _node()) as client:
-            answer = client.ask(command, arguments, on_rows)
+            response = client.ask(command, arguments, on_rows)
     except (FileNotFoundError, ConnectionRefusedError):
-        text = f"no broker runs on the data folder {path}; --data-dir or --config names another one"
+        text = (
+            f"no broker is running in the data directory {path}; select another with --data-dir "
+            "or --config"
+        )
     except PermissionError:
-        text = f"only the user whom the broker on {path} runs as may ask it: run this as that user"
+        text = (
+            f"permission denied for the control socket in {path}: run this command as the "
+            "broker's user"
+        )
     except TimeoutError:
-        text = f"the broker on {path} does not answer within {timeout_s:g} s"
+        text = f"the broker in {path} did not respond within {timeout_s:g} s"
         raise BrokerError("timeout", EXIT_TIMEOUT, text) from None
     except OSError as error:
-        text = f"the broker on {path} does not answer: {error.strerror or error}"
+        text = f"cannot reach the broker in {path}: {error.strerror or error}"
     except ValueError:
-        text = f"the broker on {path} went away, or its answer makes no sense"
+        text = f"the broker in {path} closed the connection or sent an invalid response"
     else:
-        return _result_of(answer)
+        return _result_of(response)
     raise BrokerError("unavailable", EXIT_UNAVAILABLE, text)
 
 
-def _result_of(answer: Answer) -> Answer:
-    refusal = answer.get("error")
-    if isinstance(refusal, dict):
-        code, text = str(refusal.get("code")), str(refusal.get("text"))
+def _result_of(response: Response) -> Response:
+    error = response.get("error")
+    if isinstance(error, dict):
+        code, text = str(error.get("code")), str(error.get("text"))
         exit_code = EXIT_CODES.get(code, EXIT_UNAVAILABLE)
-        raise BrokerError(code, exit_code, text, str(refusal.get("plain", "")))
-    result = answer.get("result")
+        raise BrokerError(code, exit_code, text, str(error.get("plain", "")))
+    result = response.get("result")
     return result if isinstance(result, dict) else {}
 
 
-def greeting(folder: Path) -> Answer:
-    """The answer of the broker on this data folder to a ping; empty if none answers."""
+def try_ping(directory: Path) -> Response:
+    """Ping the broker in a data directory. Return its result, or {} if it is unreachable."""
     try:
-        with ControlClient(folder, ANSWER_TIMEOUT_S) as client:
+        with ControlClient(directory, RESPONSE_TIMEOUT_S) as client:
             return _result_of(client.ask("ping", {}))
     except (OSError, ValueError, BrokerError):
         return {}
 
 
-def suggestions(
+greeting = try_ping
+
+
+def complete_from_list(
     context: click.Context, command: str, column: str, incomplete: str, **arguments: object
 ) -> list[str]:
-    """Names of a list that begin like this, for a shell's completion; none without a broker."""
+    """Return shell completions: the values of a list column that start with `incomplete`.
+
+    Errors are ignored, so the result is empty if no broker is running.
+    """
     from amqbroker.config import ConfigError
 
     rows: list[Row] = []
     try:
-        folder = configured_data_dir(context.meta.get(_CONFIG), context.meta.get(_DATA_DIR))
-        with ControlClient(folder, COMPLETION_TIMEOUT_S) as client:
+        directory = configured_data_dir(context.meta.get(_CONFIG), context.meta.get(_DATA_DIR))
+        with ControlClient(directory, COMPLETION_TIMEOUT_S) as client:
             client.ask(command, {"columns": [column], **arguments}, rows.extend)
     except (OSError, ValueError, ConfigError, click.UsageError):
         return []
@@ -292,11 +309,13 @@ def suggestions(
 
 @final
 class ControlClient:
-    """A connection to the control socket of the broker on a data folder. In a cluster, `node` is
-    asked what is about one node."""
+    """A connection to a broker's control socket.
 
-    def __init__(self, folder: Path, timeout_s: float | None = None, node: str = "") -> None:
-        """Connect. Raises OSError."""
+    In a cluster, `node` names the node that executes node-specific commands.
+    """
+
+    def __init__(self, directory: Path, timeout_s: float | None = None, node: str = "") -> None:
+        """Connect to the socket in `directory`. Raises OSError."""
         from amqbroker.admin.address import socket_address
 
         self._node = node
@@ -304,7 +323,7 @@ class ControlClient:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._socket.settimeout(timeout_s)
         try:
-            with socket_address(folder) as address:
+            with socket_address(directory) as address:
                 self._socket.connect(address)
         except OSError:
             self._socket.close()
@@ -322,12 +341,14 @@ class ControlClient:
         command: str,
         arguments: Mapping[str, object],
         on_rows: Callable[[list[Row]], None] | None = None,
-    ) -> Answer:
-        """The whole answer to a command; rows that come ahead of it go to `on_rows`. Raises
-        OSError, or ValueError if it is no answer."""
+    ) -> Response:
+        """Send a command and return the final response, passing any streamed rows to `on_rows`.
+
+        Raises OSError, or ValueError if the response is malformed.
+        """
         from amqbroker.admin.address import CONTROL_VERSION
 
-        request = {
+        payload = {
             "version": CONTROL_VERSION,
             "id": self._next_id,
             "command": command,
@@ -335,18 +356,17 @@ class ControlClient:
             **({"node": self._node} if self._node else {}),
         }
         self._next_id += 1
-        self._socket.sendall(json.dumps(request).encode() + b"\n")
+        self._socket.sendall(json.dumps(payload).encode() + b"\n")
         while True:
-            answer = json.loads(self._lines.readline())
-            if not isinstance(answer, dict):
-                raise ValueError(answer)
-            rows = answer.get("rows")
+            response = json.loads(self._lines.readline())
+            if not isinstance(response, dict):
+                raise ValueError(response)
+            rows = response.get("rows")
             if not isinstance(rows, list):
-                return answer
+                return response
             if on_rows is not None:
                 on_rows(rows)
 
     def close(self) -> None:
-        """Hang up."""
         self._lines.close()
         self._socket.close()

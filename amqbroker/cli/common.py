@@ -1,5 +1,4 @@
-"""The parts that all commands share: exit codes, configuration, the data folder, sizes for
-people."""
+"""Helpers shared by all commands: exit codes, configuration, the data directory, formatting."""
 
 from __future__ import annotations
 
@@ -26,46 +25,51 @@ SYSTEM_DATA_DIR: Final = Path("/var/lib/amqbroker")
 Command = TypeVar("Command", bound=Callable[..., None])
 
 
-def folder_options(command: Command) -> Command:
-    """Add the options that choose the data folder. Without them it is the one that the broker would
-    take."""
+def data_dir_options(command: Command) -> Command:
+    """Add --data-dir and --config, which select the data directory."""
     command = click.option(
-        "--data-dir", metavar="DIR", help="The data folder; as for serve if it is left out."
+        "--data-dir", metavar="DIR", help="The data directory (default: same as serve)."
     )(command)
     return click.option(
-        "--config", "config_file", metavar="FILE", help="Take the data folder from this YAML file."
+        "--config",
+        "config_file",
+        metavar="FILE",
+        help="Read the data directory's path from this configuration file.",
     )(command)
 
 
 def json_option(command: Command) -> Command:
-    """--json."""
-    return click.option("--json", "as_json", is_flag=True, help="Print JSON, an object a line.")(
+    """Add the --json flag."""
+    return click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")(
         command
     )
 
 
 def fail(code: int, *lines: str) -> NoReturn:
-    """End with these lines on standard error, without the passwords that may be in them."""
+    """Print `lines` on standard error, with passwords redacted, and exit with `code`."""
     for line in lines:
         click.echo(f"amqbroker: {text_without_secrets(line)}", err=True)
     sys.exit(code)
 
 
-def standard_input(wanted: str) -> TextIO:
-    """Standard input, which a shell or a service manager may have closed."""
+def standard_input(hint: str) -> TextIO:
+    """Return stdin, or raise a usage error with `hint` if a shell or service manager closed it."""
     found: TextIO | None = sys.stdin
     if found is None:
-        raise click.UsageError(f"standard input is closed: {wanted}")
+        raise click.UsageError(f"standard input is closed: {hint}")
     return found
 
 
 def load_config(file: str | None, options: dict[str, object]) -> Config:
-    """The configuration of a file, the environment and these options."""
+    """Load the configuration from `file`, the environment and `options`.
+
+    Prints any warnings, and exits if the configuration is invalid.
+    """
     from amqbroker.config import ConfigError, remarks
 
     try:
         text = _read_text(file)
-        config = _config_of(text, file, options)
+        config = _parse_config(text, file, options)
         for remark in remarks(config, text, file or ""):
             click.echo(f"amqbroker: {remark}", err=True)
         return config
@@ -74,11 +78,11 @@ def load_config(file: str | None, options: dict[str, object]) -> Config:
 
 
 def read_config(file: str | None, options: dict[str, object]) -> Config:
-    """The same; raises ConfigError for what is wrong."""
-    return _config_of(_read_text(file), file, options)
+    """Load the configuration without printing anything. Raises ConfigError."""
+    return _parse_config(_read_text(file), file, options)
 
 
-def _config_of(text: str, file: str | None, options: dict[str, object]) -> Config:
+def _parse_config(text: str, file: str | None, options: dict[str, object]) -> Config:
     from amqbroker.config import ConfigError, load
 
     config = load(text, file or "", os.environ, options)
@@ -112,7 +116,7 @@ def _read_file(file: str) -> bytes:
 def _tls_problems(
     config: Config, text: str, source: str, options: dict[str, object]
 ) -> list[Problem]:
-    """The mistakes in the TLS files that the configuration names."""
+    """Return the problems with the configured TLS certificate and key files."""
     if not config.tls_listeners:
         return []
     from amqbroker.config import Problem, where_of
@@ -129,23 +133,26 @@ def _tls_problems(
 
 
 def find_data_dir(
-    config_file: str | None, data_dir: str | None, wrong_use: int = EXIT_USAGE
+    config_file: str | None, data_dir: str | None, exit_code: int = EXIT_USAGE
 ) -> Path:
-    """The data folder that the broker would take with these options; ends with the exit code
-    `wrong_use` if they are no good."""
-    if (plain := _plain_data_dir(config_file, data_dir)) is not None:
+    """Return the data directory that `serve` would use. Exit with `exit_code` on a configuration
+    error.
+    """
+    if (plain := _data_dir_fast_path(config_file, data_dir)) is not None:
         return plain
     from amqbroker.config import ConfigError
 
     try:
         return configured_data_dir(config_file, data_dir)
     except ConfigError as error:
-        fail(wrong_use, *map(str, error.problems))
+        fail(exit_code, *map(str, error.problems))
 
 
-def _plain_data_dir(config_file: str | None, data_dir: str | None) -> Path | None:
-    """The data folder if it needs no configuration: the import of that takes a third of the time of
-    a short command."""
+def _data_dir_fast_path(config_file: str | None, data_dir: str | None) -> Path | None:
+    """Return the data directory, or None if finding it requires the config package.
+
+    Importing that package takes a third of the run time of a short command.
+    """
     if data_dir:
         return None if data_dir.startswith("~") else Path(data_dir)
     if config_file is None and not os.environ.get("AMQBROKER_DATA_DIR"):
@@ -154,39 +161,38 @@ def _plain_data_dir(config_file: str | None, data_dir: str | None) -> Path | Non
 
 
 def configured_data_dir(config_file: str | None, data_dir: str | None) -> Path:
-    """The same; raises ConfigError. Nothing else of the configuration is looked at."""
+    """Return the configured data directory, ignoring all other settings. Raises ConfigError."""
     from amqbroker.config import data_dir_of
 
     options: dict[str, object] = {"data_dir": data_dir} if data_dir else {}
-    octets = b"" if data_dir or config_file is None else _read_file(config_file)
-    found = data_dir_of(octets, config_file or "", os.environ, options)
+    content = b"" if data_dir or config_file is None else _read_file(config_file)
+    found = data_dir_of(content, config_file or "", os.environ, options)
     return Path(found) if found else default_data_dir()
 
 
 def default_data_dir() -> Path:
-    """The data folder if none is given: the system's folder if we may write to it, or the
-    user's."""
+    """Return the system-wide data directory if it is writable, and a per-user one otherwise."""
     if os.access(SYSTEM_DATA_DIR, os.W_OK | os.X_OK):
         return SYSTEM_DATA_DIR
     state = os.environ.get("XDG_STATE_HOME", "")
-    # The XDG specification has relative paths ignored.
+    # The XDG specification requires relative paths to be ignored.
     if Path(state).is_absolute():
         return Path(state) / "amqbroker"
     try:
         return Path.home() / ".local" / "state" / "amqbroker"
     except RuntimeError:
-        text = "this user has no home folder: name a data folder with --data-dir"
+        text = "this user has no home directory: specify a data directory with --data-dir"
         raise click.UsageError(text) from None
 
 
 def print_json(kind: str, **fields: object) -> None:
-    """One object, on a line of its own."""
+    """Print one JSON object on a single line."""
     text = json.dumps({"kind": kind, **fields}, ensure_ascii=False, default=str)
     click.echo(printable(text))
 
 
-def shown_size(size: int) -> str:
-    """A size for people."""
+def format_size(size: int) -> str:
+    """Format a byte count in binary units, such as `1.5 MiB`."""
     amount = float(size)
     for unit in ("bytes", "KiB", "MiB", "GiB"):
         if amount < 1024:
@@ -195,6 +201,6 @@ def shown_size(size: int) -> str:
     return f"{amount:.1f} TiB"
 
 
-def shown_count(count: int, what: str) -> str:
-    """`1 message`, `2,000 messages`."""
-    return f"{count:,} {what}{'' if count == 1 else 's'}"
+def format_count(count: int, noun: str) -> str:
+    """Format a count with its noun: `1 message`, `2,000 messages`."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"

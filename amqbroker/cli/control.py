@@ -1,6 +1,6 @@
-"""`status`, `backup`, `ping` and `environment`: how a broker that runs is, and a copy of its data.
+"""The `ctl` commands for status, backups and configuration.
 
-They are commands of `amqbroker ctl`; the first two are there without `ctl` as well.
+`status` and `backup` are also top-level commands.
 """
 
 from __future__ import annotations
@@ -10,27 +10,27 @@ from pathlib import Path
 
 import click
 
-from amqbroker.cli.client import Answer, BrokerCommand, ask, ask_long, broker_options
-from amqbroker.cli.common import shown_count, shown_size
-from amqbroker.cli.health import ask_healthy
-from amqbroker.cli.output import output_options, say, show_rows, wants_json
+from amqbroker.cli.client import BrokerCommand, Response, broker_options, request, request_long
+from amqbroker.cli.common import format_count, format_size
+from amqbroker.cli.health import request_healthy
+from amqbroker.cli.output import output_options, print_info, print_rows, wants_json
 
 
 @click.command(cls=BrokerCommand)
 @broker_options
 @output_options
 def status() -> None:
-    """Show connections, queues, messages and memory of the running broker."""
-    cluster = ask("cluster_status")
-    answer = {
-        **ask("status"),
+    """Show connection, queue, message and memory totals."""
+    cluster = request("cluster_status")
+    result = {
+        **request("status"),
         "state": cluster["state"],
         "coordinator_answers": cluster["coordinator_answers"],
     }
     if wants_json():
-        click.echo(json.dumps(answer))
+        click.echo(json.dumps(result))
         return
-    for label, text in status_rows(answer):
+    for label, text in status_rows(result):
         click.echo(f"{label:<14} {text}")
 
 
@@ -39,60 +39,63 @@ def status() -> None:
 @output_options
 @click.argument("destination")
 def backup(destination: str) -> None:
-    """Write a consistent copy of the running broker's data folder to the new folder DESTINATION.
+    """Back up the running broker to a new directory.
 
-    The broker serves on meanwhile. All that it confirmed before is in the copy. On the same file
-    system most files are hard links, so that it takes a moment and hardly any room. To restore,
-    start a broker on the copy: amqbroker --data-dir DESTINATION.
+    The broker keeps serving clients. The backup is consistent and contains every message confirmed
+    before it began. On the same file system most files are hard links, so it takes little time or
+    space. To restore, start a broker on the backup: amqbroker --data-dir DESTINATION.
     """
     absolute = Path(destination).absolute()
-    answer = ask_long("backup", cancel_by="cancel-backup", destination=str(absolute))
+    result = request_long("backup", cancel_by="cancel-backup", destination=str(absolute))
     if wants_json():
-        click.echo(json.dumps(answer))
+        click.echo(json.dumps(result))
         return
-    files = shown_count(_number(answer, "files"), "file")
-    size = shown_size(_number(answer, "bytes"))
-    links = shown_count(_number(answer, "linked"), "hard link")
-    click.echo(f"{absolute}: {files} ({links}), {size}, in {answer.get('seconds')} s")
+    files = format_count(_number(result, "files"), "file")
+    size = format_size(_number(result, "bytes"))
+    links = format_count(_number(result, "linked"), "hard link")
+    click.echo(f"{absolute}: {files} ({links}), {size}, in {result.get('seconds')} s")
 
 
 @click.command()
 @broker_options
 @output_options
 def ping() -> None:
-    """Check that the broker answers and needs no restart; exit code 69 if not."""
-    answer = ask_healthy("ping")
-    say(f"amqbroker {answer.get('version')} answers")
+    """Check that the broker responds.
+
+    Exits with 69 if it does not, or if a fault requires a restart.
+    """
+    result = request_healthy("ping")
+    print_info(f"amqbroker {result.get('version')} is responding")
 
 
 @click.command()
 @broker_options
 @output_options
 def environment() -> None:
-    """Show the broker's current configuration, without passwords."""
-    answer = ask("environment")
+    """Show the configuration, without passwords."""
+    result = request("environment")
     if wants_json():
-        click.echo(json.dumps(answer, ensure_ascii=False, indent=1))
+        click.echo(json.dumps(result, ensure_ascii=False, indent=1))
         return
-    show_rows(["setting", "value"], settings_rows(answer))
+    print_rows(["setting", "value"], settings_rows(result))
 
 
 @click.command("reload")
 @broker_options
 @output_options
 def reload_() -> None:
-    """Read the configuration file and the certificates again, as SIGHUP does.
+    """Reload the configuration and certificates.
 
-    With a mistake in the file nothing changes, and the exit code is 65. What needs a restart is
-    named.
+    Equivalent to SIGHUP. If the file is invalid, nothing changes and the exit code is 65. Changed
+    settings that require a restart are listed.
     """
-    answer = ask("reload")
+    result = request("reload")
     if wants_json():
-        click.echo(json.dumps(answer))
+        click.echo(json.dumps(result))
         return
-    changed, restart = answer.get("changed"), answer.get("needs_restart")
+    changed, restart = result.get("changed"), result.get("needs_restart")
     names = ", ".join(changed) if isinstance(changed, list) else ""
-    say(f"reloaded: {names or 'nothing has changed'}")
+    print_info(f"reloaded: {names or 'no changes'}")
     if isinstance(restart, list) and restart:
         click.echo(f"amqbroker: needs a restart: {', '.join(restart)}", err=True)
 
@@ -102,13 +105,16 @@ def reload_() -> None:
 @output_options
 @click.argument("level")
 def set_log_level(level: str) -> None:
-    """Set the log level to debug, info, warning or error, until the next start or reload."""
-    ask("set_log_level", level=level)
-    say(f"the log has {level} and what is worse")
+    """Set the log level until restart or reload.
+
+    LEVEL is debug, info, warning or error.
+    """
+    request("set_log_level", level=level)
+    print_info(f"log level set to {level}")
 
 
-def settings_rows(table: Answer, path: str = "") -> list[list[object]]:
-    """Settings by their paths: `limits.frame_max`."""
+def settings_rows(table: Response, path: str = "") -> list[list[object]]:
+    """Flatten the settings into rows with dotted names, such as `limits.frame_max`."""
     found: list[list[object]] = []
     for name, value in table.items():
         if isinstance(value, dict) and value and not path:
@@ -118,55 +124,55 @@ def settings_rows(table: Answer, path: str = "") -> list[list[object]]:
     return found
 
 
-def status_rows(answer: Answer) -> list[tuple[str, str]]:
-    """The status for people."""
-    resident = answer.get("memory_resident_bytes")
-    memory = f"{shown_size(_number(answer, 'memory_accounted_bytes'))} accounted for"
-    parts = answer.get("memory")
+def status_rows(result: Response) -> list[tuple[str, str]]:
+    """Format a status response as (label, text) pairs."""
+    resident = result.get("memory_resident_bytes")
+    memory = f"{format_size(_number(result, 'memory_accounted_bytes'))} accounted for"
+    parts = result.get("memory")
     if isinstance(parts, dict):
-        memory += f" ({shown_size(_number(parts, 'messages'))} for messages)"
+        memory += f" ({format_size(_number(parts, 'messages'))} for messages)"
     if isinstance(resident, int):
-        memory += f", {shown_size(resident)} resident"
+        memory += f", {format_size(resident)} resident"
     rows = [
-        ("version", f"amqbroker {answer.get('version')}, process {answer.get('pid')}"),
-        ("data folder", str(answer.get("data_dir"))),
-        ("uptime", shown_duration(_number(answer, "uptime_s"))),
-        ("listeners", _listeners(answer.get("listeners"))),
-        ("connections", f"{_number(answer, 'connections'):,}"),
-        ("queues", f"{_number(answer, 'queues'):,}"),
-        ("messages", _messages(answer)),
+        ("version", f"amqbroker {result.get('version')}, process {result.get('pid')}"),
+        ("data directory", str(result.get("data_dir"))),
+        ("uptime", format_duration(_number(result, "uptime_s"))),
+        ("listeners", _listeners(result.get("listeners"))),
+        ("connections", f"{_number(result, 'connections'):,}"),
+        ("queues", f"{_number(result, 'queues'):,}"),
+        ("messages", _messages(result)),
         ("memory", memory),
     ]
-    if answer.get("fault"):
-        rows.append(("fault", str(answer["fault"])))
-    if answer.get("alarm"):
-        rows.append(("alarm", f"{answer['alarm']}: publishers are blocked"))
-    if answer.get("alarm_advice"):
-        rows.append(("advice", str(answer["alarm_advice"])))
-    if answer.get("state", "ready") != "ready":
-        rows.append(("state", str(answer["state"])))
-    if not answer.get("coordinator_answers", True):
-        rows.append(("ZooKeeper", "does not answer: no other node can lead queues of this one"))
-    if answer.get("backup_running"):
-        rows.append(("backup", "under way"))
+    if result.get("fault"):
+        rows.append(("fault", str(result["fault"])))
+    if result.get("alarm"):
+        rows.append(("alarm", f"{result['alarm']}: publishers are blocked"))
+    if result.get("alarm_advice"):
+        rows.append(("advice", str(result["alarm_advice"])))
+    if result.get("state", "ready") != "ready":
+        rows.append(("state", str(result["state"])))
+    if not result.get("coordinator_answers", True):
+        rows.append(("ZooKeeper", "unavailable: queues led by this node cannot fail over"))
+    if result.get("backup_running"):
+        rows.append(("backup", "in progress"))
     return rows
 
 
-def _messages(answer: Answer) -> str:
-    """The number of messages, and how many are in each state."""
-    ready, unacked, blocked, delayed, dying = (
-        _number(answer, f"messages_{name}")
+def _messages(result: Response) -> str:
+    """Format the message total and its breakdown by state."""
+    ready, unacked, blocked, delayed, dead_lettering = (
+        _number(result, f"messages_{name}")
         for name in ("ready", "unacked", "blocked", "delayed", "dead_lettering")
     )
     text = f"{ready + unacked + delayed:,}: {ready:,} ready"
     text += f" ({blocked:,} of them blocked)" if blocked else ""
     text += f", {unacked:,} unacked"
     text += f", {delayed:,} delayed" if delayed else ""
-    return text + (f"; {dying:,} more being dead-lettered" if dying else "")
+    return text + (f"; {dead_lettering:,} more being dead-lettered" if dead_lettering else "")
 
 
 def _listeners(found: object) -> str:
-    """Addresses for people."""
+    """Format listener addresses as a comma-separated list."""
     shown = []
     for each in found if isinstance(found, list) else []:
         host = f"[{each['host']}]" if ":" in each["host"] else each["host"]
@@ -174,8 +180,8 @@ def _listeners(found: object) -> str:
     return ", ".join(shown)
 
 
-def shown_duration(seconds: int) -> str:
-    """`2 d 3 h`, `3 h 4 min`, `4 min 5 s`, `5 s`."""
+def format_duration(seconds: int) -> str:
+    """Format a duration in at most two units: `2 d 3 h`, `4 min 5 s`, `5 s`."""
     minutes, seconds = divmod(seconds, 60)
     hours, minutes = divmod(minutes, 60)
     days, hours = divmod(hours, 24)
@@ -185,6 +191,6 @@ def shown_duration(seconds: int) -> str:
     return " ".join(f"{amount} {unit}" for amount, unit in parts[:2])
 
 
-def _number(answer: Answer, name: str) -> int:
-    value = answer.get(name)
+def _number(result: Response, name: str) -> int:
+    value = result.get(name)
     return int(value) if isinstance(value, int | float) else 0

@@ -1,41 +1,44 @@
-"""Finds the durable queues that cannot do without the node that a command asks."""
+"""Finds the durable queues that would become unavailable if the selected node stopped."""
 
 from __future__ import annotations
 
 import time
 from typing import Final, TypedDict
 
-from amqbroker.cli.client import ask
+from amqbroker.cli.client import request
 from amqbroker.core.names import queue_resource
 from amqbroker.queues.arguments import CLASSIC, QUORUM
 
-LOOK_S: Final = 0.25
+POLL_INTERVAL_S: Final = 0.25
 
-__all__ = ["CLASSIC", "QUORUM", "endangered", "is_only_node", "wait_for_copies"]
+__all__ = ["CLASSIC", "QUORUM", "find_critical_queues", "is_only_node", "wait_for_replicas"]
 
 
-class CriticalQueues(TypedDict):
-    """A queue that needs the node, and whether it is not replicated at all."""
+class CriticalQueue(TypedDict):
+    """A queue that depends on the node. `only_copy` means that it has no other replica."""
 
     readable_name: str
     only_copy: bool
 
 
 def is_only_node() -> bool:
-    """Whether the broker is no cluster, or has one node."""
-    members = ask("cluster_status")["members"]
+    """Return whether the broker is standalone or the only member of its cluster."""
+    members = request("cluster_status")["members"]
     assert isinstance(members, list), members
     return len(members) < 2
 
 
-def endangered(kind: str) -> tuple[list[CriticalQueues], bool]:
-    """The queues of this type that would refuse publishes or wait if the node stopped, and whether
-    ZooKeeper answers: without it every queue needs its nodes."""
-    found = ask("endangered_queues")
+def find_critical_queues(kind: str) -> tuple[list[CriticalQueue], bool]:
+    """Return the queues of this type that depend on the node, and whether ZooKeeper is available.
+
+    Such a queue would refuse publishes or stall if the node stopped. Without ZooKeeper no queue can
+    fail over, so every queue on the node depends on it.
+    """
+    found = request("endangered_queues")
     queues = found["queues"]
     assert isinstance(queues, list), queues
     return [
-        CriticalQueues(
+        CriticalQueue(
             readable_name=queue_resource(each["name"], each["vhost"]),
             only_copy=each.get("only_copy", False),
         )
@@ -44,12 +47,14 @@ def endangered(kind: str) -> tuple[list[CriticalQueues], bool]:
     ], found["coordinator_answers"] is True
 
 
-def wait_for_copies(kind: str, wait_s: float) -> bool:
-    """Until no queue of this type needs the node; False if some still do after so long. Classic
-    queues without mirrors are left out, as in RabbitMQ: waiting gives them no other copy."""
+def wait_for_replicas(kind: str, wait_s: float) -> bool:
+    """Wait until no queue of this type depends on the node. Return False on timeout.
+
+    Unreplicated classic queues are ignored, as in RabbitMQ, because waiting cannot help them.
+    """
     end = time.monotonic() + wait_s
-    while any(kind == QUORUM or not each["only_copy"] for each in endangered(kind)[0]):
+    while any(kind == QUORUM or not each["only_copy"] for each in find_critical_queues(kind)[0]):
         if time.monotonic() >= end:
             return False
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)
     return True

@@ -1,4 +1,4 @@
-"""Notices that the broker for which a command waits has exited during its start."""
+"""Detects that a broker exited during startup while a command was waiting for it."""
 
 from __future__ import annotations
 
@@ -7,38 +7,41 @@ from typing import Final, final
 
 from amqbroker.errors import DiskError
 
-# A start so shortly before the wait is taken for the awaited one.
+# A broker that started up to this long before the wait began counts as the awaited one.
 RECENT_S: Final = 5.0
-# The lock is tested rarely, because a broker that tries to take it at that moment fails.
-LOOK_S: Final = 2.0
+# Probe the lock rarely: a broker that tries to acquire it during a probe fails to start.
+POLL_INTERVAL_S: Final = 2.0
 
 
 @final
 class FailedStart:
-    """Watches the lock file, which every start writes and holds. `began` is wall-clock time."""
+    """Watches the lock file, which a broker writes at startup and holds until it exits.
 
-    def __init__(self, folder: Path, began: float) -> None:
-        self._folder = folder
+    `began` is the wall-clock time at which the wait began.
+    """
+
+    def __init__(self, directory: Path, began: float) -> None:
+        self._directory = directory
         self._since = began - RECENT_S
-        self._look_at = began + LOOK_S
-        # The modification time of the lock file, if the last look found it released.
+        self._next_probe = began + POLL_INTERVAL_S
+        # The lock file's modification time, if the previous probe found the lock released.
         self._released: float | None = None
 
-    def is_seen(self, now: float) -> bool:
-        """Whether a recent start has ended, and no other has followed between two looks."""
-        if now < self._look_at:
+    def has_exited(self, now: float) -> bool:
+        """Return whether a recently started broker exited and stayed down for two probes."""
+        if now < self._next_probe:
             return False
-        self._look_at = now + LOOK_S
+        self._next_probe = now + POLL_INTERVAL_S
         before, self._released = self._released, self._released_start()
         return before is not None and before == self._released
 
     def _released_start(self) -> float | None:
-        # Most waits are over before these slow imports are needed.
+        # Imported lazily: these imports are slow, and most waits end before the first probe.
         from amqbroker.store.directory import LOCK_NAME
         from amqbroker.store.files import folder_user
 
         try:
-            started = (self._folder / LOCK_NAME).stat().st_mtime
-            return started if started >= self._since and not folder_user(self._folder) else None
+            started = (self._directory / LOCK_NAME).stat().st_mtime
+            return started if started >= self._since and not folder_user(self._directory) else None
         except (OSError, DiskError):
             return None

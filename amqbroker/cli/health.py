@@ -1,29 +1,31 @@
-"""Checks that the health commands of all tools share."""
+"""Health checks shared by `ctl` and `rabbitmqctl`."""
 
 from __future__ import annotations
 
 import socket
 from typing import Final
 
-from amqbroker.cli.client import EXIT_UNAVAILABLE, Answer, BrokerError, ask
+from amqbroker.cli.client import EXIT_UNAVAILABLE, BrokerError, Response, request
 
 TIMEOUT_S: Final = 5.0
-# Who listens everywhere is reached on this machine.
-EVERYWHERE: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
+# Wildcard listeners are probed on the loopback address.
+LOOPBACK_FOR_WILDCARD: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
-def ask_healthy(command: str) -> Answer:
-    """Ask for `ping` or `status`. Raises BrokerError if the node needs a restart."""
-    answer = ask(command)
-    if answer.get("fault"):
-        raise BrokerError("unavailable", EXIT_UNAVAILABLE, str(answer["fault"]))
-    return answer
+def request_healthy(command: str) -> Response:
+    """Send `ping` or `status` and return the result. Raises BrokerError if the node needs a
+    restart.
+    """
+    result = request(command)
+    if result.get("fault"):
+        raise BrokerError("unavailable", EXIT_UNAVAILABLE, str(result["fault"]))
+    return result
 
 
 def is_reachable(host: str, port: int) -> bool:
-    """Whether somebody accepts connections there."""
+    """Return whether a TCP connection to the address succeeds."""
     try:
-        socket.create_connection((EVERYWHERE.get(host, host), port), TIMEOUT_S).close()
+        socket.create_connection((LOOPBACK_FOR_WILDCARD.get(host, host), port), TIMEOUT_S).close()
     except OSError:
         return False
     return True

@@ -1,7 +1,7 @@
-"""`amqbroker journal verify` and `journal dump`: the data folder of a stopped node, for people.
+"""`amqbroker journal verify` and `journal dump`: read-only inspection of a data directory.
 
-Both only read. A folder in use is refused, for its files change while they are read; --force reads
-it all the same, and may see damage where none is.
+Both refuse a directory that is in use, because its files would change while they are read. --force
+overrides this, and may report damage that does not exist.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ import click
 from amqbroker.cli.common import (
     EXIT_FAILED,
     EXIT_USAGE,
+    data_dir_options,
     fail,
     find_data_dir,
-    folder_options,
+    format_count,
+    format_size,
     json_option,
     print_json,
-    shown_count,
-    shown_size,
 )
 from amqbroker.cli.output import printable
 
@@ -32,29 +32,29 @@ if TYPE_CHECKING:
     from amqbroker.store.inspect import FolderReport, QueueReport, StoredMessage
     from amqbroker.store.recovery import Recovered
 
-FORCE_HELP = "Read the folder even if a node uses it: what is being written looks damaged."
+FORCE_HELP = "Read the directory even if it is in use. Writes in progress may look like damage."
 
 
 @click.group("journal")
 def journal_commands() -> None:
-    """Look into the data folder of a stopped node."""
+    """Inspect the data directory of a stopped node."""
 
 
 @journal_commands.command()
-@folder_options
+@data_dir_options
 @json_option
 @click.option("--force", is_flag=True, help=FORCE_HELP)
 def verify(config_file: str | None, data_dir: str | None, as_json: bool, force: bool) -> None:
-    """Read every byte of a data folder, and tell what is there and what is broken.
+    """Check a data directory for damage.
 
-    Nothing is changed. The exit code is 0 if the folder is sound, and 1 if something is broken.
-    What a crash may leave and the next start puts in order is noted, and does not count as broken.
+    Reads every byte and changes nothing. Exits with 0 if the directory is intact, and 1 if it is
+    damaged. Crash leftovers that the next start cleans up are reported, but do not count as damage.
     """
     from amqbroker.store.files import RealDisk
     from amqbroker.store.inspect import inspect_folder
 
     path = find_data_dir(config_file, data_dir)
-    with _stopped(path, force):
+    with _require_stopped(path, force):
         report = inspect_folder(RealDisk(path))
         if as_json:
             _report_as_json(path, report)
@@ -65,11 +65,11 @@ def verify(config_file: str | None, data_dir: str | None, as_json: bool, force: 
 
 
 @journal_commands.command()
-@folder_options
+@data_dir_options
 @json_option
-@click.option("--queue", metavar="NAME", help="Only the messages of this queue.")
-@click.option("--vhost", metavar="NAME", help="Only what is in this virtual host.")
-@click.option("--bodies", is_flag=True, help="Print the bodies as well.")
+@click.option("--queue", metavar="NAME", help="Print only the messages in this queue.")
+@click.option("--vhost", metavar="NAME", help="Print only this virtual host.")
+@click.option("--bodies", is_flag=True, help="Include message bodies.")
 @click.option("--force", is_flag=True, help=FORCE_HELP)
 def dump(
     config_file: str | None,
@@ -80,9 +80,10 @@ def dump(
     bodies: bool,
     force: bool,
 ) -> None:
-    """Print the definitions and messages that the next start would find.
+    """Print the stored definitions and messages.
 
-    Messages that are settled are left out. What is broken is told by `journal verify`.
+    Shows the state that the next start would recover, so settled messages are omitted. Use `journal
+    verify` to check for damage.
     """
     from amqbroker.store.directory import read_folder
     from amqbroker.store.files import RealDisk
@@ -90,17 +91,17 @@ def dump(
 
     path = find_data_dir(config_file, data_dir)
     printer = _Printer(as_json, bodies)
-    with _stopped(path, force):
+    with _require_stopped(path, force):
         disk = RealDisk(path)
         recovered = read_folder(disk)
         names = queue_names(recovered)
-        levels = lines_of(recovered)
+        queue_lines = line_ids(recovered)
         wanted = [
             queue_id
-            for queue_id, (its_vhost, name) in sorted(names.items())
-            if queue in (None, name) and vhost in (None, its_vhost)
+            for queue_id, (queue_vhost, name) in sorted(names.items())
+            if queue in (None, name) and vhost in (None, queue_vhost)
         ]
-        found = definitions_of(recovered)
+        found = decode_definitions(recovered)
         if vhost is not None and not _has_vhost(found, vhost):
             fail(EXIT_USAGE, f"{path} has no virtual host '{vhost}'")
         if queue is not None and not wanted:
@@ -111,16 +112,16 @@ def dump(
                     printer.definition(definition)
         for queue_id in wanted:
             printer.begin_queue(*names[queue_id])
-            for line_id in levels[queue_id]:
+            for line_id in queue_lines[queue_id]:
                 for message in stored_messages(disk, recovered, line_id):
                     printer.message(message)
     if recovered.problems:
-        lines = [*map(str, recovered.problems), "what is broken is left out: see `journal verify`"]
+        lines = [*map(str, recovered.problems), "damaged data was skipped: run `journal verify`"]
         fail(EXIT_FAILED, *lines)
 
 
 def _has_vhost(found: list[dict[str, object]], vhost: str) -> bool:
-    """Whether these definitions know it, or something in it."""
+    """Return whether any definition is, or belongs to, the virtual host."""
     return any(
         vhost == definition["name" if definition["what"] == "vhost" else "vhost"]
         for definition in found
@@ -129,54 +130,56 @@ def _has_vhost(found: list[dict[str, object]], vhost: str) -> bool:
 
 
 def _echo(text: str) -> None:
-    """A line of text. Names of files and queues may have octets that are no UTF-8."""
+    """Print a line. File and queue names can contain invalid UTF-8."""
     click.echo(printable(text))
 
 
 @contextmanager
-def _stopped(path: Path, force: bool) -> Iterator[None]:
-    """Refuse a folder in use, before and after it was read; turn errors of the disk into a line."""
+def _require_stopped(path: Path, force: bool) -> Iterator[None]:
+    """Exit if the directory is in use before or after the block, and report disk errors."""
     from amqbroker.errors import DiskError
     from amqbroker.store.files import folder_user
 
     try:
-        is_folder = path.is_dir()
+        is_directory = path.is_dir()
     except OSError as error:
-        fail(EXIT_FAILED, f"cannot look at {path}: {error.strerror}")
-    if not is_folder:
-        fail(EXIT_USAGE, f"there is no folder {path}")
+        fail(EXIT_FAILED, f"cannot access {path}: {error.strerror}")
+    if not is_directory:
+        fail(EXIT_USAGE, f"no such directory: {path}")
     try:
-        user = "" if force else folder_user(path)
-        if user:
-            hint = "stop it, or read all the same with --force"
-            fail(EXIT_USAGE, f"the data folder {path} is in use by process {user}: {hint}")
+        pid = "" if force else folder_user(path)
+        if pid:
+            hint = "stop it first, or use --force"
+            fail(EXIT_USAGE, f"the data directory {path} is in use by process {pid}: {hint}")
         yield
-        user = "" if force else folder_user(path)
-        if user:
-            fail(EXIT_USAGE, f"process {user} started on {path} meanwhile: nothing can be told")
+        pid = "" if force else folder_user(path)
+        if pid:
+            fail(
+                EXIT_USAGE,
+                f"process {pid} opened {path} while it was being read: the result is unreliable",
+            )
     except DiskError as error:
         fail(EXIT_FAILED, str(error))
 
 
-# What definitions mean.
+# Decoding definitions.
 
 
 def queue_names(recovered: Recovered) -> dict[int, tuple[str, str]]:
-    """Virtual host and name of each durable queue, by its id."""
+    """Map each durable queue's id to its virtual host and name."""
     return {
         int(str(definition["id"])): (str(definition["vhost"]), str(definition["name"]))
-        for definition in definitions_of(recovered)
+        for definition in decode_definitions(recovered)
         if definition["what"] == "queue"
     }
 
 
-def lines_of(recovered: Recovered) -> dict[int, list[int]]:
-    """The ids of each durable queue's lines of messages, by its id: one line, or one for each
-    priority, the highest first."""
+def line_ids(recovered: Recovered) -> dict[int, list[int]]:
+    """Map each durable queue's id to its line ids: one per priority, highest first."""
     from amqbroker.queues.rules import Rules
 
     found: dict[int, list[int]] = {}
-    for definition in definitions_of(recovered):
+    for definition in decode_definitions(recovered):
         if definition["what"] == "queue":
             queue_id, arguments = int(str(definition["id"])), definition.get("arguments")
             highest = int(Rules(arguments).max_priority) if isinstance(arguments, dict) else 0
@@ -184,9 +187,12 @@ def lines_of(recovered: Recovered) -> dict[int, list[int]]:
     return found
 
 
-def definitions_of(recovered: Recovered) -> list[dict[str, object]]:
-    """Virtual hosts, users, exchanges, queues and bindings as plain values, in this order. Of a
-    password's hash only the kind is shown. DiskError for one that makes no sense."""
+def decode_definitions(recovered: Recovered) -> list[dict[str, object]]:
+    """Decode the virtual hosts, users, exchanges, queues and bindings, in that order.
+
+    Password hashes are replaced by the name of their algorithm. Raises DiskError for a malformed
+    definition.
+    """
     from amqbroker.core import definitions as core
     from amqbroker.errors import DiskError
 
@@ -204,8 +210,9 @@ def definitions_of(recovered: Recovered) -> list[dict[str, object]]:
             try:
                 found.append({"what": what, **_definition(what, key, value)})
             except Exception as error:
-                # Sound by its CRC, yet of any shape: readers of keys and tables raise all sorts.
-                raise DiskError(f"the definition {key!r} makes no sense: {error!r}") from error
+                # A valid CRC does not guarantee valid content, and the decoders raise many
+                # exception types.
+                raise DiskError(f"the definition {key!r} is malformed: {error!r}") from error
     places = list(order.values())
     found.sort(key=lambda definition: places.index(str(definition["what"])))
     return found
@@ -244,11 +251,11 @@ def _definition(what: str, key: bytes, value: bytes) -> dict[str, object]:
 # verify
 
 
-def _queues_of(report: FolderReport) -> list[QueueReport]:
-    """The messages of each queue, with all its priorities."""
+def _queue_totals(report: FolderReport) -> list[QueueReport]:
+    """Return one report per queue, summed over its priority lines."""
     from amqbroker.store.inspect import QueueReport
 
-    lines = lines_of(report.recovered) if report.recovered is not None else {}
+    lines = line_ids(report.recovered) if report.recovered is not None else {}
     owners = {line_id: queue_id for queue_id, ids in lines.items() for line_id in ids}
     found: dict[int, QueueReport] = {}
     for line in report.queues:
@@ -275,7 +282,7 @@ def _queue_fields(queue: QueueReport, names: dict[int, tuple[str, str]]) -> dict
     }
 
 
-def _stop_of(report: FolderReport) -> str:
+def _shutdown_state(report: FolderReport) -> str:
     if report.recovered is None:
         return "unknown"
     return "clean" if report.recovered.clean or not report.files else "unclean"
@@ -285,7 +292,9 @@ def _report_as_json(path: Path, report: FolderReport) -> None:
     from amqbroker.store.records import FORMAT_VERSION
 
     names = queue_names(report.recovered) if report.recovered is not None else {}
-    print_json("folder", path=str(path), format_version=FORMAT_VERSION, stop=_stop_of(report))
+    print_json(
+        "folder", path=str(path), format_version=FORMAT_VERSION, stop=_shutdown_state(report)
+    )
     for file in report.files:
         print_json(
             "file",
@@ -312,7 +321,7 @@ def _report_as_json(path: Path, report: FolderReport) -> None:
             readable=segment.readable,
             settled=segment.settled,
         )
-    queues = _queues_of(report)
+    queues = _queue_totals(report)
     for queue in queues:
         print_json("queue", **_queue_fields(queue, names))
     for name in report.others:
@@ -337,9 +346,9 @@ def _report_as_text(path: Path, report: FolderReport) -> None:
 
     stop = {
         "clean": "stopped cleanly",
-        "unclean": "not stopped cleanly",
-        "unknown": "it cannot be told how it was stopped",
-    }[_stop_of(report)]
+        "unclean": "no shutdown record (normal for a backup or after a crash)",
+        "unknown": "shutdown state unknown",
+    }[_shutdown_state(report)]
     _echo(f"{path}: format version {FORMAT_VERSION}, {stop}")
     if report.files:
         _echo("\nFiles")
@@ -347,36 +356,41 @@ def _report_as_text(path: Path, report: FolderReport) -> None:
         blocks = f"blocks {file.first_sequence} to {file.last_sequence}" if file.blocks else "empty"
         if file.name in (SNAPSHOT_NAME, SNAPSHOT_NEW_NAME):
             blocks = f"covers blocks up to {file.number}"
-        records = f"{shown_count(file.records, 'record')}, {shown_count(file.messages, 'message')}"
-        _echo(f"  {file.name:<22} {shown_size(file.size):>11}  {blocks}, {records}")
+        records = (
+            f"{format_count(file.records, 'record')}, {format_count(file.messages, 'message')}"
+        )
+        _echo(f"  {file.name:<22} {format_size(file.size):>11}  {blocks}, {records}")
     _segments_as_text(report)
     _queues_as_text(report)
     if report.others:
-        _echo("\nOther files, left alone: " + ", ".join(report.others))
-    for title, places in (("Left by a crash", report.notes), ("Broken", report.problems)):
+        _echo("\nUnrecognized files (ignored): " + ", ".join(report.others))
+    for title, places in (
+        ("Cleaned up at the next start", report.notes),
+        ("Damage", report.problems),
+    ):
         if places:
             _echo(f"\n{title}")
         for place in places:
             _echo(f"  {place}")
     if report.refusal:
-        _echo(f"\nThe node would not start: {report.refusal}")
+        _echo(f"\nThe node would refuse to start: {report.refusal}")
     if report.problems or report.refusal:
-        _echo(f"\n{shown_count(len(report.problems), 'broken place')}.")
+        _echo(f"\nFound {format_count(len(report.problems), 'error')}.")
     else:
-        _echo("\nSound.")
+        _echo("\nNo damage found.")
 
 
 def _segments_as_text(report: FolderReport) -> None:
     if report.segments:
         _echo("\nSegments")
     for segment in report.segments:
-        text = f"  {segment.name:<22} {shown_size(segment.size):>11}  "
+        text = f"  {segment.name:<22} {format_size(segment.size):>11}  "
         if segment.named:
-            settled = shown_count(len(segment.settled), "settled range")
-            messages = shown_count(segment.live, "message")
+            settled = format_count(len(segment.settled), "settled range")
+            messages = format_count(segment.live, "message")
             text += f"index {segment.first} to {segment.last}, {messages}, {settled}"
         else:
-            text += "counts for nothing"
+            text += "unreferenced"
         _echo(text)
 
 
@@ -386,26 +400,26 @@ def _queues_as_text(report: FolderReport) -> None:
     names = queue_names(report.recovered)
     others = ("exchange", "binding")
     counts = dict.fromkeys(others, 0)
-    for definition in definitions_of(report.recovered):
+    for definition in decode_definitions(report.recovered):
         if definition["what"] in counts:
             counts[str(definition["what"])] += 1
     _echo(
-        f"\nDefinitions: {shown_count(len(names), 'durable queue')}, "
-        + ", ".join(shown_count(counts[what], what) for what in others)
+        f"\nDefinitions: {format_count(len(names), 'durable queue')}, "
+        + ", ".join(format_count(counts[what], what) for what in others)
     )
-    by_id = {queue.queue_id: queue for queue in _queues_of(report)}
+    by_id = {queue.queue_id: queue for queue in _queue_totals(report)}
     for queue_id, (vhost, name) in sorted(names.items(), key=lambda item: item[1]):
         queue = by_id.get(queue_id)
         text = "0 messages"
         if queue is not None and queue.messages():
-            text = shown_count(queue.messages(), "message")
+            text = format_count(queue.messages(), "message")
             if queue.segments:
-                text += f": {queue.in_segments:,} in {shown_count(queue.segments, 'segment')}"
+                text += f": {queue.in_segments:,} in {format_count(queue.segments, 'segment')}"
                 text += f", {queue.in_journal:,} in the journal"
         _echo(f"  queue '{name}' in vhost '{vhost}': {text}")
     dropped = sum(queue.messages() for queue in by_id.values() if queue.queue_id not in names)
     if dropped:
-        _echo(f"  deleted queues: {shown_count(dropped, 'message')}, gone with the next start")
+        _echo(f"  deleted queues: {format_count(dropped, 'message')}, removed at the next start")
 
 
 # dump
@@ -421,7 +435,7 @@ class _Printer:
         self._queue = ""
 
     def definition(self, definition: dict[str, object]) -> None:
-        """One exchange, queue or binding."""
+        """Print one definition."""
         fields = dict(definition)
         what = str(fields.pop("what"))
         if self._as_json:
@@ -431,16 +445,16 @@ class _Printer:
         _echo(f"{what}: {shown}")
 
     def begin_queue(self, vhost: str, queue: str) -> None:
-        """The messages that follow are in this queue."""
+        """Set the queue for the messages that follow, and print its heading."""
         self._vhost = vhost
         self._queue = queue
         if not self._as_json:
             _echo(f"\nMessages of queue '{queue}' in vhost '{vhost}'")
 
     def message(self, stored: StoredMessage) -> None:
-        """One message."""
+        """Print one message."""
         message = stored.message
-        exchange, key = address_of(message.address)
+        exchange, key = decode_address(message.address)
         if self._as_json:
             fields: dict[str, object] = {
                 "vhost": self._vhost,
@@ -449,10 +463,10 @@ class _Printer:
                 "file": stored.file,
                 "exchange": exchange,
                 "routing_key": key,
-                "properties": properties_of(message.header),
+                "properties": message_properties(message.header),
                 "redelivered": stored.redelivered,
                 "deliveries": stored.deliveries,
-                "expires_at": expiry_of(stored),
+                "expires_at": format_expiry(stored),
                 "body_bytes": len(message.body),
             }
             if self._bodies:
@@ -460,28 +474,28 @@ class _Printer:
             print_json("message", **fields)
             return
         text = f"  {stored.index}  {stored.file}  exchange '{exchange}', routing key '{key}'"
-        text += f", {shown_count(len(message.body), 'byte')}"
+        text += f", {format_count(len(message.body), 'byte')}"
         if stored.redelivered:
             text += ", redelivered"
         if stored.expires_at:
-            text += f", expires at {expiry_of(stored)}"
+            text += f", expires at {format_expiry(stored)}"
         _echo(text)
-        properties = properties_of(message.header)
+        properties = message_properties(message.header)
         if properties:
             _echo("    " + ", ".join(f"{name} {value!r}" for name, value in properties.items()))
         if self._bodies:
-            _echo("    " + shown_body(message.body))
+            _echo("    " + format_body(message.body))
 
 
-def address_of(address: bytes) -> tuple[str, str]:
-    """Exchange and routing key of two short strings."""
+def decode_address(address: bytes) -> tuple[str, str]:
+    """Decode the exchange and routing key from two consecutive AMQP short strings."""
     length = address[0]
     exchange, key = address[1 : 1 + length], address[2 + length :]
     return exchange.decode(errors="replace"), key.decode(errors="replace")
 
 
-def properties_of(header: bytes) -> dict[str, object]:
-    """The properties of a content header; none if they make no sense."""
+def message_properties(header: bytes) -> dict[str, object]:
+    """Decode a content header's properties. Return {} if it is malformed."""
     from amqbroker.errors import AmqpError
     from amqbroker.wire.properties import decode_properties
 
@@ -491,23 +505,23 @@ def properties_of(header: bytes) -> dict[str, object]:
         return {}
 
 
-def expiry_of(stored: StoredMessage) -> str | None:
-    """When the message expires."""
+def format_expiry(stored: StoredMessage) -> str | None:
+    """Return the expiry time in ISO 8601 format, or None if the message does not expire."""
     if not stored.expires_at:
         return None
     return datetime.fromtimestamp(stored.expires_at / 1000, UTC).isoformat()
 
 
 def body_fields(body: bytes) -> dict[str, object]:
-    """A body for JSON: text if it is UTF-8."""
+    """Return the JSON field for a body: a string if it is valid UTF-8, and base64 otherwise."""
     try:
         return {"body": body.decode()}
     except UnicodeDecodeError:
         return {"body_base64": base64.b64encode(body).decode()}
 
 
-def shown_body(body: bytes) -> str:
-    """A body on one line: text, with escapes for what cannot be shown."""
+def format_body(body: bytes) -> str:
+    """Format a body on one line, escaping unprintable characters."""
     text = body.decode(errors="backslashreplace")
     return "".join(
         char if char.isprintable() else char.encode("unicode_escape").decode() for char in text

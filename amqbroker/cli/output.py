@@ -1,7 +1,8 @@
-"""Prints the results of commands: tables for people, JSON, CSV and tabs for programs.
+"""Prints command results as tables, JSON, CSV or TSV.
 
-Values are shown as they are in JSON, so that `true` is `true` in every format; an argument table is
-JSON within its cell. Errors and progress go to standard error.
+Values other than strings are written as JSON in every format, so a boolean is always `true` or
+`false`, and an argument table is a JSON object in its cell. Errors and progress go to standard
+error.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Final, TypeVar
 import click
 
 FORMATS: Final = ("table", "json", "csv", "tsv")
-# rabbitmqctl's name of a table for people, which all of ours are.
+# Accepted as an alias of "table", for compatibility with rabbitmqctl.
 PRETTY_TABLE: Final = "pretty_table"
 
 _FORMAT: Final = "amqbroker.format"
@@ -27,14 +28,14 @@ Command = TypeVar("Command", bound=Callable[..., None])
 
 
 def output_options(command: Command) -> Command:
-    """How the output looks. Every command has them, as with rabbitmqctl, lists or not."""
+    """Add the output options. As in rabbitmqctl, every command accepts them."""
     command = click.option(
         "-q",
         "--quiet",
         is_flag=True,
         expose_value=False,
-        callback=_keeper(_QUIET),
-        help="Print only what was asked for.",
+        callback=_store_in_meta(_QUIET),
+        help="Suppress informational messages.",
     )(command)
     command = click.option(
         "-s",
@@ -42,70 +43,77 @@ def output_options(command: Command) -> Command:
         "--no-table-headers",
         is_flag=True,
         expose_value=False,
-        callback=_keeper(_NO_HEADERS),
-        help="Print no line with the names of the columns.",
+        callback=_store_in_meta(_NO_HEADERS),
+        help="Omit column headers.",
     )(command)
     command = click.option(
         "--json",
         is_flag=True,
         expose_value=False,
-        callback=_keep_json,
-        help="Print JSON; the same as --formatter json.",
+        callback=_store_json,
+        help="Shorthand for --formatter json.",
     )(command)
     return click.option(
         "--formatter",
         type=click.Choice((*FORMATS, PRETTY_TABLE)),
         expose_value=False,
-        callback=_keep_format,
-        help="Print lists as a table, JSON, CSV or columns between tabs; all else as text or JSON.",
+        callback=_store_format,
+        help="Output format. Results that are not lists are printed as text or JSON.",
     )(command)
 
 
-def _keeper(key: str) -> Callable[[click.Context, click.Parameter, object], None]:
-    """Options count before and behind a command: they are kept for both."""
+def _store_in_meta(key: str) -> Callable[[click.Context, click.Parameter, object], None]:
+    """Return a callback that stores an option in `context.meta`, so that it works before or after
+    the command name.
+    """
 
-    def keep(context: click.Context, _option: click.Parameter, value: object) -> None:
+    def store(context: click.Context, _option: click.Parameter, value: object) -> None:
         if value:
             context.meta[key] = value
 
-    return keep
+    return store
 
 
-def _keep_format(context: click.Context, _option: click.Parameter, value: str | None) -> None:
+def _store_format(context: click.Context, _option: click.Parameter, value: str | None) -> None:
     if value:
         context.meta[_FORMAT] = "table" if value == PRETTY_TABLE else value
 
 
-def _keep_json(context: click.Context, _option: click.Parameter, value: bool) -> None:
+def _store_json(context: click.Context, _option: click.Parameter, value: bool) -> None:
     if value:
         context.meta[_FORMAT] = "json"
 
 
-def say(text: str) -> None:
-    """A line about what went well; an object if the output is to be JSON."""
+def print_info(text: str) -> None:
+    """Print an informational message, as an object in JSON mode, unless --quiet was given."""
     if not click.get_current_context().meta.get(_QUIET):
         click.echo(json.dumps({"message": printable(text)}) if wants_json() else text)
 
 
 def wants_json() -> bool:
-    """Whether the output is to be JSON."""
+    """Return whether JSON output was requested."""
     return bool(click.get_current_context().meta.get(_FORMAT) == "json")
 
 
-def show_rows(columns: list[str], rows: list[Row]) -> None:
-    """A list."""
+def wants_table() -> bool:
+    """Return whether the output is in the default, human-readable format."""
+    return bool(click.get_current_context().meta.get(_FORMAT, "table") == "table")
+
+
+def print_rows(columns: list[str], rows: list[Row]) -> None:
+    """Print rows in the selected format."""
     meta = click.get_current_context().meta
-    text = formatted(columns, rows, meta.get(_FORMAT, "table"), not meta.get(_NO_HEADERS))
+    text = format_rows(columns, rows, meta.get(_FORMAT, "table"), not meta.get(_NO_HEADERS))
     if text:
         click.echo(text)
 
 
-def formatted(columns: list[str], rows: list[Row], form: str, has_headers: bool = True) -> str:
-    """A list as text, without the last line end."""
+def format_rows(columns: list[str], rows: list[Row], form: str, has_headers: bool = True) -> str:
+    """Format rows as text, without a trailing newline."""
     if form == "json":
         objects = [dict(zip(columns, row, strict=True)) for row in rows]
         return printable(json.dumps(objects, ensure_ascii=False, indent=1))
-    cells = [[shown(value) for value in row] for row in rows]
+    cells = [[format_cell(value) for value in row] for row in rows]
     if form == "table":
         return _table(columns, cells, has_headers)
     headers = [columns] if has_headers else []
@@ -117,15 +125,20 @@ def formatted(columns: list[str], rows: list[Row], form: str, has_headers: bool 
     return "\n".join("\t".join(row) for row in headers + lines)
 
 
-# A name that a client chose moves no cursor.
+# Clients choose names, so escape control characters before they reach a terminal.
 _CONTROL: Final = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160))}
+
+
+def escape_controls(text: str) -> str:
+    """Replace control characters with hexadecimal escapes."""
+    return text.translate(_CONTROL)
 
 
 def _table(columns: list[str], cells: list[list[str]], has_headers: bool) -> str:
     from tabulate import tabulate
 
     return tabulate(
-        [[cell.translate(_CONTROL) for cell in row] for row in cells],
+        [[escape_controls(cell) for cell in row] for row in cells],
         headers=columns if has_headers else (),
         tablefmt="simple" if has_headers else "plain",
         disable_numparse=True,
@@ -133,8 +146,8 @@ def _table(columns: list[str], cells: list[list[str]], has_headers: bool) -> str
     )
 
 
-def shown(value: object) -> str:
-    """A value in a cell."""
+def format_cell(value: object) -> str:
+    """Format a value for a table cell."""
     if isinstance(value, str):
         return printable(value)
     if value is None:
@@ -143,5 +156,5 @@ def shown(value: object) -> str:
 
 
 def printable(text: str) -> str:
-    """Text that can be written as UTF-8: names may have octets that are none."""
+    """Make text encodable as UTF-8. Names can contain invalid bytes, as surrogate escapes."""
     return text.encode("utf-8", "surrogateescape").decode("utf-8", "replace")

@@ -1,14 +1,14 @@
 #!/usr/bin/env python3
-"""Administers a broker over its HTTP API, with the commands of RabbitMQ's rabbitmqadmin.
+"""Manage a broker over its HTTP API, with the commands of RabbitMQ's rabbitmqadmin.
 
-The broker gives this file to `curl http://HOST:15672/cli/rabbitmqadmin`, so it needs nothing but
-Python 3.10.
+The broker serves this file at http://HOST:15672/cli/rabbitmqadmin. It runs standalone on Python
+3.10 or later.
 
-  rabbitmqadmin list queues name messages
-  rabbitmqadmin --vhost=/ declare queue name=orders durable=true
-  rabbitmqadmin publish routing_key=orders payload=hello
-  rabbitmqadmin get queue=orders ackmode=ack_requeue_false
-  rabbitmqadmin export definitions.json
+    rabbitmqadmin list queues name messages
+    rabbitmqadmin --vhost=/ declare queue name=orders durable=true
+    rabbitmqadmin publish routing_key=orders payload=hello
+    rabbitmqadmin get queue=orders ackmode=ack_requeue_false
+    rabbitmqadmin export definitions.json
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from urllib.parse import quote, urlsplit
 
 Arguments = dict[str, Any]
 
-# Each list: its path, whether a virtual host can follow it, and the usual columns.
+# For each list: its API path, whether a virtual host can be appended, and its default columns.
 LISTS = {
     "connections": ("connections", False, "name user channels"),
     "channels": ("channels", False, "name user"),
@@ -45,8 +45,8 @@ LISTS = {
     "operator_policies": ("operator-policies", True, "vhost name pattern definition priority"),
     "vhost_limits": ("vhost-limits", True, "vhost value"),
 }
-# Each thing: its path, and what its declaration needs beside the names in the path.
-THINGS = {
+# For each resource type: its API path, and the arguments required in addition to those in the path.
+RESOURCES = {
     "exchange": ("exchanges/{vhost}/{name}", "type"),
     "queue": ("queues/{vhost}/{name}", ""),
     "vhost": ("vhosts/{name}", ""),
@@ -58,52 +58,54 @@ THINGS = {
     "vhost_limit": ("vhost-limits/{vhost}/{name}", "value"),
 }
 BINDING = "bindings/{vhost}/e/{source}/{kind}/{destination}"
-# Each command, and its method.
+# Maps command names to methods of Commands.
 COMMANDS = {
     **{name: name for name in ("list", "show", "declare", "delete", "close", "purge", "publish")},
     **{"get": "get", "export": "export", "import": "import_"},
 }
-# Arguments that are JSON, and those that are true or false.
+# Arguments that are parsed as JSON and as booleans.
 JSON = ("arguments", "definition", "value", "properties", "priority")
 FLAGS = ("auto_delete", "durable", "internal", "tracing")
 FORMATS = ("table", "tsv", "long", "kvp", "bash", "raw_json", "pretty_json")
 
 
-class RefusedError(Exception):
-    """The command cannot be carried out. The text says why."""
+class CommandError(Exception):
+    """A command failed; the message is shown to the user."""
 
 
-def read_options(typed: Sequence[str] | None) -> argparse.Namespace:
-    """The options as typed, those of the configuration file, or the usual ones. `words` has the
-    command."""
+def read_options(argv: Sequence[str] | None) -> argparse.Namespace:
+    """Parse the command line, with defaults from the configuration file.
+
+    The command and its arguments are returned in `words`.
+    """
     parser = argparse.ArgumentParser(
         prog="rabbitmqadmin", description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
     add = parser.add_argument
     add("-c", "--config", default=os.path.expanduser("~/.rabbitmqadmin.conf"))
-    add("-N", "--node", default="default", help="the section of the configuration file")
+    add("-N", "--node", default="default", help="configuration file section to use")
     add("-H", "--host", "--hostname", dest="hostname", default="localhost")
     add("-P", "--port", type=int, default=15672)
-    add("--path-prefix", default="", help="stands in front of /api")
-    add("-V", "--vhost", help="all for lists, / for all else, unless it is given")
+    add("--path-prefix", default="", help="URL path before /api")
+    add("-V", "--vhost", help="virtual host (default: all for list, / otherwise)")
     add("-u", "--username", default="guest")
     add("-p", "--password", default="guest")
     add("-U", "--base-uri", help="such as https://host:15671/prefix")
-    add("-q", "--quiet", action="store_true", help="say nothing if all is well")
+    add("-q", "--quiet", action="store_true", help="suppress success messages")
     add("-s", "--ssl", action="store_true")
     add("--ssl-key-file")
     add("--ssl-cert-file")
     add("--ssl-ca-cert-file")
     add("--ssl-disable-hostname-verification", action="store_true")
-    add("-k", "--ssl-insecure", action="store_true", help="trust any certificate")
+    add("-k", "--ssl-insecure", action="store_true", help="skip certificate verification")
     add("-t", "--request-timeout", type=float, default=120.0)
     add("-f", "--format", choices=FORMATS, default="table")
     add("-S", "--sort")
     add("-R", "--sort-reverse", action="store_true")
-    add("-d", "--depth", type=int, default=1, help="of the columns in a list")
+    add("-d", "--depth", type=int, default=1, help="accepted for compatibility; ignored")
     add("words", nargs="*", metavar="command", help="list, show, declare, delete, purge, ...")
     file = configparser.ConfigParser()
-    known, _ = parser.parse_known_args(typed)
+    known, _ = parser.parse_known_args(argv)
     file.read(known.config)
     if file.has_section(known.node):
         section = file[known.node]
@@ -114,7 +116,7 @@ def read_options(typed: Sequence[str] | None) -> argparse.Namespace:
                 for name in section
             }
         )
-    options = parser.parse_intermixed_args(typed)
+    options = parser.parse_intermixed_args(argv)
     if options.base_uri:
         uri = urlsplit(options.base_uri)
         options.ssl = uri.scheme == "https"
@@ -124,7 +126,7 @@ def read_options(typed: Sequence[str] | None) -> argparse.Namespace:
 
 
 class Broker:
-    """The HTTP API of a broker."""
+    """A client for the broker's HTTP API."""
 
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
@@ -143,8 +145,8 @@ class Broker:
             context.load_cert_chain(options.ssl_cert_file, options.ssl_key_file)
         return http.client.HTTPSConnection(context=context, **place)
 
-    def ask(self, method: str, path: str, body: object = None) -> Any:
-        """The document of the answer, None if there is none."""
+    def request(self, method: str, path: str, body: object = None) -> Any:
+        """Send a request and return the decoded JSON response, or None if it has no body."""
         options = self.options
         login = base64.b64encode(f"{options.username}:{options.password}".encode()).decode()
         headers = {"Authorization": f"Basic {login}", "Content-Type": "application/json"}
@@ -152,15 +154,15 @@ class Broker:
         try:
             text = None if body is None else json.dumps(body)
             connection.request(method, f"{options.path_prefix}/api/{path}", text, headers)
-            answer = connection.getresponse()
-            data = answer.read().decode()
+            response = connection.getresponse()
+            data = response.read().decode()
         except (OSError, http.client.HTTPException) as error:
             place = f"{options.hostname}:{options.port}"
-            raise RefusedError(f"Could not connect to {place}: {error}") from None
+            raise CommandError(f"Could not connect to {place}: {error}") from None
         finally:
             connection.close()
-        if answer.status >= 400:
-            raise RefusedError(f"{answer.status} {answer.reason}: {_reason(data)}")
+        if response.status >= 400:
+            raise CommandError(f"{response.status} {response.reason}: {_reason(data)}")
         return json.loads(data) if data else None
 
 
@@ -172,180 +174,186 @@ def _reason(data: str) -> str:
 
 
 def read_arguments(words: Iterable[str]) -> Arguments:
-    """The arguments `name=value` of a command."""
+    """Parse a command's `name=value` arguments."""
     found: Arguments = {}
     for word in words:
         name, equals, text = word.partition("=")
         if not equals:
-            raise RefusedError(f"'{word}' is not name=value")
+            raise CommandError(f"'{word}' is not of the form name=value")
         if name in FLAGS:
             found[name] = text.lower() == "true"
         elif name in JSON:
             try:
                 found[name] = json.loads(text)
             except ValueError as error:
-                raise RefusedError(f"{name} is no JSON: {error}") from None
+                raise CommandError(f"{name} is not valid JSON: {error}") from None
         else:
             found[name] = text
     return found
 
 
-def path_of(pattern: str, arguments: Arguments) -> str:
-    """A path with the names that belong into it, which are no arguments any more."""
+def fill_path(pattern: str, arguments: Arguments) -> str:
+    """Fill in a path template, removing the values that it uses from `arguments`."""
     parts = []
     for part in pattern.split("/"):
         if part.startswith("{"):
             name = part[1:-1]
             if name not in arguments:
-                raise RefusedError(f"the argument {name}= is missing")
+                raise CommandError(f"the argument {name}= is missing")
             part = quote(str(arguments.pop(name)), safe="")
         parts.append(part)
     return "/".join(parts)
 
 
 class Commands:
-    """The commands, each of which takes the words behind its name."""
+    """One method per command, called with the words that follow the command name."""
 
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
         self.broker = Broker(options)
 
-    def say(self, text: str) -> None:
-        """Tell that it is done."""
+    def info(self, text: str) -> None:
+        """Print a success message, unless --quiet was given."""
         if not self.options.quiet:
-            tell(text)
+            echo(text)
 
     def with_vhost(self, words: Iterable[str]) -> Arguments:
-        """The arguments of a command about something in a virtual host."""
+        """Parse the arguments and add the default virtual host."""
         return {"vhost": self.options.vhost or "/", **read_arguments(words)}
 
     def list(self, kind: str, *columns: str) -> None:
-        """List things of a kind."""
+        """List the resources of one type."""
         if kind not in LISTS:
-            raise RefusedError(f"there is no list of {kind}, but of {', '.join(LISTS)}")
-        path, has_vhost, usual = LISTS[kind]
+            raise CommandError(f"cannot list '{kind}'; choose from {', '.join(LISTS)}")
+        path, has_vhost, default_columns = LISTS[kind]
         vhost = self.options.vhost
         if vhost and has_vhost:
             path += f"/{quote(vhost, safe='')}"
-        asked = []
+        query = []
         if self.options.sort:
             reverse = str(self.options.sort_reverse).lower()
-            asked = [f"sort={quote(self.options.sort)}", f"sort_reverse={reverse}"]
-        rows = self.broker.ask("GET", f"{path}?{'&'.join(asked)}")
+            query = [f"sort={quote(self.options.sort)}", f"sort_reverse={reverse}"]
+        rows = self.broker.request("GET", f"{path}?{'&'.join(query)}")
         if vhost and not has_vhost:
             rows = [row for row in rows if row.get("vhost", vhost) == vhost]
-        self.show_rows(rows, columns or usual.split())
+        self.show_rows(rows, columns or default_columns.split())
 
     def show(self, what: str, *columns: str) -> None:
         """Show the overview."""
         if what != "overview":
-            raise RefusedError("only the overview can be shown")
-        usual = (
+            raise CommandError("only the overview can be shown")
+        default_columns = (
             "rabbitmq_version",
             "cluster_name",
             "queue_totals.messages",
             "object_totals.queues",
         )
-        self.show_rows([self.broker.ask("GET", "overview")], columns or usual)
+        self.show_rows([self.broker.request("GET", "overview")], columns or default_columns)
 
     def show_rows(self, rows: Sequence[Arguments], columns: Sequence[str]) -> None:
         """Print rows in the chosen format."""
         form = self.options.format
         if form in ("raw_json", "pretty_json"):
-            tell(json.dumps(rows, indent=2 if form == "pretty_json" else None))
+            echo(json.dumps(rows, indent=2 if form == "pretty_json" else None))
             return
-        cells = [[_cell(_at(row, column)) for column in columns] for row in rows]
+        cells = [[_cell(_lookup(row, column)) for column in columns] for row in rows]
         if form == "bash":
-            tell(" ".join(row[0] for row in cells))
+            echo(" ".join(row[0] for row in cells))
         elif form == "tsv":
-            tell("\n".join("\t".join(line) for line in [columns, *cells]))
+            echo("\n".join("\t".join(line) for line in [columns, *cells]))
         elif form == "kvp":
             for row in cells:
-                tell(" ".join(f'{name}="{cell}"' for name, cell in zip(columns, row, strict=True)))
+                echo(" ".join(f'{name}="{cell}"' for name, cell in zip(columns, row, strict=True)))
         elif form == "long":
             width = max(map(len, columns))
             for row in cells:
                 pairs = zip(columns, row, strict=True)
-                tell("\n".join(f"{name:>{width}}: {cell}" for name, cell in pairs) + "\n")
+                echo("\n".join(f"{name:>{width}}: {cell}" for name, cell in pairs) + "\n")
         elif cells:
             _print_table(list(columns), cells)
         else:
-            tell("No items")
+            echo("No items")
 
     def declare(self, kind: str, *words: str) -> None:
-        """Make something."""
+        """Create a resource."""
         arguments = self.with_vhost(words)
         if kind == "binding":
             arguments["kind"] = arguments.pop("destination_type", "queue")[0]
-            self.broker.ask("POST", path_of(BINDING, arguments), arguments)
-        elif kind in THINGS:
-            pattern, needed = THINGS[kind]
+            self.broker.request("POST", fill_path(BINDING, arguments), arguments)
+        elif kind in RESOURCES:
+            pattern, required = RESOURCES[kind]
             if kind == "queue" and "queue_type" in arguments:
                 table = arguments.setdefault("arguments", {})
                 table["x-queue-type"] = arguments.pop("queue_type")
             if kind in ("queue", "exchange"):
                 arguments.setdefault("durable", True)
-            path = path_of(pattern, arguments)
-            missing = [name for name in needed.split() if name not in arguments]
+            path = fill_path(pattern, arguments)
+            missing = [name for name in required.split() if name not in arguments]
             if missing:
-                raise RefusedError(f"the argument {missing[0]}= is missing")
-            self.broker.ask("PUT", path, arguments)
+                raise CommandError(f"the argument {missing[0]}= is missing")
+            self.broker.request("PUT", path, arguments)
         else:
-            raise RefusedError(
-                f"'{kind}' cannot be declared, but {', '.join([*THINGS, 'binding'])}"
+            raise CommandError(
+                f"cannot declare '{kind}'; choose from {', '.join([*RESOURCES, 'binding'])}"
             )
-        self.say(f"{kind} declared")
+        self.info(f"{kind} declared")
 
     def delete(self, kind: str, *words: str) -> None:
-        """Delete something."""
+        """Delete a resource."""
         arguments = self.with_vhost(words)
         if kind == "binding":
             arguments["kind"] = arguments.pop("destination_type", "queue")[0]
             arguments.setdefault("properties_key", "~")
-            path = path_of(BINDING, arguments)
-            # It is encoded already, as lists show it.
+            path = fill_path(BINDING, arguments)
+            # The key is already percent-encoded, as printed by `list bindings`.
             path += f"/{quote(arguments['properties_key'], safe='%')}"
-        elif kind in THINGS:
-            path = path_of(THINGS[kind][0], arguments)
+        elif kind in RESOURCES:
+            path = fill_path(RESOURCES[kind][0], arguments)
         else:
-            raise RefusedError(f"'{kind}' cannot be deleted, but {', '.join([*THINGS, 'binding'])}")
-        self.broker.ask("DELETE", path)
-        self.say(f"{kind} deleted")
+            raise CommandError(
+                f"cannot delete '{kind}'; choose from {', '.join([*RESOURCES, 'binding'])}"
+            )
+        self.broker.request("DELETE", path)
+        self.info(f"{kind} deleted")
 
     def close(self, _connection: str, *words: str) -> None:
         """Close a connection."""
-        self.broker.ask("DELETE", path_of("connections/{name}", read_arguments(words)))
-        self.say("connection closed")
+        self.broker.request("DELETE", fill_path("connections/{name}", read_arguments(words)))
+        self.info("connection closed")
 
     def purge(self, _queue: str, *words: str) -> None:
-        """Drop the ready messages of a queue."""
-        self.broker.ask("DELETE", path_of("queues/{vhost}/{name}/contents", self.with_vhost(words)))
-        self.say("queue purged")
+        """Delete a queue's ready messages."""
+        self.broker.request(
+            "DELETE", fill_path("queues/{vhost}/{name}/contents", self.with_vhost(words))
+        )
+        self.info("queue purged")
 
     def publish(self, *words: str) -> None:
-        """Publish a message, by default the standard input."""
+        """Publish a message. The payload defaults to standard input."""
         arguments = {"exchange": "amq.default", "properties": {}, **self.with_vhost(words)}
         arguments.setdefault("payload_encoding", "string")
         if "payload" not in arguments:
             arguments["payload"] = sys.stdin.read()
-        path = path_of("exchanges/{vhost}/{exchange}/publish", arguments)
-        if self.broker.ask("POST", path, arguments)["routed"]:
-            self.say("Message published")
+        path = fill_path("exchanges/{vhost}/{exchange}/publish", arguments)
+        if self.broker.request("POST", path, arguments)["routed"]:
+            self.info("Message published")
         else:
-            self.say("Message published but NOT routed")
+            self.info("Message published but NOT routed")
 
     def get(self, *words: str) -> None:
-        """Get messages of a queue."""
+        """Fetch messages from a queue."""
         arguments = {"count": "1", "ackmode": "ack_requeue_true", **self.with_vhost(words)}
         arguments.setdefault("encoding", "auto")
         file = arguments.pop("payload_file", None)
-        found = self.broker.ask("POST", path_of("queues/{vhost}/{queue}/get", arguments), arguments)
+        found = self.broker.request(
+            "POST", fill_path("queues/{vhost}/{queue}/get", arguments), arguments
+        )
         if file and found:
             body = found[0]["payload"]
             is_text = found[0]["payload_encoding"] == "string"
             with open(file, "wb") as output:
                 output.write(body.encode() if is_text else base64.b64decode(body))
-            self.say(f"Written to '{file}'")
+            self.info(f"Written to '{file}'")
             return
         columns = "routing_key exchange message_count payload payload_bytes payload_encoding"
         self.show_rows(found, [*columns.split(), "redelivered"])
@@ -356,25 +364,24 @@ class Commands:
 
     def export(self, file: str) -> None:
         """Write definitions to a file."""
-        found = self.broker.ask("GET", self._definitions())
+        found = self.broker.request("GET", self._definitions())
         with open(file, "w", encoding="utf-8") as output:
             json.dump(found, output, indent=2)
-        self.say(f'Exported definitions for {self.options.hostname} to "{file}"')
+        self.info(f'Exported definitions for {self.options.hostname} to "{file}"')
 
     def import_(self, file: str) -> None:
         """Read definitions from a file."""
         with open(file, encoding="utf-8") as source:
             found = json.load(source)
-        self.broker.ask("POST", self._definitions(), found)
-        self.say(f'Uploaded definitions from "{file}" to {self.options.hostname}')
+        self.broker.request("POST", self._definitions(), found)
+        self.info(f'Uploaded definitions from "{file}" to {self.options.hostname}')
 
 
-def tell(text: str) -> None:
-    """Write lines to the standard output."""
+def echo(text: str) -> None:
     sys.stdout.write(f"{text}\n")
 
 
-def _at(row: object, column: str) -> object:
+def _lookup(row: object, column: str) -> object:
     for name in column.split("."):
         row = row.get(name, "") if isinstance(row, dict) else ""
     return row
@@ -395,25 +402,25 @@ def _print_table(columns: Sequence[str], cells: Sequence[Sequence[str]]) -> None
         "|".join(["", *[f" {cell:{width}} " for cell, width in zip(row, widths, strict=True)], ""])
         for row in [columns, *cells]
     ]
-    tell("\n".join([line, rows[0], line, *rows[1:], line]))
+    echo("\n".join([line, rows[0], line, *rows[1:], line]))
 
 
-def main(typed: Sequence[str] | None = None) -> int:
-    """Carry out one command; the exit code."""
-    options = read_options(typed)
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run one command and return the exit code."""
+    options = read_options(argv)
     commands = Commands(options)
     name, *words = options.words or [""]
     try:
         if name not in COMMANDS:
-            raise RefusedError(f"the command is one of {', '.join(COMMANDS)}; see --help")
+            raise CommandError(f"expected one of the commands {', '.join(COMMANDS)}; see --help")
         command = getattr(commands, COMMANDS[name])
         try:
             signature(command).bind(*words)
         except TypeError:
             usage = " ".join(str(each) for each in signature(command).parameters)
-            raise RefusedError(f"what is typed: {name} {usage}") from None
+            raise CommandError(f"usage: {name} {usage}") from None
         command(*words)
-    except (RefusedError, OSError, ValueError) as error:
+    except (CommandError, OSError, ValueError) as error:
         sys.stderr.write(f"*** {error}\n")
         return 1
     return 0

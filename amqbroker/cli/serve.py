@@ -1,8 +1,8 @@
-"""The command `amqbroker` itself, `amqbroker serve` (the default), and those about its settings.
+"""The top-level command group, with `serve` (the default) and the configuration commands.
 
-It reads the file and the environment, and hands a finished `Config` to the server. Exit codes: 0
-after a stop that was asked for, 1 when the broker could not start or go on, 2 for a wrong option or
-configuration, with the files that it names (then with a line a mistake).
+`serve` builds a Config from the file, the environment and the options, and passes it to the server.
+It exits with 0 after a requested shutdown, 1 if the broker could not start or failed, and 2 if an
+option, the configuration or a file named in it is invalid (one line per error).
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from amqbroker.cli.common import (
     load_config,
     read_config,
 )
+from amqbroker.cli.help import SectionedGroup
 from amqbroker.cli.output import printable
 
 if TYPE_CHECKING:
@@ -44,42 +45,42 @@ Examples:
   amqbroker --bind 0.0.0.0:5672 --bind [::]:5672
   amqbroker --config amqbroker.yaml --data-dir /srv/amqbroker
   amqbroker --log-format json --log-level debug
-  amqbroker sample-config > amqbroker.yaml     every setting, with its meaning and default
+  amqbroker sample-config > amqbroker.yaml     document all settings and defaults
   amqbroker check-config amqbroker.yaml
-  AMQBROKER_LOG_LEVEL=debug amqbroker          every setting has its variable
+  AMQBROKER_LOG_LEVEL=debug amqbroker          override a setting
 """
 
 
-# What a file or a device refuses to take.
+# Errors that mean standard output cannot accept more data.
 _UNWRITABLE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 
 
-class _MainGroup(click.Group):
-    """A group whose command `serve` may be left out, and whose others are imported when needed."""
+class _MainGroup(SectionedGroup):
+    """A group that defaults to `serve` and imports its other commands lazily."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        self._later: dict[str, tuple[str, str]] = {}
+        self._lazy: dict[str, tuple[str, str]] = {}
 
-    def add_later(self, name: str, module: str, attribute: str) -> None:
-        """A command that this module has."""
-        self._later[name] = (module, attribute)
+    def add_lazy_command(self, name: str, module: str, attribute: str) -> None:
+        """Register a command that is imported from `module` on first use."""
+        self._lazy[name] = (module, attribute)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """The names of all commands."""
-        return sorted([*super().list_commands(ctx), *self._later])
+        return sorted([*super().list_commands(ctx), *self._lazy])
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """A command by its name."""
-        if cmd_name not in self._later:
+        if cmd_name not in self._lazy:
             return super().get_command(ctx, cmd_name)
-        module, attribute = self._later[cmd_name]
+        module, attribute = self._lazy[cmd_name]
         command: click.Command = getattr(import_module(module), attribute)
         return command
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Carry out the command. Output that cannot be written is a line as well; a character that
-        the terminal's encoding does not have is a question mark."""
+        """Run the command, reporting a failure to write its output as a one-line error.
+
+        Characters that the terminal's encoding lacks are printed as question marks.
+        """
         if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
             sys.stdout.reconfigure(errors="replace")
         try:
@@ -87,20 +88,20 @@ class _MainGroup(click.Group):
         except OSError as error:
             if error.errno not in _UNWRITABLE:
                 raise
-            # What is left in the buffer would be written, and refused, once more.
+            # Discard buffered output, or the flush at exit would fail again.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-            fail(EXIT_FAILED, f"the output cannot be written: {error.strerror}")
+            fail(EXIT_FAILED, f"cannot write the output: {error.strerror}")
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Put `serve` before options that are not the group's own."""
-        own = ("--help", "-h", "--version")
-        if not args or (args[0].startswith("-") and args[0] not in own):
+        """Insert `serve` if no command is given."""
+        group_options = ("--help", "-h", "--version")
+        if not args or (args[0].startswith("-") and args[0] not in group_options):
             args = ["serve", *args]
         return super().parse_args(ctx, args)
 
 
-def _show_version(context: click.Context, _option: click.Parameter, asked: bool) -> None:
-    if asked:
+def _show_version(context: click.Context, _option: click.Parameter, requested: bool) -> None:
+    if requested:
         click.echo(f"amqbroker {__version__} ({build()})")
         if reason := slowness():
             click.echo(reason)
@@ -110,37 +111,40 @@ def _show_version(context: click.Context, _option: click.Parameter, asked: bool)
 def _check_bind(
     _context: click.Context, option: click.Parameter, addresses: tuple[str, ...]
 ) -> tuple[str, ...]:
-    """Refuse what is no address, in the words of the command line."""
+    """Validate --bind and --bind-tls here, so that errors name the option and not the setting."""
     from amqbroker.config import parse_listener
 
     port = 5671 if option.name == "bind_tls" else 5672
     for address in addresses:
         if parse_listener(address) is None:
             raise click.BadParameter(
-                f"{address!r} is no address: 0.0.0.0:{port} and [::]:{port} are"
+                f"{address!r} is not a valid address; use the form 0.0.0.0:{port} or [::]:{port}"
             )
     return addresses
 
 
 def _exit_on_signal(number: int, _frame: object) -> NoReturn:
-    """End a broker that has served nobody yet. Recovery may be interrupted at any point."""
+    """Exit during startup. This is safe: no client is connected, and recovery is interruptible."""
     name = signal.Signals(number).name
-    logging.getLogger("amqbroker").info("the broker stops on %s during its start", name)
+    logging.getLogger("amqbroker").info("received %s during startup, exiting", name)
     os._exit(0)
 
 
 @contextmanager
-def _signals_of_the_start() -> Iterator[None]:
-    """Handle signals until the event loop does. The first process of a container never gets a
-    signal for which it has no handler, and any other process would die of SIGHUP."""
-    before = {}
+def _startup_signal_handlers() -> Iterator[None]:
+    """Handle signals until the event loop takes over.
+
+    PID 1 in a container ignores signals that have no handler, and SIGHUP would kill any other
+    process.
+    """
+    previous = {}
     if threading.current_thread() is threading.main_thread():
-        before[signal.SIGTERM] = signal.signal(signal.SIGTERM, _exit_on_signal)
-        before[signal.SIGHUP] = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+        previous[signal.SIGTERM] = signal.signal(signal.SIGTERM, _exit_on_signal)
+        previous[signal.SIGHUP] = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
         yield
     finally:
-        for number, handler in before.items():
+        for number, handler in previous.items():
             signal.signal(number, handler)
 
 
@@ -155,13 +159,12 @@ def _signals_of_the_start() -> Iterator[None]:
     is_eager=True,
     expose_value=False,
     callback=_show_version,
-    help="Show the version, and whether it is compiled.",
+    help="Show the version and build (compiled or interpreted).",
 )
 def main() -> None:
-    """An AMQP 0-9-1 message broker for RabbitMQ's clients.
+    """An AMQP 0-9-1 message broker that works with RabbitMQ clients.
 
-    Without a command it serves, and takes the options of serve; `amqbroker serve --help` lists
-    them.
+    Without a command, it starts the broker. See `amqbroker serve --help` for the options.
     """
 
 
@@ -172,28 +175,28 @@ def main() -> None:
     metavar="HOST:PORT",
     multiple=True,
     callback=_check_bind,
-    help="Listen here; may be given more than once.",
+    help="Address to listen on. Can be repeated.",
 )
 @click.option(
     "--bind-tls",
     metavar="HOST:PORT",
     multiple=True,
     callback=_check_bind,
-    help="Listen here for TLS; may be given more than once. AMQBROKER_TLS_CERTIFICATE and "
-    "AMQBROKER_TLS_KEY, or the configuration file, name the certificate.",
+    help="Address to listen on with TLS. Can be repeated. Set the certificate in the "
+    "configuration file, or with AMQBROKER_TLS_CERTIFICATE and AMQBROKER_TLS_KEY.",
 )
-@click.option("--data-dir", metavar="DIR", help="Keep messages and definitions in this folder.")
+@click.option("--data-dir", metavar="DIR", help="Directory for messages and definitions.")
 @click.option(
     "--log-format",
     type=click.Choice(["text", "json"], case_sensitive=False),
-    help="One line, or one JSON object, an event.",
+    help="Log each event as a line of text or as a JSON object.",
 )
 @click.option(
     "--log-level",
     type=click.Choice(["debug", "info", "warning", "error"], case_sensitive=False),
-    help="Log this and what is worse.",
+    help="Minimum severity to log.",
 )
-@_signals_of_the_start()
+@_startup_signal_handlers()
 def serve(
     config_file: str | None,
     bind: tuple[str, ...],
@@ -210,21 +213,24 @@ def serve(
         "data_dir": data_dir,
         "log": {key: value for key, value in log.items() if value} or None,
     }
-    given = {key: value for key, value in options.items() if value}
-    config = load_config(config_file, given)
+    overrides = {key: value for key, value in options.items() if value}
+    config = load_config(config_file, overrides)
     if not config.data_dir:
         from amqbroker.config import with_data_dir
 
-        given["data_dir"] = str(default_data_dir())
-        # A pipe can be read once only.
-        config = with_data_dir(config, str(given["data_dir"]))
+        overrides["data_dir"] = str(default_data_dir())
+        # Do not load the configuration again: the file may be a pipe, which can be read only once.
+        config = with_data_dir(config, str(overrides["data_dir"]))
     is_file = config_file is not None and Path(config_file).is_file()
-    _serve(config, (lambda: read_config(config_file, given)) if is_file else None)
+    _serve(config, (lambda: read_config(config_file, overrides)) if is_file else None)
 
 
 @main.command("sample-config")
 def sample_config() -> None:
-    """Print a configuration file that has every setting, with its meaning and its default."""
+    """Print a sample configuration file.
+
+    It documents every setting and its default.
+    """
     from importlib import resources
 
     click.echo(resources.files("amqbroker.config").joinpath("sample.yaml").read_text(), nl=False)
@@ -233,9 +239,10 @@ def sample_config() -> None:
 @main.command("check-config")
 @click.argument("file")
 def check_config(file: str) -> None:
-    """Check a configuration file, with the certificates and the definitions that it names.
+    """Validate a configuration file.
 
-    The AMQBROKER_ variables of the environment are checked with it.
+    Also checks the certificates and definitions that it refers to, and the AMQBROKER_* environment
+    variables.
     """
     from amqbroker.config import unknown_variables
 
@@ -254,7 +261,7 @@ def check_config(file: str) -> None:
 
 
 def _serve(config: Config, reread: Callable[[], Config] | None) -> NoReturn:
-    # Hundreds of modules are imported, and none of them is garbage.
+    # Importing hundreds of modules creates no garbage, so collections would only slow startup.
     gc.disable()
     from amqbroker.config import unknown_variables
     from amqbroker.server import logs, startup

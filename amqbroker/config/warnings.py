@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from amqbroker.config.model import Config
 from amqbroker.config.text import has_fences
 from amqbroker.config.tree import Problem
+
+# The start of the placeholder in config/cluster.yaml.
+EXAMPLE_SECRET_PREFIX: Final = "change me"
 
 
 def remarks(config: Config, text: str, source: str) -> list[Problem]:
@@ -18,4 +23,10 @@ def remarks(config: Config, text: str, source: str) -> list[Problem]:
         if user.password == "":
             text = f"the user {user.name!r} has an empty password, and so cannot log in with one"
             found.append(Problem(source, text))
+    if config.cluster.secret.startswith(EXAMPLE_SECRET_PREFIX):
+        text = (
+            "cluster.secret is the published example, so anyone could join the cluster: "
+            "generate a secret with `openssl rand -hex 32`"
+        )
+        found.append(Problem(source or "AMQBROKER_CLUSTER_SECRET", text))
     return found

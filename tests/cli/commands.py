@@ -1,4 +1,4 @@
-"""Commands of `amqbroker ctl` in this process, with the broker that they are for."""
+"""Runs `amqbroker ctl` in-process against a test broker."""
 
 from __future__ import annotations
 
@@ -9,6 +9,6 @@ from amqbroker.testing import Broker
 
 
 def invoke(running: Broker, *args: str, stdin: str | bytes = "") -> Result:
-    """Run a command of ctl on this broker."""
+    """Run a ctl command against `running`."""
     given = ["ctl", "--data-dir", running.config.data_dir, *args]
     return CliRunner().invoke(cli.main, given, input=stdin)

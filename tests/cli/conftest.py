@@ -1,4 +1,4 @@
-"""A broker for the commands to talk to."""
+"""Shared fixtures for the command-line tests."""
 
 from __future__ import annotations
 
@@ -12,6 +12,6 @@ from amqbroker.testing import Broker, broker
 
 @pytest.fixture
 def running(tmp_path: Path) -> Iterator[Broker]:
-    """A broker with its data in the folder `data`."""
+    """A running broker whose data directory is `tmp_path / "data"`."""
     with broker(data_dir=str(tmp_path / "data")) as amqp:
         yield amqp

@@ -1,4 +1,4 @@
-"""Commands against brokers that are not there, do not answer, or refuse."""
+"""Commands against a broker that is missing, unresponsive or refuses the request."""
 
 from __future__ import annotations
 
@@ -43,15 +43,15 @@ def test_without_a_broker_it_says_so(tmp_path: Path, command: tuple[str, ...]) -
     result = invoke(*command, "--data-dir", str(tmp_path))
     assert result.exit_code == 69
     assert result.stderr == (
-        f"amqbroker: no broker runs on the data folder {tmp_path}; "
-        "--data-dir or --config names another one\n"
+        f"amqbroker: no broker is running in the data directory {tmp_path}; "
+        "select another with --data-dir or --config\n"
     )
     with socket.socket(socket.AF_UNIX) as left:
         left.bind(str(tmp_path / "control.sock"))
     result = invoke(*command, "--data-dir", str(tmp_path))
     assert result.stderr == (
-        f"amqbroker: no broker runs on the data folder {tmp_path}; "
-        "--data-dir or --config names another one\n"
+        f"amqbroker: no broker is running in the data directory {tmp_path}; "
+        "select another with --data-dir or --config\n"
     )
 
 
@@ -85,7 +85,7 @@ def test_an_answer_that_makes_no_sense(tmp_path: Path, answer: bytes) -> None:
     result = invoke("status", "--data-dir", str(tmp_path))
     impostor.close()
     assert result.exit_code == 69
-    assert result.stderr.startswith(f"amqbroker: the broker on {tmp_path} went away")
+    assert result.stderr.startswith(f"amqbroker: the broker in {tmp_path} closed the connection")
 
 
 @pytest.mark.parametrize(
@@ -116,13 +116,13 @@ def test_an_error_is_its_text(tmp_path: Path, code: str, exit_code: int) -> None
 def test_a_broker_that_is_silent_is_not_waited_for_for_ever(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client, "ANSWER_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(client, "RESPONSE_TIMEOUT_S", 0.05)
     with socket.socket(socket.AF_UNIX) as silent:
         silent.bind(str(tmp_path / "control.sock"))
         silent.listen()
         result = invoke("status", "--data-dir", str(tmp_path))
         shorter = invoke("status", "--data-dir", str(tmp_path), "-t", "0.02")
-    what = f"amqbroker: the broker on {tmp_path} does not answer within"
+    what = f"amqbroker: the broker in {tmp_path} did not respond within"
     assert (result.exit_code, result.stderr) == (75, f"{what} 0.05 s\n")
     assert (shorter.exit_code, shorter.stderr) == (75, f"{what} 0.02 s\n")
 

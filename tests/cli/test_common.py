@@ -1,4 +1,4 @@
-"""The parts that commands share: sizes and counts for people, and JSON lines."""
+"""Shared CLI helpers: formatting of sizes and counts, and JSON lines."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from amqbroker.cli.common import fail, print_json, shown_count, shown_size
+from amqbroker.cli.common import fail, format_count, format_size, print_json
 
 
 @pytest.mark.parametrize(
@@ -22,11 +22,11 @@ from amqbroker.cli.common import fail, print_json, shown_count, shown_size
     ],
 )
 def test_sizes(size: int, text: str) -> None:
-    assert shown_size(size) == text
+    assert format_size(size) == text
 
 
 def test_counts() -> None:
-    assert [shown_count(count, "message") for count in (0, 1, 2000)] == [
+    assert [format_count(count, "message") for count in (0, 1, 2000)] == [
         "0 messages",
         "1 message",
         "2,000 messages",

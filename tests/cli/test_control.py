@@ -1,4 +1,4 @@
-"""`status`, `backup`, `ping` and `environment`, with a broker."""
+"""`status`, `backup`, `ping` and `environment` against a running broker."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from amqbroker import __version__, cli
-from amqbroker.cli.control import shown_duration, status_rows
+from amqbroker.cli.control import format_duration, status_rows
 from amqbroker.testing import Broker, broker
 
 
@@ -27,7 +27,7 @@ def test_status_for_people(running: Broker) -> None:
     assert result.exit_code == 0
     rows = dict(line.split(maxsplit=1) for line in result.stdout.splitlines())
     assert rows["version"] == f"amqbroker {__version__}, process {os.getpid()}"
-    assert rows["data"] == f"folder    {running.config.data_dir}"
+    assert rows["data"] == f"directory {running.config.data_dir}"
     assert rows["connections"] == "1"
     assert rows["queues"] == "1"
     assert rows["uptime"].endswith(" s")
@@ -44,13 +44,13 @@ def test_alarms_and_backups_are_rows_of_their_own() -> None:
     answer: dict[str, object] = {"alarm": "low on disk", "backup_running": True}
     rows = dict(status_rows(answer))
     assert rows["alarm"] == "low on disk: publishers are blocked"
-    assert rows["backup"] == "under way"
+    assert rows["backup"] == "in progress"
     assert rows["messages"] == "0: 0 ready, 0 unacked"
     assert rows["memory"] == "0 bytes accounted for"
 
 
 def test_durations() -> None:
-    shown = [shown_duration(seconds) for seconds in (0, 59, 60, 3661, 86_400 + 7200)]
+    shown = [format_duration(seconds) for seconds in (0, 59, 60, 3661, 86_400 + 7200)]
     assert shown == ["0 s", "59 s", "1 min 0 s", "1 h 1 min", "1 d 2 h"]
 
 
@@ -89,7 +89,7 @@ def test_a_destination_is_meant_from_here(
 
 def test_a_ping_is_answered(running: Broker) -> None:
     result = invoke("ctl", "ping", "--data-dir", running.config.data_dir)
-    assert result.stdout == f"amqbroker {__version__} answers\n"
+    assert result.stdout == f"amqbroker {__version__} is responding\n"
     quiet = invoke("ctl", "-q", "ping", "--data-dir", running.config.data_dir)
     assert (quiet.exit_code, quiet.stdout) == (0, "")
 

@@ -1,4 +1,4 @@
-"""A wait for the broker ends when the broker does."""
+"""Waiting for startup fails promptly if the broker exits."""
 
 import os
 import socket
@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from amqbroker import cli
 from amqbroker.cli import failed_start
-from amqbroker.cli.failed_start import LOOK_S, RECENT_S, FailedStart
+from amqbroker.cli.failed_start import POLL_INTERVAL_S, RECENT_S, FailedStart
 from amqbroker.server.startup import StartError
 from amqbroker.store.files import FolderLock
 from amqbroker.testing import broker
@@ -23,7 +23,7 @@ def start(folder, at):
 
 
 def looks(watch, *numbers):
-    return [watch.is_seen(BEGAN + number * LOOK_S) for number in numbers]
+    return [watch.has_exited(BEGAN + number * POLL_INTERVAL_S) for number in numbers]
 
 
 def test_a_start_that_still_runs_is_awaited(tmp_path):
@@ -41,7 +41,7 @@ def test_an_earlier_run_does_not_count(tmp_path):
 
 
 def test_await_startup_fails_after_a_failed_start(tmp_path, monkeypatch):
-    monkeypatch.setattr(failed_start, "LOOK_S", 0.0)
+    monkeypatch.setattr(failed_start, "POLL_INTERVAL_S", 0.0)
     monkeypatch.setattr(failed_start, "RECENT_S", 60.0)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"

@@ -1,4 +1,4 @@
-"""Whether clients can reach an address."""
+"""The TCP reachability check."""
 
 from __future__ import annotations
 

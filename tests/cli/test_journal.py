@@ -1,4 +1,4 @@
-"""`amqbroker journal`: folders of real brokers, whole and damaged, as text and as JSON."""
+"""`amqbroker journal` on intact and damaged data directories, as text and JSON."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_a_sound_folder(folder: Path) -> None:
     assert result.exit_code == 0, result.output
     lines = result.stdout.splitlines()
     assert lines[0] == f"{folder}: format version 3, stopped cleanly"
-    assert lines[-1] == "Sound."
+    assert lines[-1] == "No damage found."
     assert "Definitions: 3 durable queues, 1 exchange, 1 binding" in lines
     assert "  queue 'tasks' in vhost '/': 3 messages" in lines
     assert "  queue 'empty' in vhost '/': 0 messages" in lines
@@ -107,8 +107,8 @@ def test_a_flipped_bit_is_broken(folder: Path, pattern: str, where: float) -> No
     text = invoke("verify", "--data-dir", str(folder))
     assert text.exit_code == 1
     name = str(file.relative_to(folder))
-    assert f"\nBroken\n  {name}, offset " in text.stdout
-    assert " broken place" in text.stdout.splitlines()[-1]
+    assert f"\nDamage\n  {name}, offset " in text.stdout
+    assert " error" in text.stdout.splitlines()[-1]
     as_json = invoke("verify", "--json", "--data-dir", str(folder))
     assert as_json.exit_code == 1
     problem = of_kind(as_json, "problem")[0]
@@ -129,17 +129,17 @@ def test_a_torn_end_is_a_note(folder: Path) -> None:
     (folder / "journal.last").unlink()
     result = invoke("verify", "--data-dir", str(folder))
     assert result.exit_code == 0
-    assert "Left by a crash" in result.stdout
-    assert "not stopped cleanly" in result.stdout
-    assert result.stdout.splitlines()[-1] == "Sound."
+    assert "Cleaned up at the next start" in result.stdout
+    assert "no shutdown record" in result.stdout
+    assert result.stdout.splitlines()[-1] == "No damage found."
 
 
 def test_a_folder_that_would_not_start(folder: Path) -> None:
     (folder / "definitions").write_bytes(b"AMQBDEFS")
     result = invoke("verify", "--data-dir", str(folder))
     assert result.exit_code == 1
-    assert "it cannot be told how it was stopped" in result.stdout
-    assert "\nThe node would not start: definitions, offset 0: " in result.stdout
+    assert "shutdown state unknown" in result.stdout
+    assert "\nThe node would refuse to start: definitions, offset 0: " in result.stdout
     as_json = invoke("verify", "--json", "--data-dir", str(folder))
     assert str(of_kind(as_json, "refusal")[0]["what"]).startswith("definitions, offset 0: ")
     dumped = invoke("dump", "--data-dir", str(folder))
@@ -217,7 +217,7 @@ def test_a_folder_in_use_is_refused(folder: Path, command: str) -> None:
     result = invoke(command, "--data-dir", str(folder))
     assert result.exit_code == 2
     assert result.stderr.startswith(
-        f"amqbroker: the data folder {folder} is in use by process {holder}: "
+        f"amqbroker: the data directory {folder} is in use by process {holder}: "
     )
     assert invoke(command, "--data-dir", str(folder), "--force").exit_code == 0
     lock.release()
@@ -231,7 +231,7 @@ def test_a_folder_that_is_taken_meanwhile_tells_nothing(
     monkeypatch.setattr("amqbroker.store.files.folder_user", lambda path: users.pop(0))
     result = invoke("verify", "--data-dir", str(folder))
     assert result.exit_code == 2
-    assert "process 4711 started" in result.stderr
+    assert "process 4711 opened" in result.stderr
 
 
 def test_nothing_is_changed(folder: Path) -> None:
@@ -249,17 +249,17 @@ def test_nothing_is_changed(folder: Path) -> None:
 def test_wrong_options(tmp_path: Path) -> None:
     missing = invoke("verify", "--data-dir", str(tmp_path / "none"))
     assert missing.exit_code == 2
-    assert missing.stderr == f"amqbroker: there is no folder {tmp_path / 'none'}\n"
+    assert missing.stderr == f"amqbroker: no such directory: {tmp_path / 'none'}\n"
     assert invoke("verify", "--nonsense").exit_code == 2
     long = invoke("verify", "--data-dir", str(tmp_path / ("x" * 300)))
     assert long.exit_code == 1
-    assert long.stderr.startswith(f"amqbroker: cannot look at {tmp_path}/xxx")
+    assert long.stderr.startswith(f"amqbroker: cannot access {tmp_path}/xxx")
     assert long.stderr.endswith(": File name too long\n")
 
 
 def test_an_empty_folder_is_sound(tmp_path: Path) -> None:
     result = invoke("verify", "--data-dir", str(tmp_path))
-    assert (result.exit_code, result.stdout.splitlines()[-1]) == (0, "Sound.")
+    assert (result.exit_code, result.stdout.splitlines()[-1]) == (0, "No damage found.")
     assert invoke("dump", "--data-dir", str(tmp_path)).output == ""
 
 
@@ -346,4 +346,4 @@ def test_a_definition_that_makes_no_sense_is_named(
     folder.close()
     result = invoke(command, "--data-dir", str(tmp_path))
     assert result.exit_code == 1
-    assert f"the definition {key!r} makes no sense" in result.output
+    assert f"the definition {key!r} is malformed" in result.output

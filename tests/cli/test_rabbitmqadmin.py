@@ -1,4 +1,4 @@
-"""The program that the broker gives to those who want rabbitmqadmin."""
+"""The standalone rabbitmqadmin script that the broker serves."""
 
 import urllib.request
 
@@ -33,9 +33,9 @@ STEPS = (
     ("delete vhost name=tool", "vhost deleted"),
     ("import {folder}/definitions.json", "Uploaded definitions"),
     ("-V tool -f raw_json list queues", '"name": "q/1"'),
-    ("list nothing", "*** there is no list of nothing"),
+    ("list nothing", "*** cannot list 'nothing'"),
     ("declare queue", "*** the argument name= is missing"),
-    ("declare queue name", "*** 'name' is not name=value"),
+    ("declare queue name", "*** 'name' is not of the form name=value"),
     ("delete queue name=none", "*** 404"),
     ("-p wrong list queues", "Login failed"),
 )

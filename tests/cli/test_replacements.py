@@ -1,4 +1,4 @@
-"""The replacements for commands of RabbitMQ's tools that are missing."""
+"""Hints for unsupported commands of RabbitMQ's tools."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from amqbroker.cli.ctl.group import ctl
 from amqbroker.cli.rabbitmq.tool import rabbitmqctl
-from amqbroker.cli.replacements import ELSEWHERE
+from amqbroker.cli.replacements import REPLACEMENTS
 from amqbroker.config import environment_variables
 
 KNOWN = Path(__file__).parent / "rabbitmq" / "known.txt"
@@ -15,14 +15,14 @@ KNOWN = Path(__file__).parent / "rabbitmq" / "known.txt"
 
 def test_every_command_of_rabbitmq_is_there_or_has_a_replacement() -> None:
     known = KNOWN.read_text(encoding="utf-8").split()
-    there = {*rabbitmqctl.commands, *ctl.commands, *ELSEWHERE}
+    there = {*rabbitmqctl.commands, *ctl.commands, *REPLACEMENTS}
     assert [name for name in known if name not in there] == []
-    assert [name for name in ELSEWHERE if name not in known] == []
+    assert [name for name in REPLACEMENTS if name not in known] == []
 
 
 def test_what_does_the_work_of_other_commands_is_there() -> None:
     settings = set(environment_variables().values())
-    for name, instead in ELSEWHERE.items():
+    for name, instead in REPLACEMENTS.items():
         assert name not in ctl.commands
         paths = re.findall(r"\b[a-z]+\.[a-z_]+\b", instead)
         assert all(tuple(path.split(".")) in settings for path in paths), instead

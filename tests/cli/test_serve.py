@@ -1,4 +1,4 @@
-"""The command line: what reaches the server, what is printed, and with which exit code."""
+"""`amqbroker serve` and the configuration commands: options, output and exit codes."""
 
 from __future__ import annotations
 
@@ -147,7 +147,7 @@ def test_output_that_cannot_be_written_is_one_line() -> None:
         )
     assert (result.returncode, result.stderr) == (
         1,
-        "amqbroker: the output cannot be written: No space left on device\n",
+        "amqbroker: cannot write the output: No space left on device\n",
     )
 
 
@@ -245,7 +245,7 @@ def test_a_user_without_a_home_needs_a_data_folder(
         raise KeyError
 
     monkeypatch.setattr(pwd, "getpwuid", unknown)
-    text = "this user has no home folder: name a data folder with --data-dir"
+    text = "this user has no home directory: specify a data directory with --data-dir"
     for args, code in (
         ([], 2),
         (["journal", "verify"], 2),
@@ -316,7 +316,7 @@ def test_tls_addresses_are_options_too(server: FakeServer, monkeypatch: pytest.M
     assert server.config.listeners == Config().listeners
     wrong = invoke("--bind-tls", ":1")
     assert wrong.exit_code == 2
-    assert "':1' is no address: 0.0.0.0:5671 and [::]:5671 are" in wrong.stderr
+    assert "':1' is not a valid address; use the form 0.0.0.0:5671 or [::]:5671" in wrong.stderr
 
 
 def test_a_file_is_read_again_and_a_pipe_is_not(server: FakeServer, tmp_path: Path) -> None:

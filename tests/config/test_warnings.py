@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from amqbroker.config import Config, load, remarks
 
 
@@ -29,3 +31,10 @@ def test_an_empty_password() -> None:
     assert said(text) == [
         "a.yaml: the user 'ann' has an empty password, and so cannot log in with one"
     ]
+
+
+def test_the_published_cluster_secret() -> None:
+    text = (Path(__file__).parents[2] / "config" / "cluster.yaml").read_text()
+    (warning,) = said(text)
+    assert "cluster.secret is the published example" in warning
+    assert said(text.replace("change me", "8c1f3e0a")) == []

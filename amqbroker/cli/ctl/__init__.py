@@ -1,1 +1,1 @@
-"""The `amqbroker ctl` group (group.py) and its commands, one module for each subject."""
+"""The `amqbroker ctl` command group (group.py) and its commands, one module per topic."""

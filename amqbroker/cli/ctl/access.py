@@ -1,7 +1,7 @@
-"""Commands of `amqbroker ctl` for users, permissions, virtual hosts, policies and parameters.
+"""`ctl` commands for users, permissions, virtual hosts, policies and parameters.
 
-Each is what the control socket takes by the same name: the options and arguments of the command
-line have the names of the request's arguments.
+Each sends the control socket command of the same name, so its click parameters must be named after
+that command's arguments.
 """
 
 from __future__ import annotations
@@ -12,84 +12,89 @@ from typing import Any, Final
 
 import click
 
-from amqbroker.cli.client import ask, ask_rows, broker_options, suggestions
+from amqbroker.cli.client import broker_options, complete_from_list, request, request_rows
 from amqbroker.cli.common import standard_input
-from amqbroker.cli.ctl.lists import vhost_names, vhost_option
-from amqbroker.cli.output import output_options, say, show_rows
+from amqbroker.cli.ctl.lists import complete_vhost, vhost_option
+from amqbroker.cli.output import output_options, print_info, print_rows
 
-# An option or an argument, as click has them.
+# A click.option() or click.argument() decorator.
 Parameter = Callable[[Any], Any]
 
 
 def _command(
-    name: str, what: str, carry_out: Callable[..., None], *parameters: Parameter
+    name: str, help_text: str, callback: Callable[..., None], *parameters: Parameter
 ) -> click.Command:
-    """A command of these parameters, and those that all have."""
+    """Build a command from `parameters` and the common options."""
     for parameter in reversed((broker_options, output_options, *parameters)):
-        carry_out = parameter(carry_out)
-    return click.command(name, help=what)(carry_out)
+        callback = parameter(callback)
+    return click.command(name, help=help_text)(callback)
 
 
-def _rule(name: str, what: str, said: str, *parameters: Parameter) -> click.Command:
-    """A command that changes something. `said` is told when it is done; it names parameters."""
+def _mutation(name: str, help_text: str, success: str, *parameters: Parameter) -> click.Command:
+    """Build a command that forwards its parameters to the broker.
 
-    def carry_out(**given: object) -> None:
-        note = ask(name, **given).get("note")
-        say(said.format_map(given))
+    `success` is the message to print afterwards, as a format string over the parameters.
+    """
+
+    def callback(**given: object) -> None:
+        note = request(name, **given).get("note")
+        print_info(success.format_map(given))
         if note:
             click.echo(f"amqbroker: {note}", err=True)
 
-    return _command(name, what, carry_out, *parameters)
+    return _command(name, help_text, callback, *parameters)
 
 
-def _decoded(_context: click.Context, option: click.Parameter, text: str) -> object:
-    """JSON on the command line."""
+def _parse_json(_context: click.Context, option: click.Parameter, text: str) -> object:
+    """Parse a JSON argument."""
     try:
         return json.loads(text)
     except (ValueError, RecursionError) as error:
-        raise click.BadParameter(f"{text!r} is no JSON: {error}") from None
+        raise click.BadParameter(f"{text!r} is not valid JSON: {error}") from None
 
 
-def decoded_object(context: click.Context, option: click.Parameter, text: str) -> object:
-    """A JSON object on the command line."""
-    value = _decoded(context, option, text)
+def parse_json_object(context: click.Context, option: click.Parameter, text: str) -> object:
+    """Parse an argument that must be a JSON object."""
+    value = _parse_json(context, option, text)
     if not isinstance(value, dict):
-        raise click.BadParameter(f'{text!r} is no JSON object, such as {{"max-length": 10}}')
+        raise click.BadParameter(f'{text!r} is not a JSON object, such as {{"max-length": 10}}')
     return value
 
 
-def _words(_context: click.Context, option: click.Parameter, given: tuple[str, ...]) -> list[str]:
-    """Some words; an empty one is none, as in scripts that mean no words at all."""
+def _non_empty(
+    _context: click.Context, option: click.Parameter, given: tuple[str, ...]
+) -> list[str]:
+    """Drop empty arguments, which scripts pass to mean an empty list."""
     return [word for word in given if word]
 
 
 def _split(_context: click.Context, option: click.Parameter, text: str | None) -> list[str] | None:
-    """Words between commas; None if they were not given."""
+    """Split a comma-separated option. Return None if it was not given."""
     return None if text is None else [word.strip() for word in text.split(",") if word.strip()]
 
 
-def user_names(context: click.Context, _option: click.Parameter, incomplete: str) -> list[str]:
-    """Users that begin like this, for a shell."""
-    return suggestions(context, "list_users", "user", incomplete)
+def complete_user(context: click.Context, _option: click.Parameter, incomplete: str) -> list[str]:
+    """Complete a user name."""
+    return complete_from_list(context, "list_users", "user", incomplete)
 
 
 NAME: Final = click.argument("name")
-USER: Final = click.argument("name", metavar="USER", shell_complete=user_names)
-VHOST: Final = click.argument("name", metavar="VHOST", shell_complete=vhost_names)
-# The virtual host that is meant, where the request has it as its name.
+USER: Final = click.argument("name", metavar="USER", shell_complete=complete_user)
+VHOST: Final = click.argument("name", metavar="VHOST", shell_complete=complete_vhost)
+# --vhost for commands whose request calls the virtual host `name`.
 NAMED_VHOST: Final = click.option(
     "-p",
     "--vhost",
     "name",
-    shell_complete=vhost_names,
+    shell_complete=complete_vhost,
     default="/",
     show_default=True,
     help="The virtual host.",
 )
-TAGS: Final = click.argument("tags", metavar="[TAG]...", nargs=-1, callback=_words)
-LIMITS: Final = click.argument("limits", callback=decoded_object)
+TAGS: Final = click.argument("tags", metavar="[TAG]...", nargs=-1, callback=_non_empty)
+LIMITS: Final = click.argument("limits", callback=parse_json_object)
 PATTERNS: Final = tuple(click.argument(each) for each in ("configure", "write", "read"))
-VALUE: Final = click.argument("value", callback=_decoded)
+VALUE: Final = click.argument("value", callback=_parse_json)
 EXCHANGE: Final = click.argument("exchange")
 
 
@@ -97,14 +102,14 @@ EXCHANGE: Final = click.argument("exchange")
 
 
 def _password(given: str | None) -> str:
-    """The password from the argument or from standard input. A terminal is asked for it."""
+    """Return the password argument if given, or else read stdin, prompting on a terminal."""
     if given is not None:
         return given
-    given_in = standard_input("give the password as an argument")
-    if not given_in.isatty():
-        return given_in.readline().rstrip("\r\n")
-    asked = click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True)
-    return str(asked)
+    stdin = standard_input("give the password as an argument")
+    if not stdin.isatty():
+        return stdin.readline().rstrip("\r\n")
+    entered = click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True)
+    return str(entered)
 
 
 PASSWORD: Final = click.argument("password", required=False)
@@ -112,30 +117,30 @@ HASH: Final = click.option(
     "--pre-hashed-password",
     "password_hash",
     metavar="HASH",
-    help="A hash instead: RabbitMQ's, as definitions have it, or $argon2id$...",
+    help="Use a password hash: RabbitMQ's format, as in definitions files, or $argon2id$...",
 )
 
 
-def _credentials(name: str, what: str, said: str) -> click.Command:
-    """A command that gives a user a password, or a hash of one."""
+def _password_command(name: str, help_text: str, success: str) -> click.Command:
+    """Build a command that sets a user's password or password hash."""
 
-    def carry_out(password: str | None, password_hash: str | None, **given: str) -> None:
+    def callback(password: str | None, password_hash: str | None, **given: str) -> None:
         if password is not None and password_hash is not None:
-            raise click.UsageError("either a password or --pre-hashed-password is needed, not both")
+            raise click.UsageError("give either a password or --pre-hashed-password, not both")
         if password_hash is None:
-            note = ask(name, password=_password(password), **given).get("note")
+            note = request(name, password=_password(password), **given).get("note")
         else:
-            note = ask(name, password_hash=password_hash, **given).get("note")
-        say(said.format_map(given))
+            note = request(name, password_hash=password_hash, **given).get("note")
+        print_info(success.format_map(given))
         if note:
             click.echo(f"amqbroker: {note}", err=True)
 
-    return _command(name, what, carry_out, HASH, USER, PASSWORD)
+    return _command(name, help_text, callback, HASH, USER, PASSWORD)
 
 
 def _authenticate(name: str, password: str | None) -> None:
-    ask("authenticate_user", name=name, password=_password(password))
-    say(f"user '{name}' has this password")
+    request("authenticate_user", name=name, password=_password(password))
+    print_info(f"the password of user '{name}' is correct")
 
 
 def _hash_password(password: str | None) -> None:
@@ -145,101 +150,106 @@ def _hash_password(password: str | None) -> None:
 
     given = _password(password)
     if not given:
-        raise click.UsageError("a password that is not empty is needed")
-    octets = given.encode("utf-8", "surrogateescape")
-    click.echo(hash_password(octets, os.urandom(SALT_SIZE)))
+        raise click.UsageError("the password must not be empty")
+    encoded = given.encode("utf-8", "surrogateescape")
+    click.echo(hash_password(encoded, os.urandom(SALT_SIZE)))
 
 
 PASSWORD_COMMANDS: Final = (
-    _credentials(
+    _password_command(
         "add_user",
-        "Add a user, without permissions for any virtual host. Without PASSWORD it is read from "
-        "standard input, or asked for.",
-        "user '{name}' added; set_permissions lets the user in",
+        "Add a user. The user has no permissions until you run set_permissions. If PASSWORD is "
+        "omitted, it is read from standard input or prompted for.",
+        "user '{name}' added; grant access with set_permissions",
     ),
-    _credentials(
+    _password_command(
         "change_password",
-        "Change a user's password; without PASSWORD it is read from standard input or asked for.",
-        "user '{name}' has another password",
+        "Change a user's password. If PASSWORD is omitted, it is read from standard input or "
+        "prompted for.",
+        "password of user '{name}' changed",
     ),
     _command(
         "authenticate_user",
-        "Check a user's password; exit code 65 if it is wrong.",
+        "Check a user's password. Exits with 65 if it is wrong.",
         _authenticate,
         USER,
         PASSWORD,
     ),
     _command(
         "hash_password",
-        "Print a hash of a password, for --pre-hashed-password, the configuration's password_hash "
-        "or definitions. No broker is needed.",
+        "Print the hash of a password. Use it for --pre-hashed-password, the password_hash "
+        "setting or a definitions file. Does not require a running broker.",
         _hash_password,
         PASSWORD,
     ),
 )
 
 USER_COMMANDS: Final = (
-    _rule(
+    _mutation(
         "clear_password",
-        "Remove a user's password, so that no password is accepted.",
-        "user '{name}' has no password",
+        "Disable password login for a user.",
+        "password of user '{name}' cleared",
         USER,
     ),
-    _rule(
+    _mutation(
         "delete_user",
-        "Delete a user, and close the user's connections.",
+        "Delete a user and close their connections.",
         "user '{name}' deleted",
         USER,
     ),
-    _rule(
+    _mutation(
         "set_user_tags",
-        "Replace the tags of a user.",
-        "user '{name}' has the tags {tags}",
+        "Replace a user's tags.",
+        "tags of user '{name}' set to {tags}",
         USER,
         TAGS,
     ),
-    _rule(
+    _mutation(
         "set_user_limits",
-        """Limit a user; LIMITS are JSON: '{"max-connections": 10, "max-channels": 100}'.""",
+        "Set a user's connection and channel limits. LIMITS is a JSON object, such as "
+        '\'{"max-connections": 10, "max-channels": 100}\'.',
         "limits of user '{name}' set",
         USER,
         LIMITS,
     ),
-    _rule(
+    _mutation(
         "clear_user_limits",
-        "Remove a limit of a user, or `all`.",
+        "Remove one or all of a user's limits.",
         "limits of user '{name}' cleared: {limit}",
         USER,
         click.argument("limit", default="all"),
     ),
-    _rule(
+    _mutation(
         "set_permissions",
-        "Set a user's permissions for a virtual host; CONFIGURE, WRITE, READ are patterns.",
-        "user '{name}' has permissions in vhost '{vhost}'",
+        "Set a user's permissions in a virtual host. CONFIGURE, WRITE and READ are regular "
+        "expressions that match queue and exchange names.",
+        "permissions of user '{name}' set in vhost '{vhost}'",
         vhost_option,
         USER,
         *PATTERNS,
     ),
-    _rule(
+    _mutation(
         "clear_permissions",
-        "Remove a user's permissions for a virtual host.",
-        "user '{name}' has no permissions in vhost '{vhost}'",
+        "Revoke a user's access to a virtual host.",
+        "permissions of user '{name}' cleared in vhost '{vhost}'",
         vhost_option,
         USER,
     ),
-    _rule(
+    _mutation(
         "set_topic_permissions",
-        "Set a user's topic permissions for an EXCHANGE; WRITE and READ are patterns of keys.",
-        "user '{name}' has topic permissions on exchange '{exchange}' in vhost '{vhost}'",
+        "Set a user's topic permissions on an exchange. WRITE and READ are regular expressions "
+        "that match routing keys.",
+        "topic permissions of user '{name}' set on exchange '{exchange}' in vhost '{vhost}'",
         vhost_option,
         USER,
         EXCHANGE,
         *PATTERNS[1:],
     ),
-    _rule(
+    _mutation(
         "clear_topic_permissions",
-        "Remove a user's topic permissions for an EXCHANGE, or all in a virtual host.",
-        "user '{name}' is not restricted any more",
+        "Remove a user's topic permissions. Without EXCHANGE, this applies to all exchanges in "
+        "the virtual host.",
+        "topic permissions of user '{name}' cleared",
         vhost_option,
         USER,
         click.argument("exchange", required=False),
@@ -250,50 +260,51 @@ USER_COMMANDS: Final = (
 # Virtual hosts.
 
 METADATA: Final = (
-    click.option("--description", help="What it is for."),
-    click.option("--tags", callback=_split, help="Tags, separated by commas."),
+    click.option("--description", help="Description of the virtual host."),
+    click.option("--tags", callback=_split, help="Comma-separated tags."),
     click.option("--default-queue-type", help="classic or quorum."),
 )
 
 VHOST_COMMANDS: Final = (
-    _rule(
+    _mutation(
         "add_vhost",
-        "Add a virtual host, for which nobody has permissions.",
+        "Add a virtual host. No user has access until you run set_permissions.",
         "vhost '{name}' added",
         *METADATA,
         VHOST,
     ),
-    _rule(
+    _mutation(
         "update_vhost_metadata",
-        "Change the description, tags or default queue type of a virtual host.",
+        "Change a virtual host's metadata. The metadata is its description, tags and default "
+        "queue type.",
         "vhost '{name}' changed",
         *METADATA,
         VHOST,
     ),
-    _rule(
+    _mutation(
         "set_vhost_tags",
-        "Replace the tags of a virtual host.",
-        "vhost '{name}' has the tags {tags}",
+        "Replace a virtual host's tags.",
+        "tags of vhost '{name}' set to {tags}",
         VHOST,
         TAGS,
     ),
-    _rule(
+    _mutation(
         "delete_vhost",
-        "Delete a virtual host with its queues and exchanges, and close its connections.",
+        "Delete a virtual host and everything in it. Its connections are closed.",
         "vhost '{name}' deleted",
         VHOST,
     ),
-    _rule(
+    _mutation(
         "set_vhost_limits",
-        "Limit a virtual host; LIMITS are JSON: "
-        """'{"max-connections": 100, "max-queues": 1000}'.""",
+        "Set a virtual host's limits. LIMITS is a JSON object, such as "
+        '\'{"max-connections": 100, "max-queues": 1000}\'.',
         "limits of vhost '{name}' set",
         NAMED_VHOST,
         LIMITS,
     ),
-    _rule(
+    _mutation(
         "clear_vhost_limits",
-        "Remove all limits of a virtual host.",
+        "Remove a virtual host's limits.",
         "limits of vhost '{name}' cleared",
         NAMED_VHOST,
     ),
@@ -303,14 +314,19 @@ VHOST_COMMANDS: Final = (
 # Policies and parameters.
 
 
-def _policy_commands(kind: str, what: str) -> tuple[click.Command, click.Command]:
+def _policy_commands(kind: str, noun: str, note: str = "") -> tuple[click.Command, click.Command]:
     return (
-        _rule(
+        _mutation(
             f"set_{kind}",
-            f"Set {what}; PATTERN is a regular expression, DEFINITION JSON.",
+            f"Set {noun}. PATTERN is a regular expression, and DEFINITION is a JSON object.{note}",
             "policy '{name}' set in vhost '{vhost}'",
             vhost_option,
-            click.option("--priority", default=0, show_default=True, help="The highest one holds."),
+            click.option(
+                "--priority",
+                default=0,
+                show_default=True,
+                help="If several policies match, the highest priority wins.",
+            ),
             click.option(
                 "--apply-to",
                 default="all",
@@ -319,11 +335,11 @@ def _policy_commands(kind: str, what: str) -> tuple[click.Command, click.Command
             ),
             NAME,
             click.argument("pattern"),
-            click.argument("definition", callback=decoded_object),
+            click.argument("definition", callback=parse_json_object),
         ),
-        _rule(
+        _mutation(
             f"clear_{kind}",
-            f"Remove {what.partition(',')[0]}.",
+            f"Remove {noun}.",
             "policy '{name}' removed from vhost '{vhost}'",
             vhost_option,
             NAME,
@@ -334,31 +350,31 @@ def _policy_commands(kind: str, what: str) -> tuple[click.Command, click.Command
 COMPONENT: Final = click.argument("component")
 
 PARAMETER_COMMANDS: Final = (
-    _rule(
+    _mutation(
         "set_parameter",
-        "Set a runtime parameter of a virtual host; VALUE is JSON.",
+        "Set a virtual host's runtime parameter. VALUE is JSON.",
         "parameter '{name}' of {component} set in vhost '{vhost}'",
         vhost_option,
         COMPONENT,
         NAME,
         VALUE,
     ),
-    _rule(
+    _mutation(
         "clear_parameter",
-        "Remove a runtime parameter of a virtual host.",
+        "Remove a virtual host's runtime parameter.",
         "parameter '{name}' of {component} removed from vhost '{vhost}'",
         vhost_option,
         COMPONENT,
         NAME,
     ),
-    _rule(
+    _mutation(
         "set_global_parameter",
-        "Set a global runtime parameter; VALUE is JSON.",
+        "Set a global runtime parameter. VALUE is JSON.",
         "global parameter '{name}' set",
         NAME,
         VALUE,
     ),
-    _rule(
+    _mutation(
         "clear_global_parameter",
         "Remove a global runtime parameter.",
         "global parameter '{name}' removed",
@@ -367,20 +383,21 @@ PARAMETER_COMMANDS: Final = (
 )
 
 
-# Lists of one user.
+# Per-user lists.
 
 
-def _user_list(command: str, what: str) -> click.Command:
-    def list_it(name: str) -> None:
-        show_rows(*ask_rows(command, name=name))
+def _user_list(command: str, noun: str) -> click.Command:
+    def callback(name: str) -> None:
+        print_rows(*request_rows(command, name=name))
 
-    return _command(command, f"List {what} of a user.", list_it, USER)
+    return _command(command, f"List a user's {noun}.", callback, USER)
 
 
-RULE_COMMANDS: Final = (
-    _rule(
+ACCESS_COMMANDS: Final = (
+    _mutation(
         "enable_feature_flag",
-        "Enable a feature flag of RabbitMQ, or `all`; existing flags are always enabled.",
+        "Enable a RabbitMQ feature flag. NAME can be `all`. This exists for compatibility: "
+        "supported flags are always enabled.",
         "feature flag '{name}' is enabled",
         NAME,
     ),
@@ -388,8 +405,8 @@ RULE_COMMANDS: Final = (
     *USER_COMMANDS,
     *VHOST_COMMANDS,
     *_policy_commands("policy", "a policy"),
-    *_policy_commands("operator_policy", "an operator policy, which can only set limits"),
+    *_policy_commands("operator_policy", "an operator policy", " It can only set limits."),
     *PARAMETER_COMMANDS,
-    _user_list("list_user_permissions", "the permissions"),
-    _user_list("list_user_topic_permissions", "the topic permissions"),
+    _user_list("list_user_permissions", "permissions in all virtual hosts"),
+    _user_list("list_user_topic_permissions", "topic permissions"),
 )

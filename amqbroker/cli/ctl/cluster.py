@@ -1,4 +1,4 @@
-"""Commands of `amqbroker ctl` for a node of a cluster."""
+"""`ctl` commands for cluster membership, leadership and recovery."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from typing import Final
 
 import click
 
-from amqbroker.cli.client import EXIT_UNAVAILABLE, ask, broker_options
-from amqbroker.cli.common import fail
-from amqbroker.cli.critical_queues import CLASSIC, QUORUM, endangered, is_only_node
-from amqbroker.cli.output import output_options, say, show_rows, wants_json
+from amqbroker.cli.client import EXIT_UNAVAILABLE, broker_options, request
+from amqbroker.cli.common import fail, format_count
+from amqbroker.cli.critical_queues import CLASSIC, QUORUM, find_critical_queues, is_only_node
+from amqbroker.cli.output import output_options, print_info, print_rows, wants_json
 
 MEMBER_COLUMNS: Final = (
     *("name", "address", "running", "controller", "draining", "leads", "lacking", "alarms"),
@@ -20,119 +20,136 @@ MEMBER_COLUMNS: Final = (
 @broker_options
 @output_options
 def cluster_status() -> None:
-    """List the nodes of the cluster: how many queues each leads, how many of these lack copies, and
-    its alarms."""
-    status = ask("cluster_status")
+    """Show the state of each cluster node.
+
+    `leads` is the number of queues that the node leads, and `lacking` is how many of those are
+    under-replicated.
+    """
+    status = request("cluster_status")
     members = status["members"]
     assert isinstance(members, list), members
     rows = []
     for member in members:
-        short = [name for name in ("memory", "disk") if member[f"{name}_alarm"]]
-        short += ["disk hangs"] if member["disk_hangs"] else []
-        rows.append([*(member[name] for name in MEMBER_COLUMNS[:-1]), ", ".join(short)])
+        alarms = [name for name in ("memory", "disk") if member[f"{name}_alarm"]]
+        alarms += ["disk hangs"] if member["disk_hangs"] else []
+        rows.append([*(member[name] for name in MEMBER_COLUMNS[:-1]), ", ".join(alarms)])
     if not wants_json():
-        say(f"node '{status['node']}' is {status['state']}")
+        print_info(f"node '{status['node']}' is {status['state']}")
         if not status["coordinator_answers"]:
-            say("ZooKeeper does not answer: no node can be taken out or let in")
-    show_rows(list(MEMBER_COLUMNS), rows)
+            # Brokers before 0.4.0 do not report the cause.
+            cause = status.get("coordinator_error") or "ZooKeeper is unavailable"
+            print_info(f"nodes cannot join or leave: {cause}")
+    print_rows(list(MEMBER_COLUMNS), rows)
 
 
 @click.command("forget_cluster_node")
 @broker_options
 @output_options
 @click.argument("member", metavar="NODE")
-@click.option("--force", is_flag=True, help="Delete the queues that only this node had.")
+@click.option("--force", is_flag=True, help="Delete queues whose only replica is on that node.")
 def forget_cluster_node(member: str, force: bool) -> None:
-    """Remove a NODE that will not return from the cluster.
+    """Permanently remove a node from the cluster.
 
-    Without --force it only says which queues would be lost by that, if there are any.
+    If queues would be lost, the command lists them and does nothing unless --force is given.
     """
-    queues = ask("forget_cluster_node", node=member, force=force)["queues"]
-    say(f"node '{member}' is forgotten, and {queues} queues with it")
+    queues = request("forget_cluster_node", node=member, force=force)["queues"]
+    print_info(f"node '{member}' removed; {format_count(int(str(queues)), 'queue')} deleted")
 
 
 @click.command("renew_cluster")
 @broker_options
 @output_options
 def renew_cluster() -> None:
-    """Restore the list of members after ZooKeeper has lost it."""
-    ask("renew_cluster")
-    say("this node is the controller; the others will follow it")
+    """Restore the member list after ZooKeeper lost it."""
+    request("renew_cluster")
+    print_info("this node is now the controller; the other nodes will follow it")
 
 
 @click.command("rebalance")
 @broker_options
 @output_options
 def rebalance() -> None:
-    """Spread the leaders of mirrored queues over the nodes."""
-    say(f"{ask('rebalance')['moved']} queues get another leader")
+    """Spread queue leaders evenly across the nodes."""
+    print_info(f"queue leaders to be moved: {request('rebalance')['moved']}")
 
 
 @click.command("let_lead")
 @broker_options
 @output_options
 @click.argument("member", metavar="NODE")
-@click.option("--force", is_flag=True, help="Lose the messages that only absent nodes have.")
+@click.option(
+    "--force", is_flag=True, help="Accept the loss of messages that only unavailable nodes have."
+)
 def let_lead(member: str, force: bool) -> None:
-    """Let NODE lead the mirrored queues whose other nodes will not return.
+    """Promote a node's replicas after losing the rest.
 
-    Without --force it only says which queues would lose messages by that, if there are any.
+    NODE becomes the leader of the replicated queues whose other nodes are permanently lost. If
+    messages would be lost, the command lists the queues and does nothing unless --force is given.
     """
-    queues = ask("let_lead", node=member, force=force)["queues"]
-    say(f"node '{member}' leads {queues} more queues")
+    queues = request("let_lead", node=member, force=force)["queues"]
+    print_info(f"node '{member}' now leads {format_count(int(str(queues)), 'more queue')}")
 
 
 @click.command("take_over")
 @broker_options
 @output_options
-@click.option("--force", is_flag=True, help="Lose what only absent nodes have.")
+@click.option(
+    "--force", is_flag=True, help="Accept the loss of data that only unavailable nodes have."
+)
 def take_over(force: bool) -> None:
-    """Let this node go on alone when those that know more will not return.
+    """Run this node alone after losing its peers.
 
-    Without --force it only says what would be lost. It also names the queues that will refuse
-    publishes while the node is alone.
+    Use this when the nodes with newer data will not return. Without --force, the command only
+    reports any data that would be lost. It also lists the queues that will refuse publishes while
+    the node is alone.
     """
-    result = ask("take_over", force=force)
-    say(f"this node is the controller, and leads {result['queues']} more queues")
+    result = request("take_over", force=force)
+    print_info(
+        "this node is now the controller and took over "
+        f"{format_count(int(str(result['queues'])), 'queue')}"
+    )
     if result.get("warning"):
-        say(str(result["warning"]))
+        print_info(str(result["warning"]))
 
 
 @click.command("check_if_node_is_quorum_critical")
 @broker_options
 @output_options
 def check_if_node_is_quorum_critical() -> None:
-    """Check that quorum queues can do without this node; exit code 69 and their names if not."""
-    _check_copies(QUORUM)
+    """Check that quorum queues can lose this node.
+
+    If any cannot, lists them and exits with 69.
+    """
+    _check_critical(QUORUM)
 
 
 @click.command("check_if_node_is_mirror_sync_critical")
 @broker_options
 @output_options
 def check_if_node_is_mirror_sync_critical() -> None:
-    """Check that classic mirrored queues can do without this node; exit code 69 and their names if
-    not.
+    """Check that classic queues can lose this node.
 
-    Durable queues whose only copy is on this node are named, too.
+    If any cannot, lists them and exits with 69. This includes durable queues whose only replica is
+    on this node.
     """
-    _check_copies(CLASSIC)
+    _check_critical(CLASSIC)
 
 
-def _check_copies(kind: str) -> None:
+def _check_critical(kind: str) -> None:
     if is_only_node():
-        say("this is the only node")
+        print_info("this is the only node")
         return
-    queues, coordinator_answers = endangered(kind)
+    queues, coordinator_answers = find_critical_queues(kind)
     if queues:
-        why = "too few other nodes have all their messages"
+        reason = "too few other replicas are in sync"
         if not coordinator_answers:
-            why = "ZooKeeper does not answer, so no other node can lead them"
+            reason = "ZooKeeper is unavailable, so they cannot fail over"
         lines = [
             each["readable_name"] + (" has its only copy here" if each["only_copy"] else "")
             for each in queues
         ]
-        fail(EXIT_UNAVAILABLE, f"{len(lines)} {kind} queues need this node: {why}", *lines)
-    say(f"{kind} queues can do without this node")
+        fail(EXIT_UNAVAILABLE, f"{len(lines)} {kind} queues need this node: {reason}", *lines)
+    print_info(f"no {kind} queue depends on this node")
 
 
 CLUSTER_COMMANDS: Final = (

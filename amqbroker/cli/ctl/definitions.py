@@ -1,4 +1,4 @@
-"""Commands of `amqbroker ctl` for definitions: RabbitMQ's JSON, out of a broker and into one."""
+"""`ctl` commands that export and import definitions in RabbitMQ's JSON format."""
 
 from __future__ import annotations
 
@@ -9,12 +9,19 @@ from typing import Final
 
 import click
 
-from amqbroker.cli.client import EXIT_DATA, EXIT_USAGE, Answer, ask_long, ask_rows, broker_options
+from amqbroker.cli.client import (
+    EXIT_DATA,
+    EXIT_USAGE,
+    Response,
+    broker_options,
+    request_long,
+    request_rows,
+)
 from amqbroker.cli.common import fail, standard_input
-from amqbroker.cli.ctl.lists import vhost_names
-from amqbroker.cli.output import output_options, printable, say, wants_json
+from amqbroker.cli.ctl.lists import complete_vhost
+from amqbroker.cli.output import output_options, print_info, printable, wants_json
 
-# RabbitMQ's files have these, also when they are empty.
+# RabbitMQ's exports contain these sections even if they are empty.
 SECTIONS: Final = (
     "users",
     "vhosts",
@@ -27,22 +34,23 @@ SECTIONS: Final = (
     "exchanges",
     "bindings",
 )
-STANDARD: Final = "-"
+STDIO: Final = "-"
 
 
 @click.command("export_definitions")
 @broker_options
 @output_options
-@click.argument("file", default=STANDARD)
+@click.argument("file", default=STDIO)
 def export_definitions(file: str) -> None:
-    """Write users, virtual hosts, permissions, policies, queues, exchanges and bindings to a FILE
-    that RabbitMQ and amqbroker can import; - or nothing is standard output.
+    """Export definitions as RabbitMQ-compatible JSON.
 
-    The hashes of passwords are in it: only its owner can read the file.
+    Writes users, virtual hosts, permissions, policies, queues, exchanges and bindings to FILE, or
+    to standard output if FILE is - or omitted. The file contains password hashes, so it is created
+    readable only by its owner.
     """
-    document: Answer = {}
+    document: Response = {}
     lists: dict[str, list[object]] = {name: [] for name in SECTIONS}
-    _, rows = ask_rows("export_definitions")
+    _, rows = request_rows("export_definitions")
     for section, item in rows:
         if section == "" and isinstance(item, dict):
             document.update(item)
@@ -50,7 +58,7 @@ def export_definitions(file: str) -> None:
             lists.setdefault(str(section), []).append(item)
     document.update(lists)
     text = printable(json.dumps(document, ensure_ascii=False, indent=1)) + "\n"
-    if file == STANDARD:
+    if file == STDIO:
         click.echo(text, nl=False)
         return
     try:
@@ -59,7 +67,9 @@ def export_definitions(file: str) -> None:
             out.write(text)
     except OSError as error:
         fail(EXIT_USAGE, f"{file}: cannot be written: {error.strerror}")
-    say(f"{file}: {_counted({name: len(items) for name, items in lists.items()}) or 'nothing'}")
+    print_info(
+        f"{file}: {_counted({name: len(items) for name, items in lists.items()}) or 'nothing'}"
+    )
 
 
 @click.command("import_definitions")
@@ -69,31 +79,35 @@ def export_definitions(file: str) -> None:
     "-p",
     "--vhost",
     default="",
-    shell_complete=vhost_names,
-    help="The virtual host of what names none, as in RabbitMQ's files of one virtual host.",
+    shell_complete=complete_vhost,
+    help="Virtual host for definitions that name none, as in RabbitMQ's single-vhost exports.",
 )
 @click.option(
     "--strict",
     is_flag=True,
-    help="Import nothing if a queue would keep or refuse other messages than the FILE says.",
+    help="Import nothing if an unsupported setting would change which messages a queue keeps or "
+    "refuses.",
 )
-@click.argument("file", default=STANDARD)
+@click.argument("file", default=STDIO)
 def import_definitions(vhost: str, strict: bool, file: str) -> None:
-    """Import a FILE of definitions, of RabbitMQ or of amqbroker; - or nothing is standard input.
+    """Import definitions from RabbitMQ or amqbroker.
 
-    The whole file is checked first: with a mistake in it nothing is changed, and the exit code is
-    65. What cannot be honoured is named on standard error; the last lines name the queues that keep
-    or refuse other messages by that. Queues and exchanges that are there already stay as they are.
+    Reads FILE, or standard input if FILE is - or omitted. The whole file is validated first: if it
+    has an error, nothing changes and the exit code is 65. Existing queues and exchanges are left
+    unchanged.
+
+    Unsupported settings are reported on standard error. The last lines list the queues where this
+    changes which messages are kept or refused.
     """
-    answer = ask_long("import_definitions", definitions=_read(file), vhost=vhost, strict=strict)
+    result = request_long("import_definitions", definitions=_read(file), vhost=vhost, strict=strict)
     if wants_json():
-        click.echo(json.dumps(answer, ensure_ascii=False))
+        click.echo(json.dumps(result, ensure_ascii=False))
         return
-    imported = answer.get("imported")
+    imported = result.get("imported")
     counts = imported if isinstance(imported, dict) else {}
-    _warn(answer.get("notes"))
-    say(f"imported: {_counted(counts) or 'nothing new'}")
-    _warn(answer.get("losses"))
+    _warn(result.get("notes"))
+    print_info(f"imported: {_counted(counts) or 'nothing new'}")
+    _warn(result.get("losses"))
 
 
 def _warn(lines: object) -> None:
@@ -111,11 +125,11 @@ def _read(file: str) -> dict[str, object]:
     from amqbroker.management.definitions.export import read_document
 
     try:
-        if file == STANDARD:
-            octets = standard_input("name a FILE").buffer.read()
+        if file == STDIO:
+            content = standard_input("specify a FILE").buffer.read()
         else:
-            octets = Path(file).read_bytes()
-        return read_document(octets)
+            content = Path(file).read_bytes()
+        return read_document(content)
     except OSError as error:
         fail(EXIT_USAGE, f"{file}: cannot be read: {error.strerror}")
     except ValueError as error:

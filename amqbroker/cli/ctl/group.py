@@ -1,7 +1,7 @@
-"""`amqbroker ctl`: the commands of RabbitMQ's `rabbitmqctl`, for a broker that runs.
+"""The `amqbroker ctl` command group, which manages a running broker.
 
-Commands, their arguments and the columns of lists have rabbitmqctl's names; hyphens do as well as
-underscores. docs/CTL.md has the list. The commands themselves are in the modules beside this one.
+Commands, arguments and columns are named as in rabbitmqctl, and command names can use hyphens
+instead of underscores. docs/CTL.md lists them in the same sections as `--help`.
 """
 
 from __future__ import annotations
@@ -19,16 +19,19 @@ from amqbroker.cli.control import (
     set_log_level,
     status,
 )
-from amqbroker.cli.ctl.access import RULE_COMMANDS
+from amqbroker.cli.ctl.access import ACCESS_COMMANDS
 from amqbroker.cli.ctl.cluster import CLUSTER_COMMANDS
 from amqbroker.cli.ctl.definitions import DEFINITION_COMMANDS
 from amqbroker.cli.ctl.health import HEALTH_COMMANDS
 from amqbroker.cli.ctl.lists import LIST_COMMANDS, list_feature_flags
+from amqbroker.cli.ctl.messages import MESSAGE_COMMANDS
 from amqbroker.cli.ctl.moves import MOVE_COMMANDS
 from amqbroker.cli.ctl.node import NODE_COMMANDS
 from amqbroker.cli.ctl.queues import QUEUE_COMMANDS
+from amqbroker.cli.ctl.sections import SECTIONS
+from amqbroker.cli.help import SectionedGroup
 from amqbroker.cli.output import output_options
-from amqbroker.cli.replacements import ELSEWHERE
+from amqbroker.cli.replacements import unsupported_message
 
 _EXAMPLES: Final = """
 \b
@@ -36,17 +39,16 @@ Examples:
   amqbroker ctl list_queues name messages consumers
   amqbroker ctl list_queues -p orders --json
   amqbroker ctl peek invoices --count 3
-  amqbroker ctl close_all_connections "moving house" --user worker
+  amqbroker ctl close_all_connections "maintenance" --user worker
   amqbroker ctl --data-dir /srv/amqbroker status
 """
 
 
-class CtlGroup(BrokerCommand, click.Group):
-    """A group whose commands are found with hyphens too, and all take a virtual host, in front of
-    them as well."""
+class CtlGroup(BrokerCommand, SectionedGroup):
+    """A group with sectioned help that accepts hyphenated names, and --vhost before the command."""
 
     def add_command(self, cmd: click.Command, name: str | None = None) -> None:
-        """Add a command. If it needs no virtual host, it ignores the option."""
+        """Add a command, giving it a hidden, ignored --vhost option if it has none of its own."""
         if not any("--vhost" in each.opts for each in cmd.params):
             cmd.params.append(
                 click.Option(["-p", "--vhost", "_vhost"], expose_value=False, hidden=True)
@@ -54,36 +56,38 @@ class CtlGroup(BrokerCommand, click.Group):
         super().add_command(cmd, name)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """`list-queues` is `list_queues`."""
+        """Look up a command, treating hyphens as underscores."""
         return super().get_command(ctx, cmd_name.replace("-", "_"))
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """The command that is meant."""
-        instead = ELSEWHERE.get(args[0].replace("-", "_"))
-        if instead is not None and not ctx.resilient_parsing:
-            ctx.fail(f"There is no '{args[0]}' here: {instead}.")
+        """Resolve the command name, and forward the group's --vhost to the command."""
+        message = unsupported_message(args[0])
+        if message is not None and not ctx.resilient_parsing:
+            ctx.fail(message)
         name, command, rest = super().resolve_command(ctx, args)
         vhost = ctx.params.get("vhost")
         return name, command, rest if vhost is None else ["--vhost", vhost, *rest]
 
 
-@click.group(cls=CtlGroup, epilog=_EXAMPLES)
+@click.group(cls=CtlGroup, sections=SECTIONS, epilog=_EXAMPLES)
 @broker_options
 @output_options
-@click.option("-p", "--vhost", help="The virtual host, for commands that need one.")
+@click.option("-p", "--vhost", help="Virtual host, for commands that take one.")
 def ctl(vhost: str | None) -> None:
-    """Look into a running broker and change it, with the commands of rabbitmqctl.
+    """Inspect and manage a running broker.
 
-    The broker is found by its data folder, as amqbroker status finds it. Options may stand before
-    or behind a command. Exit codes: 0 done, 64 wrong use, 65 wrong data, 67 no such user, 69 no
-    broker, or it refuses, 70 it went wrong, 75 it took too long.
+    The commands follow rabbitmqctl. The broker is located by its data directory. Options can come
+    before or after the command.
+
+    Exit codes: 0 success, 64 usage error, 65 invalid data, 67 unknown user, 69 broker unreachable
+    or request refused, 70 operation failed, 75 timeout.
     """
 
 
 def _command_names(context: click.Context, _option: click.Parameter, incomplete: str) -> list[str]:
-    """Commands that begin like this, for a shell."""
+    """Complete a command name."""
     return [name for name in ctl.list_commands(context) if name.startswith(incomplete)]
 
 
@@ -93,22 +97,22 @@ def _command_names(context: click.Context, _option: click.Parameter, incomplete:
 @click.argument("command", required=False, shell_complete=_command_names)
 @click.pass_context
 def help_(context: click.Context, command: str | None) -> None:
-    """List all commands, or describe a COMMAND, as its --help."""
+    """List the commands, or describe one."""
     show_help(context, command)
 
 
 def show_help(context: click.Context, command: str | None) -> None:
-    """Print the help of the group that `context` is in, or of one of its commands."""
-    above = context.parent
-    assert above is not None
-    group = above.command
+    """Print the help for the parent group of `context`, or for one of its commands."""
+    parent = context.parent
+    assert parent is not None
+    group = parent.command
     assert isinstance(group, click.Group)
     if command is None:
-        click.echo(group.get_help(above))
+        click.echo(group.get_help(parent))
         return
-    name, found, _ = group.resolve_command(above, [command])
+    name, found, _ = group.resolve_command(parent, [command])
     assert found is not None
-    click.echo(found.get_help(click.Context(found, above, name)))
+    click.echo(found.get_help(click.Context(found, parent, name)))
 
 
 for _command in (
@@ -123,8 +127,9 @@ for _command in (
     *LIST_COMMANDS,
     list_feature_flags,
     *QUEUE_COMMANDS,
+    *MESSAGE_COMMANDS,
     *MOVE_COMMANDS,
-    *RULE_COMMANDS,
+    *ACCESS_COMMANDS,
     *DEFINITION_COMMANDS,
     *CLUSTER_COMMANDS,
     *NODE_COMMANDS,

@@ -1,4 +1,4 @@
-"""Commands of `amqbroker ctl` that ask whether a broker is well, wait for it, and stop it."""
+"""`ctl` commands for health checks, maintenance and shutdown."""
 
 from __future__ import annotations
 
@@ -15,84 +15,95 @@ from amqbroker.cli.client import (
     EXIT_TIMEOUT,
     EXIT_UNAVAILABLE,
     EXIT_USAGE,
-    Answer,
     BrokerError,
-    ask,
-    ask_rows,
+    Response,
     broker_options,
     data_dir,
-    greeting,
+    request,
+    request_rows,
     timeout_or,
+    try_ping,
 )
-from amqbroker.cli.common import fail, shown_count
+from amqbroker.cli.common import fail, format_count
 from amqbroker.cli.control import settings_rows, status_rows
 from amqbroker.cli.ctl.lists import LIST_COMMANDS
 from amqbroker.cli.failed_start import FailedStart
-from amqbroker.cli.health import ask_healthy, is_reachable
-from amqbroker.cli.output import Row, output_options, say, show_rows, wants_json
+from amqbroker.cli.health import is_reachable, request_healthy
+from amqbroker.cli.output import Row, output_options, print_info, print_rows, wants_json
 from amqbroker.redaction import without_secrets
 
-# How long a start or a stop is waited for if nobody says, and how often it is looked at.
-WAIT_S: Final = 300.0
-LOOK_S: Final = 0.05
+# Default timeout and polling interval when waiting for startup or shutdown.
+WAIT_TIMEOUT_S: Final = 300.0
+POLL_INTERVAL_S: Final = 0.05
 
 
 @click.command("await_startup")
 @broker_options
 @output_options
 def await_startup() -> None:
-    """Wait until the broker serves clients; exit code 75 after a timeout (--timeout, or 300 s)."""
+    """Wait until the broker has started.
+
+    Exits with 75 after --timeout seconds (default: 300), or with 70 if startup fails.
+    """
     wait_for_startup()
-    say("the broker serves")
+    print_info("the broker is running")
 
 
 def wait_for_startup() -> None:
-    """Until the broker serves. Raises BrokerError if it does not in time, or its start failed."""
-    folder, wait_s = data_dir(), timeout_or(WAIT_S)
+    """Wait until the broker has started. Raises BrokerError on timeout or if startup fails."""
+    directory, wait_s = data_dir(), timeout_or(WAIT_TIMEOUT_S)
     end = time.monotonic() + wait_s
-    failed_start = FailedStart(folder, time.time())
-    while not (said := greeting(folder)) or not said.get("running", True):
-        if said.get("failure"):
-            raise BrokerError("failed", EXIT_SOFTWARE, str(said["failure"]))
-        if not said and failed_start.is_seen(time.time()):
-            text = f"the broker on the data folder {folder} has exited: see its log"
+    failed_start = FailedStart(directory, time.time())
+    while not (pong := try_ping(directory)) or not pong.get("running", True):
+        if pong.get("failure"):
+            raise BrokerError("failed", EXIT_SOFTWARE, str(pong["failure"]))
+        if not pong and failed_start.has_exited(time.time()):
+            text = f"the broker in the data directory {directory} has exited: see its log"
             raise BrokerError("failed", EXIT_SOFTWARE, text)
         if time.monotonic() >= end:
-            text = f"no broker serves on the data folder {folder} after {wait_s:g} s"
+            text = f"no broker started in the data directory {directory} within {wait_s:g} s"
             raise BrokerError("timeout", EXIT_TIMEOUT, text)
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)
 
 
 @click.command("check_running")
 @broker_options
 @output_options
 def check_running() -> None:
-    """Check that the broker serves clients; exit code 69 if not, also while it joins a cluster or
-    is drained."""
-    ask_healthy("ping")
-    state = ask("cluster_status")["state"]
+    """Check that the broker is serving clients.
+
+    Exits with 69 if not, including while the node is joining a cluster or drained.
+    """
+    request_healthy("ping")
+    state = request("cluster_status")["state"]
     if state != "ready":
         fail(EXIT_UNAVAILABLE, f"the node is {state}")
-    say("the broker serves")
+    print_info("the broker is running")
 
 
 @click.command("check_ready")
 @broker_options
 @output_options
 def check_ready() -> None:
-    """Check that the node should get clients, as /health/ready does; exit code 69 if not. After a
-    start, this includes that its replicas have caught up."""
-    answer = ask("health")
-    if not answer["ready"]:
-        fail(EXIT_UNAVAILABLE, str(answer["reason"]))
-    say("the node is ready")
+    """Check that the node is ready for traffic.
+
+    Equivalent to /health/ready; exits with 69 if not. After a restart, the node is ready only once
+    its replicas have caught up.
+    """
+    result = request("health")
+    if not result["ready"]:
+        fail(EXIT_UNAVAILABLE, str(result["reason"]))
+    print_info("the node is ready")
 
 
 @click.command("check_local_alarms")
 @broker_options
 @output_options
 def check_local_alarms() -> None:
-    """Check whether a memory or disk alarm blocks publishers; exit code 69 if so."""
+    """Check that no memory or disk alarm is active.
+
+    Exits with 69 if an alarm is blocking publishers.
+    """
     _check_alarms()
 
 
@@ -100,35 +111,42 @@ def check_local_alarms() -> None:
 @broker_options
 @output_options
 def check_alarms() -> None:
-    """The same as check_local_alarms."""
+    """Alias of check_local_alarms."""
     _check_alarms()
 
 
 def _check_alarms() -> None:
-    alarm = ask_healthy("status").get("alarm")
+    alarm = request_healthy("status").get("alarm")
     if alarm:
         fail(EXIT_UNAVAILABLE, f"{alarm}: publishers are blocked")
-    say("no alarm")
+    print_info("no alarm")
 
 
 @click.command("check_virtual_hosts")
 @broker_options
 @output_options
 def check_virtual_hosts() -> None:
-    """Check that all virtual hosts work; exit code 69 if no broker answers."""
-    count = ask_healthy("status").get("vhosts")
-    say(f"{shown_count(count if isinstance(count, int) else 0, 'virtual host')} serve")
+    """Check that all virtual hosts are running.
+
+    Virtual hosts cannot fail individually, so this exits with 69 only if the broker is unreachable
+    or needs a restart.
+    """
+    count = request_healthy("status").get("vhosts")
+    print_info(f"{format_count(count if isinstance(count, int) else 0, 'virtual host')} running")
 
 
 @click.command("check_port_connectivity")
 @broker_options
 @output_options
 def check_port_connectivity() -> None:
-    """Check that clients can reach all addresses of the broker; exit code 69 if not."""
+    """Check that every listener accepts connections.
+
+    Exits with 69 if one does not.
+    """
     closed = [f"{host}:{port}" for host, port, _ in _listeners() if not is_reachable(host, port)]
     if closed:
-        fail(EXIT_UNAVAILABLE, f"no client can connect to {', '.join(closed)}")
-    say("clients can connect")
+        fail(EXIT_UNAVAILABLE, f"cannot connect to {', '.join(closed)}")
+    print_info("clients can connect")
 
 
 @click.command("listeners")
@@ -136,7 +154,7 @@ def check_port_connectivity() -> None:
 @output_options
 def listeners() -> None:
     """List the addresses that the broker listens on."""
-    show_rows(["interface", "port", "protocol"], _listeners())
+    print_rows(["interface", "port", "protocol"], _listeners())
 
 
 @click.command("check_port_listener")
@@ -144,29 +162,32 @@ def listeners() -> None:
 @output_options
 @click.argument("port", type=click.IntRange(1, 65535))
 def check_port_listener(port: int) -> None:
-    """Check that the broker listens on a PORT; exit code 69 if not."""
+    """Check that the broker listens on a port.
+
+    Exits with 69 if it does not.
+    """
     ports = [row[1] for row in _listeners()]
     if port not in ports:
         found = ", ".join(map(str, ports))
-        fail(EXIT_UNAVAILABLE, f"the broker does not listen on port {port}: on {found}")
-    say(f"the broker listens on port {port}")
+        fail(EXIT_UNAVAILABLE, f"the broker is not listening on port {port}; its ports are {found}")
+    print_info(f"the broker is listening on port {port}")
 
 
 def _listeners() -> list[list[Any]]:
-    found = ask("status").get("listeners")
+    found = request("status").get("listeners")
     assert isinstance(found, list), found
     return [[each["host"], each["port"], each["protocol"]] for each in found]
 
 
-def _maintenance(name: str, what: str, said: str) -> click.Command:
-    """A command that the broker has by the same name."""
+def _maintenance(name: str, help_text: str, success: str) -> click.Command:
+    """Build a command that sends the control socket command of the same name."""
 
-    @click.command(name, help=what)
+    @click.command(name, help=help_text)
     @broker_options
     @output_options
     def command() -> None:
-        ask(name)
-        say(said)
+        request(name)
+        print_info(success)
 
     return command
 
@@ -174,17 +195,18 @@ def _maintenance(name: str, what: str, said: str) -> click.Command:
 MAINTENANCE_COMMANDS: Final = (
     _maintenance(
         "suspend_listeners",
-        "Refuse new connections, until resume_listeners or a restart; existing ones continue.",
-        "no client can connect",
+        "Stop accepting new connections. Existing connections stay open. Lasts until "
+        "resume_listeners or a restart.",
+        "listeners suspended",
     ),
-    _maintenance("resume_listeners", "Let clients connect again.", "clients can connect"),
+    _maintenance("resume_listeners", "Accept new connections again.", "clients can connect"),
     _maintenance(
         "drain",
-        "Let other nodes lead the mirrored queues of this one, close all connections and refuse "
-        "new ones, until revive or a restart.",
-        "no client is connected, and none can connect",
+        "Put the node into maintenance mode. Transfers leadership of its replicated queues, "
+        "closes all client connections and refuses new ones, until revive or a restart.",
+        "node drained: all connections are closed, and new ones are refused",
     ),
-    _maintenance("revive", "End a drain: accept connections again.", "clients can connect"),
+    _maintenance("revive", "Take the node out of maintenance mode.", "clients can connect"),
 )
 
 
@@ -192,63 +214,69 @@ MAINTENANCE_COMMANDS: Final = (
 @broker_options
 @output_options
 def report() -> None:
-    """Print status, configuration and all lists for a question to the maintainers, without
-    passwords; JSON with --json."""
-    status, environment = ask("status"), ask("environment")
-    lists = {str(command.name): _rows_to_show(str(command.name)) for command in LIST_COMMANDS}
+    """Print diagnostics to attach to a bug report.
+
+    Includes the status, the configuration and all lists, with passwords redacted. Use --json for
+    JSON.
+    """
+    status, environment = request("status"), request("environment")
+    lists = {str(command.name): _redacted_rows(str(command.name)) for command in LIST_COMMANDS}
     if wants_json():
         tables = {
             name: [dict(zip(columns, row, strict=True)) for row in rows]
             for name, (columns, rows) in lists.items()
         }
-        everything: Answer = {"status": status, "environment": environment, **tables}
+        everything: Response = {"status": status, "environment": environment, **tables}
         click.echo(json.dumps(everything, ensure_ascii=True, indent=1))
         return
     click.echo("status\n")
     for label, text in status_rows(status):
         click.echo(f"{label:<14} {text}")
     click.echo("\nenvironment\n")
-    show_rows(["setting", "value"], settings_rows(environment))
+    print_rows(["setting", "value"], settings_rows(environment))
     for name, (columns, rows) in lists.items():
         click.echo(f"\n{name}\n")
-        show_rows(columns, rows)
+        print_rows(columns, rows)
 
 
-def _rows_to_show(command: str) -> tuple[list[str], list[Row]]:
-    """A list without passwords: a shovel, for one, has them in its addresses."""
-    columns, rows = ask_rows(command)
+def _redacted_rows(command: str) -> tuple[list[str], list[Row]]:
+    """Fetch a list with passwords redacted. Shovel URIs, for example, contain them."""
+    columns, rows = request_rows(command)
     return columns, [[without_secrets(value) for value in row] for row in rows]
 
 
 @click.command("shutdown")
 @broker_options
 @output_options
-@click.option("--wait/--no-wait", "wait", default=True, help="Wait until it has ended.")
+@click.option("--wait/--no-wait", "wait", default=True, help="Wait for the process to exit.")
 def shutdown(wait: bool) -> None:
-    """Stop the broker, as SIGTERM does, and wait until it has ended."""
-    folder = data_dir()
-    ask("shutdown")
+    """Stop the broker and wait for it to exit.
+
+    Equivalent to SIGTERM.
+    """
+    directory = data_dir()
+    request("shutdown")
     if wait:
-        wait_s = timeout_or(WAIT_S)
+        wait_s = timeout_or(WAIT_TIMEOUT_S)
         end = time.monotonic() + wait_s
-        while _is_taken(folder):
+        while _is_locked(directory):
             if time.monotonic() >= end:
-                fail(EXIT_TIMEOUT, f"the broker has not ended after {wait_s:g} s")
-            time.sleep(LOOK_S)
-    say("the broker has stopped" if wait else "the broker stops")
+                fail(EXIT_TIMEOUT, f"the broker did not exit within {wait_s:g} s")
+            time.sleep(POLL_INTERVAL_S)
+    print_info("the broker has stopped" if wait else "the broker is stopping")
 
 
-def _is_taken(folder: Path) -> bool:
-    """Whether a broker has the data folder for itself."""
+def _is_locked(directory: Path) -> bool:
+    """Return whether a broker holds the data directory's lock."""
     from amqbroker.store.directory import LOCK_NAME
 
     try:
-        with open(folder / LOCK_NAME, "rb") as lock:
+        with open(directory / LOCK_NAME, "rb") as lock:
             fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
         return True
     except OSError as error:
-        fail(EXIT_USAGE, f"{folder / LOCK_NAME}: {error.strerror}")
+        fail(EXIT_USAGE, f"{directory / LOCK_NAME}: {error.strerror}")
     return False
 
 

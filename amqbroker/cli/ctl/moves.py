@@ -1,4 +1,4 @@
-"""Commands of `amqbroker ctl` that move messages between queues."""
+"""`ctl` commands that move messages between queues."""
 
 from __future__ import annotations
 
@@ -6,31 +6,31 @@ from typing import Final
 
 import click
 
-from amqbroker.cli.client import Answer, ask, ask_long, ask_rows, broker_options
-from amqbroker.cli.common import shown_count
-from amqbroker.cli.ctl.lists import queue_names, vhost_option
-from amqbroker.cli.ctl.queues import pairs_option, read_headers
-from amqbroker.cli.output import output_options, say, show_rows
+from amqbroker.cli.client import Response, broker_options, request, request_long, request_rows
+from amqbroker.cli.common import format_count
+from amqbroker.cli.ctl.lists import complete_queue, vhost_option
+from amqbroker.cli.ctl.messages import pairs_option, parse_headers
+from amqbroker.cli.output import output_options, print_info, print_rows
 
 
 @click.command("move_messages")
 @broker_options
 @output_options
 @vhost_option
-@click.option("--back", is_flag=True, help="Dead letters go back to the queues where they died.")
-@click.option("--count", default=0, help="At most so many messages; 0 means all.")
-@click.option("--rate", default=0, help="At most so many messages a second; 0 means no limit.")
-@click.option("--routing-key", help="Only messages with this routing key; * and # as in bindings.")
+@click.option("--back", is_flag=True, help="Return dead letters to their source queues.")
+@click.option("--count", default=0, help="Maximum number of messages (0: all).")
+@click.option("--rate", default=0, help="Maximum messages per second (0: unlimited).")
+@click.option("--routing-key", help="Match this routing key; * and # work as in topic bindings.")
 @pairs_option(
     "--header",
     "headers",
-    "Only messages with this header; NAME:=VALUE has JSON. May be given more than once.",
+    "Match this header; use NAME:=VALUE for a JSON value. Can be repeated.",
 )
-@click.option("--died-in", help="Only dead letters that died last in this queue.")
-@click.option("--reason", help="Only those that died for this reason: rejected, expired, ...")
-@click.option("--no-wait", is_flag=True, help="Do not wait for the end: list_moves shows it.")
-@click.argument("name", metavar="QUEUE", shell_complete=queue_names)
-@click.argument("destination", metavar="[DESTINATION]", default="", shell_complete=queue_names)
+@click.option("--died-in", help="Match messages last dead-lettered from this queue.")
+@click.option("--reason", help="Match this dead-letter reason, such as rejected or expired.")
+@click.option("--no-wait", is_flag=True, help="Return immediately; list_moves shows the progress.")
+@click.argument("name", metavar="QUEUE", shell_complete=complete_queue)
+@click.argument("destination", metavar="[DESTINATION]", default="", shell_complete=complete_queue)
 def move_messages(
     vhost: str,
     back: bool,
@@ -44,19 +44,22 @@ def move_messages(
     name: str,
     destination: str,
 ) -> None:
-    """Move the waiting messages of a queue to another one, or with --back to the queues
-    where they died. Ctrl-C ends the move."""
+    """Move messages to another queue.
+
+    Moves the messages waiting in QUEUE to DESTINATION. With --back, returns dead letters to the
+    queues that dead-lettered them instead. Ctrl-C cancels the move.
+    """
     if back == bool(destination):
-        raise click.UsageError("either a DESTINATION or --back is needed")
+        raise click.UsageError("give either a DESTINATION or --back")
     fields = {
-        "headers": read_headers(headers) or None,
+        "headers": parse_headers(headers) or None,
         "routing_key": routing_key,
         "died_in": died_in,
         "reason": reason,
     }
     where = {field: value for field, value in fields.items() if value is not None}
     try:
-        answer = ask_long(
+        result = request_long(
             "move_messages",
             vhost=vhost,
             name=name,
@@ -67,42 +70,45 @@ def move_messages(
             wait=not no_wait,
         )
     except KeyboardInterrupt:
-        _report(ask("cancel_move", vhost=vhost, name=name))
+        _report(request("cancel_move", vhost=vhost, name=name))
         raise
     if no_wait:
-        say("the move has begun: list_moves shows how far it is")
+        print_info("move started: list_moves shows its progress")
     else:
-        _report(answer)
+        _report(result)
 
 
-def _report(answer: Answer) -> None:
-    """Say what came of a move."""
-    moved, skipped = (int(str(answer.get(name, 0))) for name in ("messages", "skipped"))
-    say(f"{shown_count(moved, 'message')} moved")
+def _report(result: Response) -> None:
+    """Print the outcome of a move."""
+    moved, skipped = (int(str(result.get(name, 0))) for name in ("messages", "skipped"))
+    print_info(f"{format_count(moved, 'message')} moved")
     if skipped:
-        say(f"{shown_count(skipped, 'message')} stayed: no queue is known where they died")
-    if answer.get("warning"):
-        click.echo(f"warning: {answer['warning']}", err=True)
+        print_info(f"{format_count(skipped, 'message')} skipped: source queue unknown")
+    if result.get("warning"):
+        click.echo(f"warning: {result['warning']}", err=True)
 
 
 @click.command("list_moves")
 @broker_options
 @output_options
 @vhost_option
-@click.option("--all-vhosts", is_flag=True, help="List those of all virtual hosts.")
+@click.option("--all-vhosts", is_flag=True, help="Include all virtual hosts.")
 def list_moves(vhost: str, all_vhosts: bool) -> None:
-    """List the moves of messages that are under way, and those that ended last."""
-    show_rows(*ask_rows("list_moves", vhost="" if all_vhosts else vhost))
+    """List running and recently finished moves."""
+    print_rows(*request_rows("list_moves", vhost="" if all_vhosts else vhost))
 
 
 @click.command("cancel_move")
 @broker_options
 @output_options
 @vhost_option
-@click.argument("name", metavar="QUEUE", shell_complete=queue_names)
+@click.argument("name", metavar="QUEUE", shell_complete=complete_queue)
 def cancel_move(vhost: str, name: str) -> None:
-    """End the move of messages out of a queue. Those that were moved stay where they are."""
-    _report(ask("cancel_move", vhost=vhost, name=name))
+    """Cancel the move out of a queue.
+
+    Messages that were already moved stay in their new queue.
+    """
+    _report(request("cancel_move", vhost=vhost, name=name))
 
 
 MOVE_COMMANDS: Final = (move_messages, list_moves, cancel_move)

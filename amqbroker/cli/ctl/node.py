@@ -1,5 +1,4 @@
-"""Commands of `amqbroker ctl` that change one node until its next start: the limits of its alarms,
-and whether it serves."""
+"""`ctl` commands that change a node until it restarts: alarm thresholds, stop_app and start_app."""
 
 from __future__ import annotations
 
@@ -12,33 +11,33 @@ import click
 from amqbroker.cli.client import (
     EXIT_TIMEOUT,
     BrokerError,
-    ask,
     broker_options,
     data_dir,
-    greeting,
+    request,
     timeout_or,
+    try_ping,
 )
-from amqbroker.cli.ctl.health import LOOK_S, WAIT_S, wait_for_startup
-from amqbroker.cli.output import output_options, say
+from amqbroker.cli.ctl.health import POLL_INTERVAL_S, WAIT_TIMEOUT_S, wait_for_startup
+from amqbroker.cli.output import output_options, print_info
 
 Words = tuple[str, ...]
 
 
 def memory_limit(words: Words) -> str:
-    """The value for `set_vm_memory_high_watermark` in the form of the configuration."""
+    """Convert the arguments of `set_vm_memory_high_watermark` to configuration syntax."""
     if len(words) == 2 and words[0] == "absolute":
         return _size(words[1])
     if len(words) != 1 or words[0] == "absolute":
-        raise click.UsageError("a fraction is needed, or 'absolute' and a size")
-    return _share(words[0])
+        raise click.UsageError("expected a fraction, or 'absolute' and a size")
+    return _fraction(words[0])
 
 
 def disk_limit(words: Words) -> str:
-    """The value for `set_disk_free_limit` in the form of the configuration."""
+    """Convert the arguments of `set_disk_free_limit` to configuration syntax."""
     if len(words) == 2 and words[0] == "mem_relative":
-        return _share(words[1])
+        return _fraction(words[1])
     if len(words) != 1 or words[0] == "mem_relative":
-        raise click.UsageError("a size is needed, or 'mem_relative' and a fraction")
+        raise click.UsageError("expected a size, or 'mem_relative' and a fraction")
     return _size(words[0])
 
 
@@ -46,76 +45,84 @@ def _size(text: str) -> str:
     return f"{text}b" if text.isdigit() else text
 
 
-def _share(text: str) -> str:
+def _fraction(text: str) -> str:
     return f"{text}.0" if text.isdigit() else text
 
 
 def stop_app() -> None:
-    """Stop the broker within its process, and return when it has stopped. Raises BrokerError."""
-    folder, wait_s = data_dir(), timeout_or(WAIT_S)
-    ask("stop_app")
+    """Stop the broker but not its process, and wait until it has stopped. Raises BrokerError."""
+    directory, wait_s = data_dir(), timeout_or(WAIT_TIMEOUT_S)
+    request("stop_app")
     end = time.monotonic() + wait_s
-    while greeting(folder).get("running", True):
+    while try_ping(directory).get("running", True):
         if time.monotonic() >= end:
-            raise BrokerError("timeout", EXIT_TIMEOUT, f"the broker still stops after {wait_s:g} s")
-        time.sleep(LOOK_S)
+            raise BrokerError(
+                "timeout", EXIT_TIMEOUT, f"the broker did not stop within {wait_s:g} s"
+            )
+        time.sleep(POLL_INTERVAL_S)
 
 
 def start_app() -> None:
-    """Start it again, and return when it serves. Raises BrokerError."""
-    ask("start_app")
+    """Start the broker after stop_app, and wait until it is running. Raises BrokerError."""
+    request("start_app")
     wait_for_startup()
 
 
-def _limit(name: str, what: str, words: str, limit_of: Callable[[Words], str]) -> click.Command:
-    @click.command(name, help=what)
+def _limit_command(
+    name: str, help_text: str, metavar: str, parse: Callable[[Words], str]
+) -> click.Command:
+    @click.command(name, help=help_text)
     @broker_options
     @output_options
-    @click.argument("words", metavar=words, nargs=-1, required=True)
+    @click.argument("words", metavar=metavar, nargs=-1, required=True)
     def command(words: Words) -> None:
-        limit = limit_of(words)
-        ask(name, limit=limit)
-        say(f"the limit is {limit} until the next start or reload")
+        limit = parse(words)
+        request(name, limit=limit)
+        print_info(f"limit set to {limit} until the next restart or reload")
 
     return command
 
 
-def _life(name: str, what: str, act: Callable[[], None], said: str) -> click.Command:
-    @click.command(name, help=what)
+def _lifecycle_command(
+    name: str, help_text: str, action: Callable[[], None], success: str
+) -> click.Command:
+    @click.command(name, help=help_text)
     @broker_options
     @output_options
     def command() -> None:
-        act()
-        say(said)
+        action()
+        print_info(success)
 
     return command
 
 
 NODE_COMMANDS: Final = (
-    _limit(
+    _limit_command(
         "set_vm_memory_high_watermark",
-        "Block publishers above this share of the machine's memory, or `absolute` and a size, "
-        "until the next start or reload.",
+        "Set the memory alarm threshold. LIMIT is a fraction of the machine's memory, or "
+        "`absolute` and a size. Publishers are blocked above it. Lasts until the next restart or "
+        "reload.",
         "LIMIT",
         memory_limit,
     ),
-    _limit(
+    _limit_command(
         "set_disk_free_limit",
-        "Block publishers while less disk space is free, a size, or `mem_relative` and a share of "
-        "the machine's memory, until the next start or reload.",
+        "Set the disk alarm threshold. LIMIT is a size, or `mem_relative` and a multiple of the "
+        "machine's memory. Publishers are blocked while less disk space is free. Lasts until the "
+        "next restart or reload.",
         "LIMIT",
         disk_limit,
     ),
-    _life(
+    _lifecycle_command(
         "stop_app",
-        "Stop the broker, but not its process, until start_app.",
+        "Stop the broker but keep its process running. Use start_app to start it again.",
         stop_app,
-        "the broker has stopped; start_app starts it",
+        "the broker has stopped; start it with start_app",
     ),
-    _life(
+    _lifecycle_command(
         "start_app",
-        "Start the broker after stop_app, with the current configuration file.",
+        "Start the broker after stop_app. The configuration file is read again.",
         start_app,
-        "the broker serves",
+        "the broker is running",
     ),
 )

@@ -1,7 +1,6 @@
-"""Commands that change something: users and what they may do, virtual hosts, policies, parameters,
-queues, connections.
+"""Commands that change users, permissions, virtual hosts, policies, queues and connections.
 
-Each asks the broker for what has the same name, with the parameters by their names.
+Most forward their parameters to the control socket command of the same name.
 """
 
 from __future__ import annotations
@@ -10,7 +9,7 @@ from typing import Any, Final
 
 import click
 
-from amqbroker.cli.client import EXIT_DATA, EXIT_SOFTWARE, BrokerError, ask, ask_rows
+from amqbroker.cli.client import EXIT_DATA, EXIT_SOFTWARE, BrokerError, request, request_rows
 from amqbroker.cli.common import standard_input
 from amqbroker.cli.ctl.definitions import export_definitions, import_definitions
 from amqbroker.cli.rabbitmq.command import (
@@ -20,11 +19,11 @@ from amqbroker.cli.rabbitmq.command import (
     Output,
     ToolError,
     arguments,
-    decoded,
+    parse_json,
 )
 from amqbroker.cli.rabbitmq.output import JSON, Document
 
-# Arguments that are JSON on the command line.
+# Arguments that are parsed as JSON.
 JSON_ARGUMENTS: Final = ("definition", "limits", "value")
 ADDED: Final = (
     "Done. Don't forget to grant the user permissions to some virtual hosts! "
@@ -34,34 +33,37 @@ ADDED: Final = (
 
 def _change(
     name: str,
-    what: str,
+    help_text: str,
     banner: Banner,
-    words: str = "",
+    usage: str = "",
     *options: click.Parameter,
     vhost_as: str = "",
-    said: str = "",
+    success: str = "",
 ) -> Command:
-    """A command whose request has the virtual host as `vhost_as`. `said` is told when it is
-    done."""
+    """Build a command that forwards its parameters to the broker.
+
+    `vhost_as` names the request argument that receives --vhost. `success` is printed afterwards.
+    """
 
     def run(call: Call, **given: Any) -> Output:
-        asked = {
-            key: decoded(value) if key in JSON_ARGUMENTS else value for key, value in given.items()
+        payload = {
+            key: parse_json(value) if key in JSON_ARGUMENTS else value
+            for key, value in given.items()
         }
         if vhost_as:
-            asked[vhost_as] = call.vhost
-        _ask(call, name, **asked)
-        return said.format_map({**given, "vhost": call.vhost}) or None
+            payload[vhost_as] = call.vhost
+        _request(call, name, **payload)
+        return success.format_map({**given, "vhost": call.vhost}) or None
 
-    return Command(name, what, banner, run, *arguments(words), *options)
+    return Command(name, help_text, banner, run, *arguments(usage), *options)
 
 
-def _ask(call: Call, command: str, /, **asked: Any) -> dict[str, object]:
-    """The answer; what the administrator should know besides goes to standard error."""
-    answer = ask(command, **asked)
-    if answer.get("note") and not call.is_quiet:
-        click.echo(answer["note"], err=True)
-    return answer
+def _request(call: Call, command: str, /, **payload: Any) -> dict[str, object]:
+    """Send a command and return its result, printing any note from the broker on standard error."""
+    result = request(command, **payload)
+    if result.get("note") and not call.is_quiet:
+        click.echo(result["note"], err=True)
+    return result
 
 
 # Users.
@@ -80,7 +82,7 @@ def _add_user(call: Call, name: str, password: str | None, pre_hashed_password: 
     secret = _password(password)
     kind = "password_hash" if pre_hashed_password else "password"
     try:
-        _ask(call, "add_user", name=name, **{kind: secret} if secret else {"no_password": True})
+        _request(call, "add_user", name=name, **{kind: secret} if secret else {"no_password": True})
     except BrokerError as error:
         if error.code != "refused":
             raise
@@ -95,15 +97,15 @@ def _change_password(
 ) -> None:
     secret = _password(password)
     if not secret:
-        _ask(call, "clear_password", name=name)
+        _request(call, "clear_password", name=name)
     else:
         kind = "password_hash" if pre_hashed_password else "password"
-        _ask(call, "change_password", name=name, **{kind: secret})
+        _request(call, "change_password", name=name, **{kind: secret})
 
 
 def _delete_user(call: Call, name: str) -> None:
     try:
-        _ask(call, "delete_user", name=name)
+        _request(call, "delete_user", name=name)
     except BrokerError as error:
         if error.code != "no-such-user":
             raise
@@ -111,7 +113,7 @@ def _delete_user(call: Call, name: str) -> None:
 
 def _authenticate_user(_call: Call, name: str, password: str | None) -> str:
     try:
-        ask("authenticate_user", name=name, password=_password(password))
+        request("authenticate_user", name=name, password=_password(password))
     except BrokerError as error:
         if error.code != "bad-data":
             raise
@@ -121,13 +123,16 @@ def _authenticate_user(_call: Call, name: str, password: str | None) -> str:
 
 
 PRE_HASHED: Final = click.Option(
-    ["--pre-hashed-password"], is_flag=True, help="The password is a hash, as definitions have it."
+    ["--pre-hashed-password"],
+    is_flag=True,
+    help="Treat the password as a hash, in the format of definitions files.",
 )
 
 USERS: Final = (
     Command(
         "add_user",
-        "Add a user, without permissions for any virtual host. An empty password lets nobody in.",
+        "Add a user. The user starts with no permissions. An empty password disables password "
+        "login.",
         'Adding user "{name}" ...',
         _add_user,
         *arguments("name [password]"),
@@ -135,7 +140,7 @@ USERS: Final = (
     ),
     Command(
         "change_password",
-        "Give a user another password.",
+        "Change a user's password.",
         'Changing password for user "{name}" ...',
         _change_password,
         *arguments("name [password]"),
@@ -150,32 +155,32 @@ USERS: Final = (
     ),
     _change(
         "clear_password",
-        "Take a user's password away.",
+        "Disable password login for a user.",
         'Clearing password for user "{name}" ...',
         "name",
     ),
     Command(
         "delete_user",
-        "Delete a user, if there is one of this name.",
+        "Delete a user. Succeeds if the user does not exist.",
         'Deleting user "{name}" ...',
         _delete_user,
         *arguments("name"),
     ),
     _change(
         "set_user_tags",
-        "Replace the tags of a user.",
+        "Replace a user's tags.",
         'Setting tags for user "{name}" to [{tags}] ...',
         "name [tags...]",
     ),
     _change(
         "set_user_limits",
-        "Limit a user; the limits are a JSON object.",
+        "Set a user's limits from a JSON object.",
         'Setting user limits to "{limits}" for user "{name}" ...',
         "name limits",
     ),
     _change(
         "clear_user_limits",
-        "Remove a limit of a user, or `all`.",
+        "Remove one or `all` of a user's limits.",
         lambda limit, **_: (
             'Clearing all limits for user "{name}" ...'
             if limit == "all"
@@ -187,42 +192,42 @@ USERS: Final = (
 
 
 def _set_permissions_globally(call: Call, **given: str) -> None:
-    for row in ask_rows("list_vhosts", columns=["name"])[1]:
-        _ask(call, "set_permissions", vhost=row[0], **given)
+    for row in request_rows("list_vhosts", columns=["name"])[1]:
+        _request(call, "set_permissions", vhost=row[0], **given)
 
 
 PERMISSIONS: Final = (
     Command(
         "set_permissions_globally",
-        "Let a user enter all virtual hosts that there are.",
+        "Set a user's permissions in all virtual hosts.",
         'Setting permissions for user "{name}" in all virtual hosts ...',
         _set_permissions_globally,
         *arguments("name configure write read"),
     ),
     _change(
         "set_permissions",
-        "Let a user enter a virtual host.",
+        "Set a user's permissions in a virtual host.",
         'Setting permissions for user "{name}" in vhost "{vhost}" ...',
         "name configure write read",
         vhost_as="vhost",
     ),
     _change(
         "clear_permissions",
-        "Remove a user's permissions for a virtual host.",
+        "Revoke a user's access to a virtual host.",
         'Clearing permissions for user "{name}" in vhost "{vhost}" ...',
         "name",
         vhost_as="vhost",
     ),
     _change(
         "set_topic_permissions",
-        "Restrict a user on a topic exchange.",
+        "Set a user's topic permissions on an exchange.",
         'Setting topic permissions on "{exchange}" for user "{name}" in vhost "{vhost}" ...',
         "name exchange write read",
         vhost_as="vhost",
     ),
     _change(
         "clear_topic_permissions",
-        "Take the restrictions on an exchange, or on all, off a user.",
+        "Remove a user's topic permissions. Without EXCHANGE, this applies to all exchanges.",
         lambda exchange, **_: (
             "Clearing topic permissions"
             + (' on "{exchange}"' if exchange else "")
@@ -242,8 +247,8 @@ def _tags(_context: click.Context, _option: click.Parameter, text: str | None) -
 
 
 METADATA: Final = (
-    click.Option(["--description"], help="What it is for."),
-    click.Option(["--tags"], callback=_tags, help="Tags, separated by commas."),
+    click.Option(["--description"], help="Description of the virtual host."),
+    click.Option(["--tags"], callback=_tags, help="Comma-separated tags."),
     click.Option(["--default-queue-type"], help="classic or quorum."),
 )
 
@@ -251,7 +256,7 @@ VHOSTS: Final = (
     _change("add_vhost", "Add a virtual host.", 'Adding vhost "{name}" ...', "name", *METADATA),
     _change(
         "update_vhost_metadata",
-        "Change the description, the tags or the default queue type of a virtual host.",
+        "Change a virtual host's metadata.",
         'Updating metadata of vhost "{name}" ...',
         "name",
         *METADATA,
@@ -259,36 +264,36 @@ VHOSTS: Final = (
     _change("delete_vhost", "Delete a virtual host.", 'Deleting vhost "{name}" ...', "name"),
     _change(
         "set_vhost_tags",
-        "Replace the tags of a virtual host.",
+        "Replace a virtual host's tags.",
         'Setting tags for virtual host "{name}" to [{tags}] ...',
         "name [tags...]",
     ),
     _change(
         "set_vhost_limits",
-        "Limit a virtual host; the limits are a JSON object.",
+        "Set a virtual host's limits from a JSON object.",
         'Setting vhost limits to "{limits}" for vhost "{vhost}" ...',
         "limits",
         vhost_as="name",
     ),
     _change(
         "clear_vhost_limits",
-        "Remove all limits of a virtual host.",
+        "Remove a virtual host's limits.",
         'Clearing vhost "{vhost}" limits ...',
         vhost_as="name",
     ),
     _change(
         "trace_on",
-        "Copy all messages of a virtual host to amq.rabbitmq.trace.",
+        "Start tracing to amq.rabbitmq.trace.",
         'Starting tracing for vhost "{vhost}" ...',
         vhost_as="vhost",
-        said="Trace enabled for vhost {vhost}",
+        success="Trace enabled for vhost {vhost}",
     ),
     _change(
         "trace_off",
-        "End trace_on.",
+        "Stop tracing.",
         'Stopping tracing for vhost "{vhost}" ...',
         vhost_as="vhost",
-        said="Trace disabled for vhost {vhost}",
+        success="Trace disabled for vhost {vhost}",
     ),
 )
 
@@ -296,15 +301,20 @@ VHOSTS: Final = (
 # Policies and parameters.
 
 
-def _policies(kind: str, what: str, override: str) -> tuple[Command, Command]:
+def _policies(kind: str, noun: str, override: str) -> tuple[Command, Command]:
     return (
         _change(
             f"set_{kind}",
-            f"Set {what}; the definition is a JSON object.",
+            f"Set {noun}. DEFINITION is a JSON object.",
             f'Setting {override} "{{name}}" for pattern "{{pattern}}" to "{{definition}}" with '
             'priority "{priority}" for vhost "{vhost}" ...',
             "name pattern definition",
-            click.Option(["--priority"], type=int, default=0, help="The highest one holds."),
+            click.Option(
+                ["--priority"],
+                type=int,
+                default=0,
+                help="If several policies match, the highest priority wins.",
+            ),
             click.Option(
                 ["--apply-to"],
                 default="all",
@@ -314,7 +324,7 @@ def _policies(kind: str, what: str, override: str) -> tuple[Command, Command]:
         ),
         _change(
             f"clear_{kind}",
-            f"Remove {what}.",
+            f"Remove {noun}.",
             f'Clearing {kind.replace("_", " ")} "{{name}}" on vhost "{{vhost}}" ...',
             "name",
             vhost_as="vhost",
@@ -327,7 +337,7 @@ RULES: Final = (
     *_policies("operator_policy", "an operator policy", "operator policy override"),
     _change(
         "set_parameter",
-        "Set a runtime parameter; the value is JSON.",
+        "Set a runtime parameter. VALUE is JSON.",
         'Setting runtime parameter "{name}" for component "{component}" to "{value}" in vhost '
         '"{vhost}" ...',
         "component name value",
@@ -342,7 +352,7 @@ RULES: Final = (
     ),
     _change(
         "set_global_parameter",
-        "Set a global runtime parameter; the value is JSON.",
+        "Set a global runtime parameter. VALUE is JSON.",
         'Setting global runtime parameter "{name}" to "{value}" ...',
         "name value",
     ),
@@ -360,33 +370,37 @@ RULES: Final = (
 
 def _deleting_queue(name: str, if_empty: bool, if_unused: bool) -> str:
     conditions = {"queue is empty": if_empty, "queue is unused": if_unused}
-    held = " and ".join(text for text, wanted in conditions.items() if wanted)
-    return "Deleting queue '{name}' on vhost '{vhost}'" + (f" if {held}" if held else "") + " ..."
+    required = " and ".join(text for text, wanted in conditions.items() if wanted)
+    return (
+        "Deleting queue '{name}' on vhost '{vhost}'"
+        + (f" if {required}" if required else "")
+        + " ..."
+    )
 
 
 def _delete_queue(call: Call, name: str, if_empty: bool, if_unused: bool) -> str:
-    answer = ask(
+    result = request(
         "delete_queue", vhost=call.vhost, name=name, if_empty=if_empty, if_unused=if_unused
     )
-    return f"Queue was successfully deleted with {answer['messages']} ready messages"
+    return f"Queue was successfully deleted with {result['messages']} ready messages"
 
 
 def _close_connections(
     call: Call, reason: str, everywhere: bool, limit: int, per_connection_delay: int
 ) -> str:
     vhost = "" if everywhere else call.vhost
-    answer = ask("close_all_connections", reason=reason, vhost=vhost, limit=limit)
-    return f"Closed {answer['connections']} connections"
+    result = request("close_all_connections", reason=reason, vhost=vhost, limit=limit)
+    return f"Closed {result['connections']} connections"
 
 
-def _close_of_user(_call: Call, user: str, reason: str) -> None:
-    ask("close_all_connections", reason=reason, user=user)
+def _close_user_connections(_call: Call, user: str, reason: str) -> None:
+    request("close_all_connections", reason=reason, user=user)
 
 
 OPERATIONS: Final = (
     _change(
         "purge_queue",
-        "Drop all ready messages of a queue.",
+        "Delete a queue's waiting messages.",
         "Purging queue '{name}' in vhost '{vhost}' ...",
         "name",
         vhost_as="vhost",
@@ -397,35 +411,37 @@ OPERATIONS: Final = (
         _deleting_queue,
         _delete_queue,
         *arguments("name"),
-        click.Option(["-e", "--if-empty"], is_flag=True, help="Only if it has no ready message."),
-        click.Option(["-u", "--if-unused"], is_flag=True, help="Only if it has no consumer."),
+        click.Option(
+            ["-e", "--if-empty"], is_flag=True, help="Fail if the queue has ready messages."
+        ),
+        click.Option(["-u", "--if-unused"], is_flag=True, help="Fail if the queue has consumers."),
     ),
     _change(
         "close_connection",
-        "Close a connection, by its pid in list_connections.",
+        "Close a connection. CONNECTION is a pid from list_connections.",
         "Closing connection {connection}, reason: {reason}...",
         "connection reason",
     ),
     Command(
         "close_all_connections",
-        "Close all connections of a virtual host.",
+        "Close all connections to a virtual host.",
         "Closing all connections in vhost {vhost}, reason: {reason}...",
         _close_connections,
         *arguments("reason"),
-        click.Option(["--global", "everywhere"], is_flag=True, help="Those of all virtual hosts."),
-        click.Option(["--limit"], type=int, default=0, help="At most so many; 0 is all."),
-        click.Option(["--per-connection-delay"], type=int, default=0, help="Taken, not needed."),
+        click.Option(["--global", "everywhere"], is_flag=True, help="Include all virtual hosts."),
+        click.Option(["--limit"], type=int, default=0, help="Maximum number to close (0: all)."),
+        click.Option(["--per-connection-delay"], type=int, default=0, help="Ignored."),
     ),
     Command(
         "close_all_user_connections",
-        "Close all connections of a user.",
+        "Close all of a user's connections.",
         "Closing connections of user {user}, reason: {reason}...",
-        _close_of_user,
+        _close_user_connections,
         *arguments("user reason"),
     ),
     _change(
         "set_log_level",
-        "Log more or less: debug, info, warning or error.",
+        "Set the log level. LEVEL is debug, info, warning or error.",
         'Setting log level to "{level}" ...',
         "level",
     ),
@@ -435,20 +451,22 @@ OPERATIONS: Final = (
 # Definitions.
 
 
-def _export(_call: Call, file: str, **_taken: str) -> None:
+def _export(_call: Call, file: str, **_ignored: str) -> None:
     click.get_current_context().invoke(export_definitions, file=file)
 
 
-def _import(_call: Call, file: str, **_taken: str) -> None:
+def _import(_call: Call, file: str, **_ignored: str) -> None:
     click.get_current_context().invoke(import_definitions, file=file)
 
 
-FORMAT: Final = click.Option(["--format"], type=click.Choice(["json", "JSON"]), help="json.")
+FORMAT: Final = click.Option(
+    ["--format"], type=click.Choice(["json", "JSON"]), help="Only JSON is supported."
+)
 
 DEFINITIONS: Final = (
     Command(
         "export_definitions",
-        "Write all definitions to a file; - is standard output.",
+        "Export definitions to a file. Use - for standard output.",
         'Exporting definitions in JSON to a file at "{file}" ...',
         _export,
         *arguments("file"),
@@ -456,12 +474,12 @@ DEFINITIONS: Final = (
     ),
     Command(
         "import_definitions",
-        "Import definitions from a file; - is standard input.",
+        "Import definitions from a file. Use - for standard input.",
         'Importing definitions in JSON from a file at "{file}" ...',
         _import,
         click.Argument(["file"], default="-"),
         FORMAT,
-        click.Option(["--skip-if-unchanged"], is_flag=True, help="Taken, not needed."),
+        click.Option(["--skip-if-unchanged"], is_flag=True, help="Ignored."),
     ),
 )
 

@@ -1,4 +1,4 @@
-"""Health checks: exit code 0 if all is well, 69 if not."""
+"""Health checks, which exit with 0 on success and 69 on failure."""
 
 from __future__ import annotations
 
@@ -6,9 +6,15 @@ from typing import Final
 
 import click
 
-from amqbroker.cli.client import EXIT_UNAVAILABLE, ask, timeout_or
-from amqbroker.cli.critical_queues import CLASSIC, QUORUM, endangered, is_only_node, wait_for_copies
-from amqbroker.cli.health import ask_healthy, is_reachable
+from amqbroker.cli.client import EXIT_UNAVAILABLE, request, timeout_or
+from amqbroker.cli.critical_queues import (
+    CLASSIC,
+    QUORUM,
+    find_critical_queues,
+    is_only_node,
+    wait_for_replicas,
+)
+from amqbroker.cli.health import is_reachable, request_healthy
 from amqbroker.cli.rabbitmq.command import Call, Command, Run, ToolError, arguments
 from amqbroker.cli.rabbitmq.nodes import (
     alarm_lines,
@@ -25,40 +31,40 @@ ONE_NODE: Final = (
 NOT_FOR_ONE_NODE: Final = (
     "Target node seems to be the only one in a single node cluster, the command does not apply"
 )
-# How long the commands that wait do so.
+# Default timeout of the await_* commands.
 AWAIT_S: Final = 120.0
 
 
-def _refuse(text: str) -> ToolError:
+def _failure(text: str) -> ToolError:
     return ToolError(EXIT_UNAVAILABLE, text)
 
 
-def _runs(call: Call) -> tuple[bool, str]:
-    """Whether the broker serves, and the same for people."""
-    runs = ask("ping").get("running", True) is True
-    how = (
+def _running_state(call: Call) -> tuple[bool, str]:
+    """Return whether the broker is running, and RabbitMQ's message for that state."""
+    running = request("ping").get("running", True) is True
+    state = (
         "is fully booted and running"
-        if runs
+        if running
         else "is not running or has not fully booted yet (check with is_booting)"
     )
-    return runs, f"RabbitMQ on node {call.node} {how}"
+    return running, f"RabbitMQ on node {call.node} {state}"
 
 
 def _running(call: Call) -> str:
-    ask_healthy("ping")
-    runs, text = _runs(call)
-    if not runs:
-        raise _refuse(text)
+    request_healthy("ping")
+    running, text = _running_state(call)
+    if not running:
+        raise _failure(text)
     return text
 
 
 def _is_running(call: Call) -> Document:
-    runs, text = _runs(call)
-    return Document(text, {"message": text, "result": runs})
+    running, text = _running_state(call)
+    return Document(text, {"message": text, "result": running})
 
 
 def _is_booting(call: Call) -> Document:
-    ask("ping")
+    request("ping")
     text = (
         f"RabbitMQ on node {call.node} is fully booted (check with is_running), stopped or has not "
         "started booting yet"
@@ -67,15 +73,15 @@ def _is_booting(call: Call) -> Document:
 
 
 def _alarms(call: Call) -> Document:
-    alarms = node_alarms(call, ask("status"))
+    alarms = node_alarms(call, request("status"))
     lines = alarm_lines(alarms) or [f"Node {call.node} reported no alarms, local or clusterwide"]
     return Document("\n".join(lines), {"alarms": alarms, "node": call.node, "result": "ok"})
 
 
 def _check_alarms(call: Call) -> Document:
-    alarms = alarm_lines(node_alarms(call, ask_healthy("status")))
+    alarms = alarm_lines(node_alarms(call, request_healthy("status")))
     if alarms:
-        raise _refuse("\n".join([f"Node {call.node} reported alarms:", "", *alarms]))
+        raise _failure("\n".join([f"Node {call.node} reported alarms:", "", *alarms]))
     return Document(f"Node {call.node} reported no alarms, local or clusterwide", OK)
 
 
@@ -90,7 +96,7 @@ def _health_check(call: Call) -> str:
 
 
 def _check_virtual_hosts(call: Call) -> Document:
-    ask_healthy("status")
+    request_healthy("status")
     return Document(f"Node {call.node} reported all vhosts as running", OK)
 
 
@@ -98,31 +104,31 @@ def _check_virtual_hosts(call: Call) -> Document:
 
 
 def _listeners(call: Call) -> Document:
-    listeners = node_listeners(call, ask("status"))
+    listeners = node_listeners(call, request("status"))
     value = {"listeners": listeners, "node": call.node, "result": "ok"}
     return Document("\n".join(listener_lines(listeners)), value)
 
 
 def _check_port_connectivity(call: Call, address: str | None) -> Document:
-    listeners = node_listeners(call, ask("status"))
+    listeners = node_listeners(call, request("status"))
     failed = [
         each
         for each in listeners
         if not is_reachable(address or str(each["interface"]), each["port"])
     ]
     if failed:
-        what = f"Connection to ports of the following listeners on node {call.node} failed: "
-        raise _refuse("\n".join([what, *listener_lines(failed)]))
+        heading = f"Connection to ports of the following listeners on node {call.node} failed: "
+        raise _failure("\n".join([heading, *listener_lines(failed)]))
     ports = ", ".join(str(each["port"]) for each in listeners)
     value = {"listeners": listeners, "node": call.node, "result": "ok"}
     return Document(f"Successfully connected to ports {ports} on node {call.node}.", value)
 
 
 def _check_port_listener(call: Call, port: int) -> Document:
-    ports = [each["port"] for each in node_listeners(call, ask("status"))]
+    ports = [each["port"] for each in node_listeners(call, request("status"))]
     if port not in ports:
         found = ", ".join(map(str, ports))
-        raise _refuse(
+        raise _failure(
             f"No listener for port {port} is active on node {call.node}. "
             f"Found listeners that use the following ports: {found}"
         )
@@ -131,11 +137,11 @@ def _check_port_listener(call: Call, port: int) -> Document:
 
 
 def _check_protocol_listener(call: Call, protocol: str) -> Document:
-    protocols = [str(each["protocol"]) for each in node_listeners(call, ask("status"))]
-    # RabbitMQ takes amqps for amqp/ssl, and so on.
+    protocols = [str(each["protocol"]) for each in node_listeners(call, request("status"))]
+    # RabbitMQ accepts amqps as an alias of amqp/ssl.
     wanted = {"amqps": "amqp/ssl"}.get(protocol, protocol)
     if wanted not in protocols:
-        raise _refuse(
+        raise _failure(
             f"No listener for protocol {protocol} is active on node {call.node}. "
             f"Found listeners for the following protocols: {', '.join(protocols)}"
         )
@@ -143,7 +149,7 @@ def _check_protocol_listener(call: Call, protocol: str) -> Document:
     return Document(text, {"protocol": protocol, "result": "ok"})
 
 
-# What several nodes would need.
+# Replication checks.
 
 
 def _quorum_critical(call: Call) -> Document:
@@ -164,15 +170,15 @@ def _mirror_sync_critical(call: Call) -> Document:
     )
 
 
-def _critical(call: Call, kind: str, which: str, loss: str) -> Document:
+def _critical(call: Call, kind: str, description: str, loss: str) -> Document:
     if is_only_node():
         text = ONE_NODE.format(node=call.node)
         return Document(text, {**OK, "message": text})
-    queues, _ = endangered(kind)
+    queues, _ = find_critical_queues(kind)
     if queues:
-        ends = f"{loss} if node {call.node} is stopped"
-        raise _refuse("\n".join(f"{each['readable_name']} {ends}" for each in queues))
-    return Document(f"Node {call.node} reported no {which}", OK)
+        consequence = f"{loss} if node {call.node} is stopped"
+        raise _failure("\n".join(f"{each['readable_name']} {consequence}" for each in queues))
+    return Document(f"Node {call.node} reported no {description}", OK)
 
 
 def _await_quorum(_call: Call) -> str | None:
@@ -192,61 +198,61 @@ def _await_mirrors(_call: Call) -> str | None:
 def _await(kind: str, failure: str) -> str | None:
     if is_only_node():
         return NOT_FOR_ONE_NODE
-    if not wait_for_copies(kind, timeout_or(AWAIT_S)):
-        raise _refuse(f"Error: {failure}")
+    if not wait_for_replicas(kind, timeout_or(AWAIT_S)):
+        raise _failure(f"Error: {failure}")
     return None
 
 
-def _check(name: str, what: str, banner: str, run: Run, words: str = "") -> Command:
-    return Command(name, what, banner, run, *arguments(words))
+def _check(name: str, help_text: str, banner: str, run: Run, usage: str = "") -> Command:
+    return Command(name, help_text, banner, run, *arguments(usage))
 
 
 CHECKS: Final = (
     _check(
         "check_running",
-        "Whether the broker serves.",
+        "Check whether the broker is running.",
         "Checking if RabbitMQ is running on node {node} ...",
         _running,
     ),
     _check(
         "is_running",
-        "Whether the broker serves.",
+        "Check whether the broker is running.",
         "Asking node {node} for its status ...",
         _is_running,
     ),
     _check(
         "is_booting",
-        "Whether the broker is starting.",
+        "Check whether the broker is starting.",
         "Asking node {node} for its boot status ...",
         _is_booting,
     ),
     _check(
         "alarms",
-        "Show why publishers are blocked.",
+        "List the active resource alarms.",
         "Asking node {node} to report any known resource alarms ...",
         _alarms,
     ),
     _check(
         "check_alarms",
-        "Whether publishers are blocked.",
+        "Check that no resource alarm is active.",
         "Asking node {node} to report any local resource alarms ...",
         _check_alarms,
     ),
     _check(
         "check_local_alarms",
-        "Whether publishers are blocked.",
+        "Check that no resource alarm is active.",
         "Asking node {node} to report any local resource alarms ...",
         _check_local_alarms,
     ),
     _check(
         "node_health_check",
-        "Whether the broker serves, and publishers are not blocked.",
+        "Check that the broker responds and has no alarms.",
         "Checking health of node {node} ...",
         _health_check,
     ),
     _check(
         "check_virtual_hosts",
-        "Whether all virtual hosts serve.",
+        "Check that all virtual hosts are running.",
         "Checking if all vhosts are running on node {node} ...",
         _check_virtual_hosts,
     ),
@@ -258,50 +264,50 @@ CHECKS: Final = (
     ),
     Command(
         "check_port_connectivity",
-        "Whether clients can reach all addresses that the broker listens on.",
+        "Check that every listener accepts connections.",
         lambda address: (
             "Testing TCP connections to all active listeners on node {node}"
             + (" using {address} for node IP address ..." if address else " ...")
         ),
         _check_port_connectivity,
-        click.Option(["--address"], help="Connect to this address instead."),
+        click.Option(["--address"], help="Connect to this address instead of each listener's own."),
     ),
     Command(
         "check_port_listener",
-        "Whether the broker listens on a port.",
+        "Check that the broker listens on a port.",
         "Asking node {node} if there's an active listener on port {port} ...",
         _check_port_listener,
         click.Argument(["port"], type=int),
     ),
     _check(
         "check_protocol_listener",
-        "Whether the broker listens for a protocol: amqp or amqps.",
+        "Check that a protocol has a listener. PROTOCOL is amqp or amqps, for example.",
         "Asking node {node} if there's an active listener for protocol {protocol} ...",
         _check_protocol_listener,
         "protocol",
     ),
     _check(
         "check_if_node_is_quorum_critical",
-        "Whether a quorum queue would stop without this node.",
+        "Check that quorum queues can lose this node.",
         "Checking if node {node} is critical for quorum of any queues/streams ...",
         _quorum_critical,
     ),
     _check(
         "check_if_node_is_mirror_sync_critical",
-        "Whether a mirrored queue would lose messages without this node.",
+        "Check that classic queues can lose this node.",
         "Checking if node {node} is critical for data safety of any classic mirrored queues ...",
         _mirror_sync_critical,
     ),
     _check(
         "await_online_quorum_plus_one",
-        "Wait until every quorum queue can do without this node.",
+        "Wait until quorum queues can lose this node.",
         "Will wait for a quorum + 1 of nodes to be online for all quorum queues and streams for "
         "120 seconds...",
         _await_quorum,
     ),
     _check(
         "await_online_synchronized_mirror",
-        "Wait until every mirrored queue can do without this node.",
+        "Wait until mirrored queues can lose this node.",
         "Will wait for a synchronised mirror be online for all classic mirrored queues for 120 "
         "seconds...",
         _await_mirrors,

@@ -1,9 +1,8 @@
-"""The base of all commands of `amqbroker rabbitmqctl`: their options, their first line, and their
-end.
+"""The base class and common options of the `amqbroker rabbitmqctl` commands.
 
-A command is a value: a name, what it does, its first line, a function that asks the broker, and
-parameters. The function gets the Call and the parameters by name, and returns what there is to
-show: a text, Rows, a Document, or None if all is said.
+A Command has a name, help text, a banner (the progress line that RabbitMQ prints first), a function
+and parameters. The function receives a Call and the parameters as keyword arguments. It returns a
+string, Rows or a Document to print, or None.
 """
 
 from __future__ import annotations
@@ -30,18 +29,18 @@ from amqbroker.cli.rabbitmq.output import (
 )
 from amqbroker.redaction import text_without_secrets
 
-# Of these, only the result is printed.
-FOR_PROGRAMS: Final = (JSON, CSV)
+# Formats that suppress the banner.
+MACHINE_FORMATS: Final = (JSON, CSV)
 DEFAULT_VHOST: Final = "/"
 
 Output = str | Rows | Document | None
 Run = Callable[..., Output]
-# A first line with places for parameters, `{node}` and `{vhost}`; or what makes it of parameters.
+# A format string over the parameters, `{node}` and `{vhost}`, or a function that returns one.
 Banner = str | Callable[..., str]
 
 
 class ToolError(Exception):
-    """A command that did not do what it should: the exit code, and what goes to standard error."""
+    """A command failure, with its exit code and the message for standard error."""
 
     def __init__(self, exit_code: int, text: str) -> None:
         super().__init__(exit_code, text)
@@ -51,10 +50,10 @@ class ToolError(Exception):
 
 @final
 class Call:
-    """The options that all commands have, as they were given."""
+    """The values of the common options for one invocation."""
 
     def __init__(self, given: dict[str, Any]) -> None:
-        """Take them out of what was given."""
+        """Remove the common options from `given`, leaving the command's own parameters."""
         silent = given.pop("silent")
         self.is_quiet: bool = given.pop("quiet") or silent
         self.has_headers: bool = not (given.pop("no_table_headers") or silent)
@@ -64,7 +63,7 @@ class Call:
 
 
 def node_name(given: str | None, long_names: bool) -> str:
-    """The name of a node as RabbitMQ completes it; the broker is found by its data folder."""
+    """Expand a node name to name@host as RabbitMQ does. It is used only for display."""
     name, _, host = (given or os.environ.get("RABBITMQ_NODENAME") or "rabbit").partition("@")
     if not host:
         host = socket.gethostname()
@@ -73,12 +72,12 @@ def node_name(given: str | None, long_names: bool) -> str:
 
 
 class Command(click.Command):
-    """One command."""
+    """A command that prints its banner and result in RabbitMQ's style."""
 
     def __init__(
-        self, name: str, what: str, banner: Banner, run: Run, *parameters: click.Parameter
+        self, name: str, help_text: str, banner: Banner, run: Run, *parameters: click.Parameter
     ) -> None:
-        super().__init__(name, params=list(parameters), help=what)
+        super().__init__(name, params=list(parameters), help=help_text)
         self.banner = banner
         self._run = run
         _common_options(self)
@@ -86,27 +85,33 @@ class Command(click.Command):
         self.context_settings = {"help_option_names": ["-?", "-h", "--help"]}
 
     def invoke(self, ctx: click.Context) -> None:
-        """Say what is done, do it, and show what came of it."""
         given = dict(ctx.params)
         call = Call(given)
-        if self.banner and not call.is_quiet and call.form not in FOR_PROGRAMS:
+        if self.banner and not call.is_quiet and call.form not in MACHINE_FORMATS:
             template = self.banner if isinstance(self.banner, str) else self.banner(**given)
-            click.echo(_filled(template, call, given))
+            click.echo(_format_banner(template, call, given))
         _show(self._run(call, **given), call)
 
 
 def _common_options(command: click.Command) -> None:
     for option in (
-        click.option("-q", "--quiet", is_flag=True, help="Print no line about what is done."),
-        click.option("-s", "--silent", is_flag=True, help="The same, and no names of columns."),
-        click.option("--no-table-headers", is_flag=True, help="Print no names of columns."),
-        click.option("--formatter", type=click.Choice(FORMATS), default=TABLE, help="The format."),
+        click.option("-q", "--quiet", is_flag=True, help="Suppress informational messages."),
+        click.option(
+            "-s",
+            "--silent",
+            is_flag=True,
+            help="Suppress informational messages and column headers.",
+        ),
+        click.option("--no-table-headers", is_flag=True, help="Omit column headers."),
+        click.option(
+            "--formatter", type=click.Choice(FORMATS), default=TABLE, help="Output format."
+        ),
         click.option("-p", "--vhost", default=DEFAULT_VHOST, help="The virtual host."),
     ):
         option(command)
 
 
-def _filled(template: str, call: Call, given: dict[str, Any]) -> str:
+def _format_banner(template: str, call: Call, given: dict[str, Any]) -> str:
     words = {
         name: ", ".join(value) if isinstance(value, list | tuple) else str(value)
         for name, value in given.items()
@@ -131,8 +136,8 @@ def _show(output: Output, call: Call) -> None:
             click.echo(printable(text))
 
 
-def decoded(text: str) -> Any:
-    """JSON on the command line."""
+def parse_json(text: str) -> Any:
+    """Parse a JSON argument, failing with RabbitMQ's error message."""
     try:
         return json.loads(text)
     except (ValueError, RecursionError) as error:
@@ -140,7 +145,7 @@ def decoded(text: str) -> Any:
 
 
 def arguments(words: str) -> list[click.Parameter]:
-    """Arguments by their names; `[name]` may be left out, of `name...` there may be any number."""
+    """Build click arguments from a usage string: `[name]` is optional, `name...` is variadic."""
     return [
         click.Argument(
             [word.strip("[.]")],

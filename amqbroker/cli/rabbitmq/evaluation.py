@@ -1,7 +1,7 @@
-"""`rabbitmqctl eval` for the expressions that known tools send.
+"""`rabbitmqctl eval`, limited to the expressions that known tools send.
 
-Puppet's module checks passwords. The tests of RabbitMQ's Java client raise and clear alarms and
-change the channel limit. There is no Erlang here to evaluate anything else.
+Puppet's module checks passwords. The test suite of RabbitMQ's Java client sets and clears alarms
+and changes the channel limit. These are matched as patterns; there is no Erlang interpreter.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from amqbroker.cli.client import EXIT_UNAVAILABLE, BrokerError, ask
+from amqbroker.cli.client import EXIT_UNAVAILABLE, BrokerError, request
 from amqbroker.cli.rabbitmq.command import Call, Command, ToolError, arguments
 from amqbroker.exchanges.terms import term
 
@@ -23,7 +23,7 @@ PASSWORD_CHECKS: Final = (
         r'\s*\[\{password,\s*<<"(.*)">>\}\]\s*\)\.\s*'
     ),
 )
-# These match an expression without its white space.
+# These patterns apply after whitespace around punctuation has been removed.
 SET_ALARM: Final = re.compile(
     r"rabbit_alarm:set_alarm\(\{\{resource_limit,(memory|disk),node\(\)\},\[\]\}\)\."
 )
@@ -39,18 +39,18 @@ def _eval(_call: Call, expression: str) -> str:
             return _check_password(found[1], found[2])
     compact = re.sub(r"\s*([(){}\[\],.:])\s*", r"\1", expression.strip())
     if found := SET_ALARM.fullmatch(compact) or CLEAR_ALARM.fullmatch(compact):
-        ask("set_alarm", resource=found[1], on=found.re is SET_ALARM)
+        request("set_alarm", resource=found[1], on=found.re is SET_ALARM)
         return "ok"
     if found := SET_CHANNEL_MAX.fullmatch(compact):
-        ask("set_channel_max", count=int(found[1]))
+        request("set_channel_max", count=int(found[1]))
         return "ok"
-    raise ToolError(EXIT_UNAVAILABLE, "there is no Erlang here to evaluate this")
+    raise ToolError(EXIT_UNAVAILABLE, "unsupported expression: amqbroker cannot evaluate Erlang")
 
 
 def _check_password(name: str, password: str) -> str:
     user = term(name)
     try:
-        ask("authenticate_user", name=name, password=password)
+        request("authenticate_user", name=name, password=password)
     except BrokerError as error:
         if error.code != "bad-data":
             raise
@@ -60,6 +60,6 @@ def _check_password(name: str, password: str) -> str:
 
 EVALUATION: Final = (
     Command(
-        "eval", "Evaluate one of a few known expressions.", "", _eval, *arguments("expression")
+        "eval", "Evaluate one of a few supported expressions.", "", _eval, *arguments("expression")
     ),
 )

@@ -1,4 +1,4 @@
-"""Commands that list, in RabbitMQ's columns."""
+"""List commands, with RabbitMQ's columns."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from typing import Any, Final
 
 import click
 
-from amqbroker.cli.client import BrokerError, ask, ask_rows, timeout_or
-from amqbroker.cli.ctl.lists import ask_queues
+from amqbroker.cli.client import BrokerError, request, request_rows, timeout_or
+from amqbroker.cli.ctl.lists import fetch_queues
 from amqbroker.cli.rabbitmq.command import Call, Command, Output, arguments
 from amqbroker.cli.rabbitmq.output import Document, Rows, json_text
 
-# What RabbitMQ counts and this broker does not. These columns are empty, as RabbitMQ leaves them
-# where a type of queue does not have them.
+# RabbitMQ columns that amqbroker does not track. They are left empty, as RabbitMQ does for columns
+# that do not apply to a queue type.
 NOT_COUNTED: Final = {
     "list_queues": (
         *("disk_reads", "disk_writes", "head_message_timestamp"),
@@ -26,26 +26,29 @@ NOT_COUNTED: Final = {
     ),
     "list_vhosts": ("cluster_state", "protected_from_deletion"),
 }
-# Lists that RabbitMQ leaves empty where a type of queue does not have them.
-OF_ONE_TYPE: Final = ("members", "online", "slave_pids", "synchronised_slave_pids")
+# List-valued columns that RabbitMQ leaves blank, rather than [], if they do not apply to a queue
+# type.
+TYPE_SPECIFIC_COLUMNS: Final = ("members", "online", "slave_pids", "synchronised_slave_pids")
 
 
 def _columns(words: tuple[str, ...]) -> list[str]:
-    """Between spaces or commas."""
+    """Split column names on spaces and commas."""
     return [name for word in words for name in word.replace(",", " ").split()]
 
 
-def listed(name: str, columns: list[str], **asked: object) -> tuple[list[str], list[list[object]]]:
-    """Columns and rows of a list of the broker; what it does not count is empty."""
+def fetch_list(
+    name: str, columns: list[str], **filters: object
+) -> tuple[list[str], list[list[object]]]:
+    """Fetch a list's columns and rows, filling untracked columns with empty strings."""
     missing = NOT_COUNTED.get(name, ())
     wanted = [column for column in columns if column not in missing]
     try:
-        # Some column is needed for rows to be made.
+        # If only untracked columns were requested, fetch `name` to get the right number of rows.
         needed = wanted or (columns and ["name"])
         if name == "list_queues":
-            found, rows = ask_queues(needed, str(asked["vhost"]))
+            found, rows = fetch_queues(needed, str(filters["vhost"]))
         else:
-            found, rows = ask_rows(name, columns=needed, **asked)
+            found, rows = request_rows(name, columns=needed, **filters)
     except BrokerError as error:
         if error.code != "bad-argument":
             raise
@@ -54,54 +57,54 @@ def listed(name: str, columns: list[str], **asked: object) -> tuple[list[str], l
         rows = [_without_empty_lists(found, row) for row in rows]
     if not columns or wanted == columns:
         return found, rows
-    places = [found.index(column) if column in wanted else -1 for column in columns]
-    return columns, [[row[place] if place >= 0 else "" for place in places] for row in rows]
+    indexes = [found.index(column) if column in wanted else -1 for column in columns]
+    return columns, [[row[index] if index >= 0 else "" for index in indexes] for row in rows]
 
 
 def _without_empty_lists(columns: list[str], row: list[object]) -> list[object]:
     return [
-        "" if column in OF_ONE_TYPE and value == [] else value
+        "" if column in TYPE_SPECIFIC_COLUMNS and value == [] else value
         for column, value in zip(columns, row, strict=True)
     ]
 
 
 def _list(
-    name: str, what: str, banner: str, of_vhost: bool = True, streamed: bool = False
+    name: str, noun: str, banner: str, per_vhost: bool = True, streamed: bool = False
 ) -> Command:
-    """A list with columns of one's choice."""
+    """Build a list command with selectable columns."""
 
-    def run(call: Call, columns: tuple[str, ...], **_which: bool) -> Rows:
-        vhost = call.vhost if of_vhost else ""
-        return Rows(*listed(name, _columns(columns), vhost=vhost), streamed)
+    def run(call: Call, columns: tuple[str, ...], **_ignored: bool) -> Rows:
+        vhost = call.vhost if per_vhost else ""
+        return Rows(*fetch_list(name, _columns(columns), vhost=vhost), streamed)
 
-    return Command(name, f"List {what}.", banner, run, *arguments("[columns...]"))
-
-
-def _list_queues(call: Call, columns: tuple[str, ...], **which: bool) -> Rows:
-    names, rows = listed("list_queues", _columns(columns), vhost=call.vhost)
-    is_none = which["offline"] and not (which["online"] or which["local"])
-    return Rows(names, [] if is_none else rows, streamed=True)
+    return Command(name, f"List {noun}.", banner, run, *arguments("[columns...]"))
 
 
-def _list_unresponsive_queues(_call: Call, columns: tuple[str, ...], **_which: object) -> Rows:
-    ask("ping")
+def _list_queues(call: Call, columns: tuple[str, ...], **flags: bool) -> Rows:
+    names, rows = fetch_list("list_queues", _columns(columns), vhost=call.vhost)
+    only_offline = flags["offline"] and not (flags["online"] or flags["local"])
+    return Rows(names, [] if only_offline else rows, streamed=True)
+
+
+def _list_unresponsive_queues(_call: Call, columns: tuple[str, ...], **_ignored: object) -> Rows:
+    request("ping")
     return Rows(_columns(columns), [], streamed=True)
 
 
-def _of_user(name: str, what: str, banner: str, has_headers: bool = True) -> Command:
-    """A list of one user."""
+def _user_list(name: str, noun: str, banner: str, has_headers: bool = True) -> Command:
+    """Build a command that lists the entries of one user."""
 
     def run(_call: Call, user: str) -> Rows:
-        return Rows(*ask_rows(name, name=user), has_headers=has_headers)
+        return Rows(*request_rows(name, name=user), has_headers=has_headers)
 
-    return Command(name, f"List {what} of a user.", banner, run, *arguments("user"))
+    return Command(name, f"List a user's {noun}.", banner, run, *arguments("user"))
 
 
-# Limits: a JSON object for one, rows for all.
+# Limits are printed as a JSON object for one user or virtual host, and as rows with --global.
 
 
 def _list_user_limits(_call: Call, user: str, everywhere: bool) -> Output:
-    columns, rows = ask_rows("list_user_limits", user="" if everywhere else user)
+    columns, rows = request_rows("list_user_limits", user="" if everywhere else user)
     for row in rows:
         row[1] = dict(sorted(_object(row[1]).items()))
     if everywhere:
@@ -110,7 +113,7 @@ def _list_user_limits(_call: Call, user: str, everywhere: bool) -> Output:
 
 
 def _list_vhost_limits(call: Call, everywhere: bool) -> Output:
-    columns, rows = ask_rows("list_vhost_limits", vhost="" if everywhere else call.vhost)
+    columns, rows = request_rows("list_vhost_limits", vhost="" if everywhere else call.vhost)
     for row in rows:
         row[1] = {"max-connections": -1, "max-queues": -1, **_object(row[1])}
     if everywhere:
@@ -125,19 +128,21 @@ def _object(value: Any) -> dict[str, object]:
     return dict(value)
 
 
-EVERYWHERE: Final = click.Option(["--global", "everywhere"], is_flag=True, help="Those of all.")
+GLOBAL_OPTION: Final = click.Option(
+    ["--global", "everywhere"], is_flag=True, help="List all limits."
+)
 
 LISTS: Final = (
-    _list("list_users", "users", "Listing users ...", of_vhost=False),
-    _list("list_vhosts", "virtual hosts", "Listing vhosts ...", of_vhost=False, streamed=True),
+    _list("list_users", "users", "Listing users ...", per_vhost=False),
+    _list("list_vhosts", "virtual hosts", "Listing vhosts ...", per_vhost=False, streamed=True),
     _list("list_permissions", "permissions", 'Listing permissions for vhost "{vhost}" ...'),
     _list(
         "list_topic_permissions",
         "topic permissions",
         'Listing topic permissions for vhost "{vhost}" ...',
     ),
-    _of_user("list_user_permissions", "permissions", 'Listing permissions for user "{user}" ...'),
-    _of_user(
+    _user_list("list_user_permissions", "permissions", 'Listing permissions for user "{user}" ...'),
+    _user_list(
         "list_user_topic_permissions",
         "topic permissions",
         'Listing topic permissions for user "{user}" ...',
@@ -145,7 +150,7 @@ LISTS: Final = (
     ),
     Command(
         "list_user_limits",
-        "Show the limits of a user.",
+        "Show a user's limits.",
         lambda user, everywhere: (
             "Listing limits for all users ..."
             if everywhere
@@ -153,18 +158,18 @@ LISTS: Final = (
         ),
         _list_user_limits,
         click.Option(["--user"], default="guest", help="The user."),
-        EVERYWHERE,
+        GLOBAL_OPTION,
     ),
     Command(
         "list_vhost_limits",
-        "Show the limits of a virtual host.",
+        "Show a virtual host's limits.",
         lambda everywhere: (
             "Listing limits for all vhosts ..."
             if everywhere
             else 'Listing limits for vhost "{vhost}" ...'
         ),
         _list_vhost_limits,
-        EVERYWHERE,
+        GLOBAL_OPTION,
     ),
     _list("list_policies", "policies", 'Listing policies for vhost "{vhost}" ...'),
     _list(
@@ -181,13 +186,13 @@ LISTS: Final = (
         "list_global_parameters",
         "global runtime parameters",
         "Listing global runtime parameters ...",
-        of_vhost=False,
+        per_vhost=False,
     ),
     _list(
         "list_feature_flags",
         "feature flags",
         "Listing feature flags ...",
-        of_vhost=False,
+        per_vhost=False,
         streamed=True,
     ),
     Command(
@@ -198,24 +203,24 @@ LISTS: Final = (
         ),
         _list_queues,
         *arguments("[columns...]"),
-        click.Option(["--online"], is_flag=True, help="Those of nodes that run."),
-        click.Option(["--offline"], is_flag=True, help="Those of nodes that do not run."),
-        click.Option(["--local"], is_flag=True, help="Those of this node."),
+        click.Option(["--online"], is_flag=True, help="For compatibility: lists all queues."),
+        click.Option(["--offline"], is_flag=True, help="For compatibility: lists no queues."),
+        click.Option(["--local"], is_flag=True, help="Ignored."),
     ),
     Command(
         "list_unresponsive_queues",
-        "List queues that do not answer: none, while the broker does.",
+        "List unresponsive queues. Always empty, because queues respond whenever the broker does.",
         "Listing unresponsive queues for vhost {vhost} ...",
         _list_unresponsive_queues,
         *arguments("[columns...]"),
-        click.Option(["--local"], is_flag=True, help="Those of this node."),
-        click.Option(["--queue-timeout"], type=int, default=0, help="Taken, not needed."),
+        click.Option(["--local"], is_flag=True, help="Ignored."),
+        click.Option(["--queue-timeout"], type=int, default=0, help="Ignored."),
     ),
     _list("list_exchanges", "exchanges", "Listing exchanges for vhost {vhost} ...", streamed=True),
     _list("list_bindings", "bindings", "Listing bindings for vhost {vhost}...", streamed=True),
     _list("list_consumers", "consumers", "Listing consumers in vhost {vhost} ...", streamed=True),
     _list(
-        "list_connections", "connections", "Listing connections ...", of_vhost=False, streamed=True
+        "list_connections", "connections", "Listing connections ...", per_vhost=False, streamed=True
     ),
-    _list("list_channels", "channels", "Listing channels ...", of_vhost=False, streamed=True),
+    _list("list_channels", "channels", "Listing channels ...", per_vhost=False, streamed=True),
 )

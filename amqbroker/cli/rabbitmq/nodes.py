@@ -1,4 +1,4 @@
-"""How the broker is, waiting for it, and its end."""
+"""Commands for node status, startup, shutdown and maintenance."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from typing import Any, Final
 
 import click
 
-from amqbroker.cli.client import EXIT_TIMEOUT, ask, ask_rows, data_dir, greeting, timeout_or
-from amqbroker.cli.ctl.health import LOOK_S, WAIT_S, shutdown, wait_for_startup
-from amqbroker.cli.health import ask_healthy
+from amqbroker.cli.client import EXIT_TIMEOUT, data_dir, request, request_rows, timeout_or, try_ping
+from amqbroker.cli.ctl.health import POLL_INTERVAL_S, WAIT_TIMEOUT_S, shutdown, wait_for_startup
+from amqbroker.cli.health import request_healthy
 from amqbroker.cli.rabbitmq.command import Banner, Call, Command, ToolError, arguments
 from amqbroker.cli.rabbitmq.output import Document, Rows
 from amqbroker.cli.rabbitmq.plugins import enabled_plugins
@@ -32,7 +32,7 @@ Status = dict[str, Any]
 
 
 def node_listeners(call: Call, status: Status) -> list[dict[str, Any]]:
-    """The addresses for clients."""
+    """Return the node's listeners with RabbitMQ's field names."""
     return [
         {
             "interface": each["host"],
@@ -46,7 +46,7 @@ def node_listeners(call: Call, status: Status) -> list[dict[str, Any]]:
 
 
 def node_alarms(call: Call, status: Status) -> list[dict[str, Any]]:
-    """Why publishers are blocked."""
+    """Return the node's active alarms with RabbitMQ's field names."""
     return [
         {"node": call.node, "resource": resource, "type": "resource_limit"}
         for resource in ALARMS
@@ -55,14 +55,14 @@ def node_alarms(call: Call, status: Status) -> list[dict[str, Any]]:
 
 
 def alarm_lines(alarms: list[dict[str, Any]]) -> list[str]:
-    """The same for people."""
+    """Format alarms, one per line."""
     return [f"{ALARMS[str(each['resource'])]} on node {each['node']}" for each in alarms]
 
 
-def listener_lines(listeners: list[dict[str, Any]], begin: str = "Interface") -> list[str]:
-    """Addresses for people."""
+def listener_lines(listeners: list[dict[str, Any]], prefix: str = "Interface") -> list[str]:
+    """Format listeners, one per line."""
     return [
-        f"{begin}: {_host(each['interface'])}, port: {each['port']}, "
+        f"{prefix}: {_host(each['interface'])}, port: {each['port']}, "
         f"protocol: {each['protocol']}, purpose: {each['purpose']}"
         for each in listeners
     ]
@@ -79,10 +79,10 @@ def _sections(sections: dict[str, list[str]]) -> str:
 
 
 def _memory_breakdown(_call: Call, unit: str) -> Document:
-    sizes: Status = ask("status")["memory"]  # type: ignore[assignment]
-    whole = sum(sizes.values()) or 1
+    sizes: Status = request("status")["memory"]  # type: ignore[assignment]
+    total = sum(sizes.values()) or 1
     parts = {
-        name: {"bytes": size, "percentage": round(100 * size / whole, 2)}
+        name: {"bytes": size, "percentage": round(100 * size / total, 2)}
         for name, size in sorted(sizes.items(), key=lambda item: -item[1])
     }
     lines = [
@@ -97,7 +97,7 @@ def _in_units(size: float, unit: str) -> str:
 
 
 def _status(call: Call, unit: str) -> Document:
-    status = ask("status")
+    status = request("status")
     value = _status_value(call, status)
     totals = value["totals"]
     text = _sections(
@@ -138,7 +138,7 @@ def _status(call: Call, unit: str) -> Document:
 
 
 def _status_value(call: Call, status: Status) -> Status:
-    """The status with RabbitMQ's names."""
+    """Convert the status to RabbitMQ's field names."""
     plugins, file = enabled_plugins()
     return {
         "active_plugins": plugins,
@@ -171,21 +171,21 @@ def _status_value(call: Call, status: Status) -> Status:
 
 
 def _members(call: Call, status: Status) -> list[dict[str, Any]]:
-    """The nodes of the cluster; a broker without one is its only node."""
-    members: Any = ask("cluster_status")["members"]
-    alone = {
+    """Return the cluster's members. A standalone broker is reported as a one-node cluster."""
+    members: Any = request("cluster_status")["members"]
+    standalone = {
         "name": call.node,
         "running": True,
         "draining": status["under_maintenance"],
         "memory_alarm": "memory" in status["alarm"],
         "disk_alarm": "disk" in status["alarm"],
     }
-    return members or [alone]
+    return members or [standalone]
 
 
 def _cluster_status(call: Call) -> Document:
-    status: Status = ask("status")
-    columns, rows = ask_rows("list_feature_flags", columns=["name", "state"])
+    status: Status = request("status")
+    columns, rows = request_rows("list_feature_flags", columns=["name", "state"])
     flags = [dict(zip(columns, row, strict=True)) for row in rows]
     members = _members(call, status)
     names = [each["name"] for each in members]
@@ -236,7 +236,7 @@ def _cluster_status(call: Call) -> Document:
 
 
 def _environment(_call: Call) -> Document:
-    settings = ask("environment")
+    settings = request("environment")
     sections = [
         f"  {{{name},{pairs_term(value) if isinstance(value, dict) else json_term(value)}}}"
         for name, value in settings.items()
@@ -245,12 +245,12 @@ def _environment(_call: Call) -> Document:
 
 
 def _ping(_call: Call) -> str:
-    ask_healthy("ping")
+    request_healthy("ping")
     return "Ping succeeded"
 
 
 def _server_version(_call: Call) -> Document:
-    version = str(ask("status")["rabbitmq_version"])
+    version = str(request("status")["rabbitmq_version"])
     return Document(version, {"result": "ok", "value": version})
 
 
@@ -260,50 +260,52 @@ def _version(_call: Call) -> str:
     return ServerProperties().version
 
 
-def _await_startup(_call: Call, **_taken: object) -> None:
+def _await_startup(_call: Call, **_ignored: object) -> None:
     wait_for_startup()
 
 
 def _await_online_nodes(_call: Call, count: int) -> None:
-    end = time.monotonic() + timeout_or(WAIT_S)
+    end = time.monotonic() + timeout_or(WAIT_TIMEOUT_S)
     wait_for_startup()
     while count > 1:
-        members: Any = ask("cluster_status")["members"]
+        members: Any = request("cluster_status")["members"]
         running = sum(each["running"] for each in members)
         if running >= count:
             return
         if not members:
-            raise ToolError(EXIT_TIMEOUT, f"there is one node, and {count} are waited for")
+            raise ToolError(
+                EXIT_TIMEOUT, f"expected {count} nodes, but the broker is not clustered"
+            )
         if time.monotonic() >= end:
-            raise ToolError(EXIT_TIMEOUT, f"{running} nodes run, and {count} are waited for")
-        # The broker answers questions only: it does not tell when a node joins.
-        time.sleep(LOOK_S)
+            raise ToolError(EXIT_TIMEOUT, f"timed out with {running} of {count} nodes running")
+        # Poll, because the control socket has no notifications.
+        time.sleep(POLL_INTERVAL_S)
 
 
-def _shutdown(_call: Call, wait: bool, idempotent: bool = False, **_taken: object) -> None:
-    if idempotent and not greeting(data_dir()):
+def _shutdown(_call: Call, wait: bool, idempotent: bool = False, **_ignored: object) -> None:
+    if idempotent and not try_ping(data_dir()):
         return
     click.get_current_context().invoke(shutdown, wait=wait)
 
 
 def _post_upgrade(_call: Call) -> None:
-    ask("ping")
+    request("ping")
 
 
-def _ask_only(name: str, what: str, banner: Banner, *parameters: click.Parameter) -> Command:
-    """A command that the broker has by the same name, and answers without a word."""
+def _forwarded(name: str, help_text: str, banner: Banner, *parameters: click.Parameter) -> Command:
+    """Build a command that sends the broker command of the same name and prints no result."""
 
     def run(_call: Call, **given: Any) -> None:
-        ask(name, **given)
+        request(name, **given)
 
-    return Command(name, what, banner, run, *parameters)
+    return Command(name, help_text, banner, run, *parameters)
 
 
 def _rebalance(_call: Call, kind: str) -> Rows:
-    """All types of queue at once, whichever is meant."""
-    members: Any = ask("cluster_status")["members"]
+    """Rebalance all queue types, regardless of `kind`."""
+    members: Any = request("cluster_status")["members"]
     if members:
-        ask("rebalance")
+        request("rebalance")
     rows = [[member["name"], member["leads"]] for member in members]
     return Rows(["Node name", "Number of replicated queues"], rows)
 
@@ -312,21 +314,21 @@ UNIT: Final = click.Option(
     ["--unit"],
     type=click.Choice(list(UNITS), case_sensitive=False),
     default="gb",
-    help="The unit of memory and disk space.",
+    help="Unit for memory and disk sizes.",
 )
 
 NODE_COMMANDS: Final = (
-    Command("status", "Show how the broker is.", "Status of node {node} ...", _status, UNIT),
+    Command("status", "Show the node's status.", "Status of node {node} ...", _status, UNIT),
     Command(
         "memory_breakdown",
-        "Show what the broker's memory is for.",
+        "Show memory use by category.",
         "Reporting memory breakdown on node {node}...",
         _memory_breakdown,
         UNIT,
     ),
     Command(
         "cluster_status",
-        "Show the nodes of the cluster.",
+        "Show the cluster's nodes.",
         "Cluster status of node {node} ...",
         _cluster_status,
     ),
@@ -338,82 +340,82 @@ NODE_COMMANDS: Final = (
     ),
     Command(
         "ping",
-        "Check that the broker answers.",
+        "Check that the broker responds.",
         "Will ping {node}. This only checks if the OS process is running and registered with epmd. "
         "Timeout: 60000 ms.",
         _ping,
     ),
-    Command("version", "Show the version of RabbitMQ that these tools stand for.", "", _version),
+    Command("version", "Show the RabbitMQ version that this tool imitates.", "", _version),
     Command(
         "server_version",
-        "Show the version of RabbitMQ that the broker stands for.",
+        "Show the RabbitMQ version reported to clients.",
         "Asking node {node} for its RabbitMQ version...",
         _server_version,
     ),
-    Command("await_startup", "Wait until the broker serves.", "", _await_startup),
+    Command("await_startup", "Wait until the broker has started.", "", _await_startup),
     Command(
         "wait",
-        "Wait until the broker serves. The file of its process id is not needed.",
+        "Wait until the broker has started. PID_FILE is ignored.",
         "",
         _await_startup,
         *arguments("[pid_file]"),
-        click.Option(["-P", "--pid"], type=int, help="Taken, not needed."),
+        click.Option(["-P", "--pid"], type=int, help="Ignored."),
     ),
     Command(
         "await_online_nodes",
-        "Wait for so many nodes.",
+        "Wait until COUNT nodes are running.",
         "Will wait for at least {count} nodes to join the cluster of {node}. Timeout: 300 seconds.",
         _await_online_nodes,
         click.Argument(["count"], type=int),
     ),
     Command(
         "shutdown",
-        "Stop the broker, and wait until it has ended.",
+        "Stop the broker and wait for it to exit.",
         "Shutting down RabbitMQ node {node}",
         _shutdown,
-        click.Option(["--wait/--no-wait"], default=True, help="Wait until it has ended."),
+        click.Option(["--wait/--no-wait"], default=True, help="Wait for the process to exit."),
     ),
     Command(
         "stop",
-        "Stop the broker, and wait until it has ended.",
+        "Stop the broker and wait for it to exit.",
         "Stopping and halting node {node} ...",
         _shutdown,
         *arguments("[pid_file]"),
-        click.Option(["--wait/--no-wait"], default=True, help="Wait until it has ended."),
-        click.Option(["--idempotent"], is_flag=True, help="Also succeed if no broker runs."),
+        click.Option(["--wait/--no-wait"], default=True, help="Wait for the process to exit."),
+        click.Option(["--idempotent"], is_flag=True, help="Succeed even if no broker is running."),
     ),
     Command(
         "rebalance",
-        "Spread the leaders of mirrored queues over the nodes.",
+        "Spread queue leaders evenly across the nodes.",
         "Rebalancing leaders of {kind} queues ...",
         _rebalance,
         click.Argument(["kind"], type=click.Choice(["all", "classic", "quorum"])),
     ),
-    _ask_only(
+    _forwarded(
         "drain",
-        "Let no client in, and close the connections of all.",
+        "Put the node into maintenance mode.",
         "Will put node {node} into maintenance mode. The node will no longer serve any client "
         "traffic!",
     ),
-    _ask_only(
+    _forwarded(
         "revive",
-        "End a drain: accept connections again.",
+        "Take the node out of maintenance mode.",
         "Will put node {node} back into regular operating mode. The node will again serve client "
         "traffic and host primary queue replicas.",
     ),
-    _ask_only(
+    _forwarded(
         "suspend_listeners",
-        "Let no client in.",
+        "Stop accepting new connections.",
         "Will suspend client connection listeners on node {node}. The node will no longer accept "
         "client connections!",
     ),
-    _ask_only(
+    _forwarded(
         "resume_listeners",
-        "Let clients in again.",
+        "Accept new connections again.",
         "Will resume client connection listeners on node {node}. The node will now accept client "
         "connections",
     ),
-    _ask_only(
+    _forwarded(
         "enable_feature_flag",
         "Enable a feature flag, or `all`.",
         lambda name: (
@@ -425,7 +427,7 @@ NODE_COMMANDS: Final = (
     ),
     Command(
         "post_upgrade",
-        "What is due after an upgrade: nothing.",
+        "Do nothing; upgrades need no follow-up.",
         "Executing post upgrade tasks...",
         _post_upgrade,
     ),

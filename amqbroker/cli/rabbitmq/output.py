@@ -1,4 +1,4 @@
-"""The formats of RabbitMQ's tools: columns between tabs, JSON, CSV, Erlang terms."""
+"""The output formats of RabbitMQ's tools: tab-separated columns, JSON, CSV and Erlang terms."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import json
 from collections.abc import Sequence
 from typing import Final, final
 
-from amqbroker.cli.output import formatted, printable
+from amqbroker.cli.output import format_rows, printable
 from amqbroker.exchanges.terms import field_type
 from amqbroker.management.erlang import json_term
 
@@ -19,14 +19,17 @@ ERLANG: Final = "erlang"
 PRETTY_TABLE: Final = "pretty_table"
 FORMATS: Final = (TABLE, JSON, CSV, ERLANG, PRETTY_TABLE)
 
-# Columns of AMQP tables; other objects are JSON that somebody wrote, and stay JSON.
+# Columns that hold AMQP field tables. Objects in other columns are user-supplied JSON.
 TABLE_COLUMNS: Final = ("arguments", "client_properties")
 
 
 @final
 class Rows:
-    """A list. Where RabbitMQ makes one row after another (`streamed`), an empty list is nothing,
-    and elsewhere an empty line."""
+    """A tabular result.
+
+    `streamed` marks lists that RabbitMQ prints row by row. When empty, these print nothing, while
+    other lists print a blank line.
+    """
 
     def __init__(
         self,
@@ -43,23 +46,21 @@ class Rows:
 
 @final
 class Document:
-    """A text for people, or none, and the same for programs."""
+    """A result with a human-readable form (`text`, optional) and a JSON form (`value`)."""
 
     def __init__(self, text: str | None, value: object) -> None:
         self.text = text
         self.value = value
 
 
-def rows_text(listed: Rows, form: str, has_headers: bool) -> str | None:
-    """A list as text, without the last line end; None for nothing at all."""
-    columns, rows = listed.columns, listed.rows
+def rows_text(table: Rows, form: str, has_headers: bool) -> str | None:
+    """Format rows without a trailing newline. Return None if nothing should be printed."""
+    columns, rows = table.columns, table.rows
     if form == JSON:
         objects = [json_text(_row_json(columns, row)) for row in rows]
-        return (
-            "[]" if not rows and not listed.streamed else "\n".join(["[", *_joined(objects), "]"])
-        )
+        return "[]" if not rows and not table.streamed else "\n".join(["[", *_joined(objects), "]"])
     if not rows:
-        return None if listed.streamed else ""
+        return None if table.streamed else ""
     if form == ERLANG:
         terms = ",\n ".join(_row_term(columns, row) for row in rows)
         return f"[{terms}]"
@@ -67,8 +68,8 @@ def rows_text(listed: Rows, form: str, has_headers: bool) -> str | None:
         [_cell(column, value) for column, value in zip(columns, row, strict=True)] for row in rows
     ]
     if form == PRETTY_TABLE:
-        return formatted(list(columns), [list(row) for row in cells], TABLE, has_headers)
-    if has_headers and listed.has_headers:
+        return format_rows(list(columns), [list(row) for row in cells], TABLE, has_headers)
+    if has_headers and table.has_headers:
         cells.insert(0, list(columns))
     if form == CSV:
         out = io.StringIO()
@@ -78,28 +79,28 @@ def rows_text(listed: Rows, form: str, has_headers: bool) -> str | None:
 
 
 def json_text(value: object) -> str:
-    """A value in JSON, as short as RabbitMQ writes it."""
+    """Serialize a value as compact JSON, as RabbitMQ does."""
     return printable(json.dumps(value, ensure_ascii=False, separators=(",", ":")))
 
 
 def _joined(objects: list[str]) -> list[str]:
-    return [text if place == 0 else f",{text}" for place, text in enumerate(objects)]
+    return [text if index == 0 else f",{text}" for index, text in enumerate(objects)]
 
 
 def _row_json(columns: Sequence[str], row: Sequence[object]) -> dict[str, object]:
-    shown: dict[str, object] = {}
+    fields: dict[str, object] = {}
     for column, value in zip(columns, row, strict=True):
         if column in TABLE_COLUMNS and isinstance(value, dict):
-            shown[column] = _typed(value)
+            fields[column] = _typed(value)
         elif isinstance(value, dict) or column == "value":
-            shown[column] = json_text(value)
+            fields[column] = json_text(value)
         else:
-            shown[column] = "" if value is None else value
-    return shown
+            fields[column] = "" if value is None else value
+    return fields
 
 
 def _typed(value: object) -> object:
-    """A field table as a list of names, types and values."""
+    """Convert a field table to nested [name, type, value] lists."""
     if isinstance(value, dict):
         return [[name, field_type(item), _typed(item)] for name, item in value.items()]
     if isinstance(value, list):
@@ -113,7 +114,7 @@ def _row_term(columns: Sequence[str], row: Sequence[object]) -> str:
 
 
 def _cell(column: str, value: object) -> str:
-    """A value between tabs."""
+    """Format a value for a tab-separated cell."""
     if value is None:
         return ""
     if isinstance(value, str) and column != "value":
@@ -126,7 +127,7 @@ def _cell(column: str, value: object) -> str:
 
 
 def _plain_term(value: object) -> str:
-    """A field value as RabbitMQ's tools show it: an Erlang term without types."""
+    """Format a field value as RabbitMQ's tools do: an Erlang term without type tags."""
     if isinstance(value, dict):
         pairs = [f"{{{json_text(name)},{_plain_term(item)}}}" for name, item in value.items()]
         return f"[{','.join(pairs)}]"

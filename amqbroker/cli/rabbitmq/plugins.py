@@ -1,7 +1,8 @@
-"""The plug-ins that are enabled.
+"""The commands of `rabbitmq-plugins`.
 
-What RabbitMQ has plug-ins for and this broker can do is built in. Which of them somebody enabled is
-kept in a file of the data folder, for tools that ask again. Any other plug-in is not found.
+The supported plugins are built in and always active. The names that were explicitly enabled are
+recorded in the data directory, so that configuration management tools see their changes persist.
+Any other plugin is reported as not found.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ NAME: Final = re.compile(r"\w+")
 
 
 def enabled_plugins() -> tuple[list[str], Path]:
-    """The plug-ins that somebody enabled, and the file that names them."""
+    """Return the explicitly enabled plugins and the file that records them."""
     file = data_dir() / FILE_NAME
     try:
         return NAME.findall(file.read_text(encoding="utf-8")), file
@@ -32,8 +33,10 @@ def enabled_plugins() -> tuple[list[str], Path]:
 
 
 def _write(names: list[str]) -> None:
-    """Before its first start a broker has no data folder, and nothing to keep: what is built in is
-    there anyway."""
+    """Record the enabled plugins, unless the data directory does not exist yet.
+
+    Skipping the record is harmless, because built-in plugins are always active.
+    """
     file = data_dir() / FILE_NAME
     try:
         if file.parent.is_dir():
@@ -43,7 +46,7 @@ def _write(names: list[str]) -> None:
         raise ToolError(EXIT_SOFTWARE, text) from None
 
 
-def _known(plugins: tuple[str, ...]) -> list[str]:
+def _require_known(plugins: tuple[str, ...]) -> list[str]:
     unknown = [name for name in plugins if name not in PLUGINS]
     if unknown:
         names = ", ".join(f":{name}" for name in unknown)
@@ -51,21 +54,21 @@ def _known(plugins: tuple[str, ...]) -> list[str]:
     return list(plugins)
 
 
-def _enable(call: Call, plugins: tuple[str, ...], every: bool, **_where: bool) -> Document:
-    return _change(call, [*enabled_plugins()[0], *(PLUGINS if every else _known(plugins))])
+def _enable(call: Call, plugins: tuple[str, ...], every: bool, **_ignored: bool) -> Document:
+    return _change(call, [*enabled_plugins()[0], *(PLUGINS if every else _require_known(plugins))])
 
 
-def _disable(call: Call, plugins: tuple[str, ...], every: bool, **_where: bool) -> Document:
+def _disable(call: Call, plugins: tuple[str, ...], every: bool, **_ignored: bool) -> Document:
     kept = [name for name in enabled_plugins()[0] if not every and name not in plugins]
     return _change(call, kept)
 
 
-def _set(call: Call, plugins: tuple[str, ...], **_where: bool) -> Document:
-    return _change(call, _known(plugins))
+def _set(call: Call, plugins: tuple[str, ...], **_ignored: bool) -> Document:
+    return _change(call, _require_known(plugins))
 
 
 def _change(call: Call, wanted: list[str]) -> Document:
-    """Write down which are enabled from now on, and say what that changes."""
+    """Record the new set of enabled plugins and describe the change."""
     before, after = enabled_plugins()[0], sorted(set(wanted))
     started = [name for name in after if name not in before]
     stopped = [name for name in before if name not in after]
@@ -75,9 +78,9 @@ def _change(call: Call, wanted: list[str]) -> Document:
     if after:
         lines = ["The following plugins have been configured:", *_indented(after)]
     lines.append(f"Applying plugin configuration to {call.node}...")
-    for names, what, done in ((started, "enabled", "started"), (stopped, "disabled", "stopped")):
+    for names, verb, done in ((started, "enabled", "started"), (stopped, "disabled", "stopped")):
         if names:
-            lines += [f"The following plugins have been {what}:", *_indented(names)]
+            lines += [f"The following plugins have been {verb}:", *_indented(names)]
             lines += ["", f"{done} {len(names)} plugins."]
     if not started and not stopped:
         lines.append("Plugin configuration unchanged.")
@@ -96,7 +99,7 @@ def _list(
     try:
         matching = [name for name in PLUGINS if re.search(pattern, name)]
     except re.error as error:
-        raise click.UsageError(f"{pattern!r} is no regular expression: {error}") from None
+        raise click.UsageError(f"{pattern!r} is not a valid regular expression: {error}") from None
     names = [name for name in matching if name in marked or not explicit]
     if minimal:
         return Document("\n".join(names) or None, {"format": "minimal", "plugins": names})
@@ -124,76 +127,78 @@ def _list(
 def _is_enabled(call: Call, plugins: tuple[str, ...], offline: bool) -> str:
     missing = [name for name in plugins if name not in PLUGINS]
     if missing:
-        what = "is" if len(missing) == 1 else "are"
+        verb = "is" if len(missing) == 1 else "are"
         raise ToolError(
             EXIT_UNAVAILABLE,
-            f"Plugin {', '.join(missing)} {what} not enabled on node {call.node}. "
+            f"Plugin {', '.join(missing)} {verb} not enabled on node {call.node}. "
             f"Enabled plugins and dependencies: {', '.join(PLUGINS)}",
         )
     return "\n".join(f"Plugin {name} is enabled on node {call.node}" for name in plugins)
 
 
-def _directories(_call: Call, **_where: bool) -> str:
+def _directories(_call: Call, **_ignored: bool) -> str:
     return f"Enabled plugins file: {enabled_plugins()[1]}"
 
 
-WHERE: Final = (
-    click.Option(["--online"], is_flag=True, help="Taken, not needed."),
-    click.Option(["--offline"], is_flag=True, help="Taken, not needed."),
+MODE_OPTIONS: Final = (
+    click.Option(["--online"], is_flag=True, help="Ignored."),
+    click.Option(["--offline"], is_flag=True, help="Ignored."),
 )
-EVERY: Final = click.Option(["--all", "every"], is_flag=True, help="All that there are.")
+ALL_OPTION: Final = click.Option(["--all", "every"], is_flag=True, help="Apply to all plugins.")
 
 PLUGIN_COMMANDS: Final = (
     Command(
         "list",
-        "List the plug-ins that are built in.",
+        "List the built-in plugins.",
         'Listing plugins with pattern "{pattern}" ...',
         _list,
         click.Argument(["pattern"], default=".*"),
-        click.Option(["-e", "--enabled"], is_flag=True, help="Those that are enabled: all."),
-        click.Option(["-E", "--explicit"], is_flag=True, help="Those that somebody enabled."),
-        click.Option(["-m", "--minimal"], is_flag=True, help="Only their names."),
-        click.Option(["-v", "--verbose"], is_flag=True, help="Taken, not needed."),
+        click.Option(["-e", "--enabled"], is_flag=True, help="Ignored: all plugins are enabled."),
+        click.Option(
+            ["-E", "--explicit"], is_flag=True, help="List only explicitly enabled plugins."
+        ),
+        click.Option(["-m", "--minimal"], is_flag=True, help="Print only the names."),
+        click.Option(["-v", "--verbose"], is_flag=True, help="Ignored."),
     ),
     Command(
         "enable",
-        "Enable plug-ins.",
+        "Enable plugins.",
         "Enabling plugins on node {node}:\n{plugins}",
         _enable,
         *arguments("[plugins...]"),
-        EVERY,
-        *WHERE,
+        ALL_OPTION,
+        *MODE_OPTIONS,
     ),
     Command(
         "disable",
-        "Disable plug-ins. What is built in serves on.",
+        "Mark plugins as disabled. Built-in features stay active.",
         "Disabling plugins on node {node}:\n{plugins}",
         _disable,
         *arguments("[plugins...]"),
-        EVERY,
-        *WHERE,
+        ALL_OPTION,
+        *MODE_OPTIONS,
     ),
     Command(
         "set",
-        "Enable plug-ins, and disable all others.",
+        "Enable these plugins and disable all others.",
         "Enabling plugins on node {node}:\n{plugins}",
         _set,
         *arguments("[plugins...]"),
-        *WHERE,
+        *MODE_OPTIONS,
     ),
     Command(
         "is_enabled",
-        "Whether plug-ins are enabled.",
+        "Check that plugins are enabled.",
         "Asking node {node} if plugin {plugins} is enabled...",
         _is_enabled,
         *arguments("plugins..."),
-        WHERE[1],
+        MODE_OPTIONS[1],
     ),
     Command(
         "directories",
-        "Show where the names of enabled plug-ins are kept.",
+        "Show the path of the enabled plugins file.",
         "Listing plugin directories used by node {node}",
         _directories,
-        *WHERE,
+        *MODE_OPTIONS,
     ),
 )

@@ -1,5 +1,8 @@
-"""The command `amqbroker rabbitmqctl`: it finds the command that is meant among those of all of
-RabbitMQ's tools and of `amqbroker ctl`, and ends with RabbitMQ's exit codes."""
+"""The `amqbroker rabbitmqctl` command group.
+
+It dispatches to the commands of all RabbitMQ tools, falls back to `amqbroker ctl`, and maps errors
+to RabbitMQ's exit codes.
+"""
 
 from __future__ import annotations
 
@@ -17,9 +20,10 @@ from amqbroker.cli.client import (
     EXIT_USAGE,
     BrokerError,
     broker_options,
-    text_of,
+    usage_error_text,
 )
 from amqbroker.cli.ctl.group import ctl, show_help
+from amqbroker.cli.help import SectionedGroup
 from amqbroker.cli.rabbitmq.application import APPLICATION
 from amqbroker.cli.rabbitmq.changes import CHANGES
 from amqbroker.cli.rabbitmq.checks import CHECKS
@@ -28,10 +32,10 @@ from amqbroker.cli.rabbitmq.evaluation import EVALUATION
 from amqbroker.cli.rabbitmq.lists import LISTS
 from amqbroker.cli.rabbitmq.nodes import NODE_COMMANDS
 from amqbroker.cli.rabbitmq.plugins import PLUGIN_COMMANDS
-from amqbroker.cli.replacements import ELSEWHERE
+from amqbroker.cli.replacements import unsupported_message
 from amqbroker.redaction import text_without_secrets
 
-# By the code of a broker's error; any other is EXIT_UNAVAILABLE.
+# Exit code for each broker error code. The default is EXIT_UNAVAILABLE.
 EXIT_CODES: Final = {
     "bad-data": EXIT_DATA,
     "no-such-user": EXIT_NO_USER,
@@ -44,18 +48,19 @@ IS_STOPPED: Final = (
     "'rabbitmqctl start_app'."
 )
 NO_VHOST: Final = "Virtual host '"
-# A missing user and a missing virtual host have codes of their own, but not for these commands.
+# RabbitMQ has specific exit codes for an unknown user or virtual host, but the commands in
+# NO_CODE_FOR_USERS and NO_CODE_FOR_VHOSTS exit with EXIT_UNAVAILABLE instead.
 NO_CODE_FOR_USERS: Final = (
     *("clear_password", "clear_user_limits", "set_user_limits"),
     *("list_user_limits", "list_user_permissions", "list_user_topic_permissions"),
 )
-# A missing queue, or virtual host, has codes of its own for these.
+# Exit codes of these commands for an unknown queue or virtual host.
 NO_QUEUE: Final = {"delete_queue": EXIT_USAGE, "purge_queue": EXIT_DATA}
 NO_CODE_FOR_VHOSTS: Final = ("set_permissions", "set_topic_permissions")
 
 
-class ToolGroup(click.Group):
-    """Options may stand anywhere, and what goes wrong is told as RabbitMQ's tools tell it."""
+class ToolGroup(SectionedGroup):
+    """A group that accepts options in any position and reports errors as RabbitMQ's tools do."""
 
     def make_context(
         self,
@@ -64,24 +69,23 @@ class ToolGroup(click.Group):
         parent: click.Context | None = None,
         **extra: Any,
     ) -> click.Context:
-        """Parse what stands around the command."""
         try:
             return super().make_context(info_name, args, parent, **extra)
         except click.UsageError as error:
-            _end_wrong_use(error)
+            _exit_with_usage(error)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Put the command first."""
+        """Move the command name in front of the options."""
         if args[:1] == ["--version"]:
             args = ["version"]
-        place = self._place_of_command(args)
-        if place >= len(args) and not {"-?", "-h", "--help"} & {*args}:
-            _end(EXIT_USAGE, self.get_help(ctx))
-        if place < len(args):
-            args = [args[place], *args[:place], *args[place + 1 :]]
+        index = self._command_index(args)
+        if index >= len(args) and not {"-?", "-h", "--help"} & {*args}:
+            _exit(EXIT_USAGE, self.get_help(ctx))
+        if index < len(args):
+            args = [args[index], *args[:index], *args[index + 1 :]]
         return super().parse_args(ctx, args)
 
-    def _place_of_command(self, args: list[str]) -> int:
+    def _command_index(self, args: list[str]) -> int:
         with_value = {
             name
             for command in self.commands.values()
@@ -89,61 +93,60 @@ class ToolGroup(click.Group):
             if isinstance(each, click.Option) and not each.is_flag
             for name in each.opts
         }
-        place = 0
-        while place < len(args) and args[place].startswith("-"):
-            place += 2 if args[place] in with_value else 1
-        return place
+        index = 0
+        while index < len(args) and args[index].startswith("-"):
+            index += 2 if args[index] in with_value else 1
+        return index
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """RabbitMQ's, or else that of ctl."""
+        """Look up a RabbitMQ command, falling back to the `ctl` command of that name."""
         name = cmd_name.replace("-", "_")
         return super().get_command(ctx, name) or ctl.get_command(ctx, name)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """The command that is meant."""
+        """Resolve the command name, suggesting an alternative if it is unknown."""
         name = args[0]
         if self.get_command(ctx, name) is None:
-            instead = ELSEWHERE.get(name.replace("-", "_"))
-            if instead is not None:
-                raise click.UsageError(f"There is no '{name}' here: {instead}.")
+            message = unsupported_message(name)
+            if message is not None:
+                raise click.UsageError(message)
             close = get_close_matches(name, [*self.commands, *ctl.commands], 1)
             hint = f"\nDid you mean '{close[0]}'?" if close else ""
             raise click.UsageError(f"Command '{name}' not found.{hint}")
         return super().resolve_command(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Carry out the command."""
         try:
             return super().invoke(ctx)
         except click.UsageError as error:
-            _end_wrong_use(error)
+            _exit_with_usage(error)
         except ToolError as error:
-            _end(error.exit_code, f"Error:\n{error.text}")
+            _exit(error.exit_code, f"Error:\n{error.text}")
         except BrokerError as error:
-            self._refuse(str(ctx.invoked_subcommand), error)
+            self._exit_with_error(str(ctx.invoked_subcommand), error)
 
-    def _refuse(self, command: str, error: BrokerError) -> None:
+    def _exit_with_error(self, command: str, error: BrokerError) -> None:
         if error.code == "not-found" and command in NO_QUEUE:
-            _end(NO_QUEUE[command], f"Error:\n{error.text}")
+            _exit(NO_QUEUE[command], f"Error:\n{error.text}")
         if error.text.startswith(NO_VHOST):
             code = EXIT_UNAVAILABLE if command in NO_CODE_FOR_VHOSTS else EXIT_DATA
-            _end(code, error.text)
+            _exit(code, error.text)
         code = EXIT_CODES.get(error.code, EXIT_UNAVAILABLE)
         if error.code == "stopped":
-            _end(code, IS_STOPPED)
+            _exit(code, IS_STOPPED)
         if code == EXIT_NO_USER and command in NO_CODE_FOR_USERS:
             code = EXIT_UNAVAILABLE
-        _end(code, f"Error:\n{error.text}")
+        _exit(code, f"Error:\n{error.text}")
 
 
-def _end_wrong_use(error: click.UsageError) -> NoReturn:
+def _exit_with_usage(error: click.UsageError) -> NoReturn:
     usage = "" if error.ctx is None else f"\n\n{error.ctx.get_usage()}"
-    _end(EXIT_USAGE, f"Error (argument validation): {text_of(error)}{usage}")
+    _exit(EXIT_USAGE, f"Error (argument validation): {usage_error_text(error)}{usage}")
 
 
-def _end(exit_code: int, text: str) -> NoReturn:
+def _exit(exit_code: int, text: str) -> NoReturn:
     click.echo(text_without_secrets(text), err=True)
     raise click.exceptions.Exit(exit_code)
 
@@ -153,22 +156,22 @@ def _end(exit_code: int, text: str) -> NoReturn:
     context_settings={"help_option_names": ["-?", "-h", "--help"]},
 )
 def rabbitmqctl() -> None:
-    """The tools of RabbitMQ, for scripts that call them and read what they print.
+    """Stand in for RabbitMQ's command-line tools.
 
-    Commands, options, output and exit codes are those of rabbitmqctl, rabbitmq-diagnostics,
-    rabbitmq-plugins, rabbitmq-queues and rabbitmq-upgrade. What those do not have is as in
-    amqbroker ctl. The broker is found by its data folder, as amqbroker ctl finds it; in a cluster
-    --node names another one of its nodes.
+    For scripts that call rabbitmqctl, rabbitmq-diagnostics, rabbitmq-plugins, rabbitmq-queues or
+    rabbitmq-upgrade: commands, options, output and exit codes match those tools. The other commands
+    of amqbroker ctl work too. The broker is located by its data directory; in a cluster, --node
+    selects another node.
     """
 
 
 @click.command("help")
 @broker_options
 @click.argument("command", required=False)
-@click.option("--list-commands", is_flag=True, help="List all commands, which is the default.")
+@click.option("--list-commands", is_flag=True, help="List all commands (the default).")
 @click.pass_context
 def help_(context: click.Context, command: str | None, list_commands: bool) -> None:
-    """List all commands, or describe a COMMAND, as its --help."""
+    """List the commands, or describe one."""
     show_help(context, None if list_commands else command)
 
 

@@ -82,6 +82,10 @@ class Coordination:
         """Whether the coordinator answers, with something that this node believes."""
         return self._trouble == ""
 
+    def error(self) -> str:
+        """Return why the coordinator cannot be used, or "" if it can."""
+        return self._trouble
+
     def renew(self) -> bool:
         """Have the register made anew by this node, which becomes the controller; False if there is
         one to go on with."""

@@ -1,4 +1,4 @@
-"""Users, virtual hosts, policies and parameters on the command line, of a broker."""
+"""`ctl` commands for users, virtual hosts, policies and parameters."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import click
 import pika
 import pytest
 
-from amqbroker.cli.ctl.access import user_names
+from amqbroker.cli.ctl.access import complete_user
 from amqbroker.cli.ctl.group import ctl
 from amqbroker.testing import Broker, broker
 from tests.cli.commands import invoke
@@ -27,7 +27,7 @@ def table(running: Broker, command: str, *args: str) -> list[dict[str, object]]:
 def test_a_user_is_added_and_logs_in(running: Broker) -> None:
     assert invoke(running, "add_vhost", "v", "--tags", "a, b").stdout == "vhost 'v' added\n"
     added = invoke(running, "add_user", "ann", "s3cret")
-    assert added.stdout == "user 'ann' added; set_permissions lets the user in\n"
+    assert added.stdout == "user 'ann' added; grant access with set_permissions\n"
     assert invoke(running, "-q", "set_permissions", "-p", "v", "ann", ".*", ".*", "").stdout == ""
     host = f"amqp://ann:s3cret@{running.host}:{running.port}/v"
     with pika.BlockingConnection(pika.URLParameters(host)) as connection:
@@ -138,8 +138,8 @@ def test_policies_and_parameters(running: Broker) -> None:
 @pytest.mark.parametrize(
     ("command", "text"),
     [
-        (("set_policy", "p", "^q", "{"), "'{' is no JSON"),
-        (("set_policy", "p", "^q", "[]"), "'[]' is no JSON object"),
+        (("set_policy", "p", "^q", "{"), "'{' is not valid JSON"),
+        (("set_policy", "p", "^q", "[]"), "'[]' is not a JSON object"),
         (("set_policy", "p", "(", '{"max-length": 1}'), "pattern should be regular expression"),
         (
             ("set_policy", "p", "", '{"max-lenght": 1}'),
@@ -162,7 +162,7 @@ def test_a_change_that_does_not_last_is_said_on_standard_error(tmp_path: Path) -
     users = [{"name": "ann", "password": "a"}]
     with broker(data_dir=str(tmp_path / "data"), users=users) as running:
         result = invoke(running, "set_user_tags", "ann", "x")
-    assert result.stdout == "user 'ann' has the tags ['x']\n"
+    assert result.stdout == "tags of user 'ann' set to ['x']\n"
     assert result.stderr.startswith("amqbroker: user 'ann' is named in the configuration")
 
 
@@ -172,13 +172,13 @@ def test_a_shell_completes_the_names_of_users(running: Broker) -> None:
     context = click.Context(command, parent=click.Context(ctl))
     context.meta["amqbroker.data_dir"] = running.config.data_dir
     with context:
-        assert user_names(context, command.params[0], "a") == ["ann"]
+        assert complete_user(context, command.params[0], "a") == ["ann"]
 
 
 def test_the_metadata_of_virtual_hosts(running: Broker) -> None:
     assert invoke(running, "add_vhost", "v", "--description", "d", "--tags", "a,b").exit_code == 0
     assert invoke(running, "set_vhost_tags", "v", "c", "d").stdout == (
-        "vhost 'v' has the tags ['c', 'd']\n"
+        "tags of vhost 'v' set to ['c', 'd']\n"
     )
     changed = ("update_vhost_metadata", "v", "--default-queue-type", "quorum")
     assert invoke(running, *changed).exit_code == 0

@@ -1,4 +1,4 @@
-"""Definitions on the command line, of a broker."""
+"""`ctl export_definitions` and `import_definitions`."""
 
 from __future__ import annotations
 

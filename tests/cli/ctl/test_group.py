@@ -1,13 +1,11 @@
-"""The group `amqbroker ctl` itself."""
+"""The `amqbroker ctl` group: common options, usage errors and help."""
 
 from __future__ import annotations
 
-import re
 import subprocess
 import sys
 from pathlib import Path
 
-import click
 import pytest
 from click.testing import CliRunner, Result
 
@@ -24,16 +22,19 @@ def invoke(*args: str) -> Result:
     ("args", "text"),
     [
         (("list_quues",), "No such command 'list_quues'"),
-        (("force-boot",), "There is no 'force-boot' here: take_over lets a node go on alone."),
-        (("help", "version"), "There is no 'version' here: amqbroker --version tells it."),
+        (("force-boot",), "'force-boot' is not supported: use take_over to run a node"),
+        (("help", "version"), "'version' is not supported: use amqbroker --version."),
         (("purge_queue",), "Missing argument 'QUEUE'"),
         (("list_queues", "--formatter", "xml"), "Invalid value for '--formatter'"),
-        (("publish", "q", "m", "--header", "x"), "'x' is not NAME=VALUE"),
-        (("publish", "q", "m", "--header", "x:=y"), "'y' is no JSON"),
-        (("publish", "q", "m", "--header", "x:=" + "[" * 100_000), "is no JSON"),
-        (("ping", "--timeout", "nan"), "nan is no number of seconds"),
-        (("publish", "q", "m", "--file", "f"), "either a body or --file is needed"),
-        (("close_all_connections", "--global", "--user", "u", "why"), "--global does not go with"),
+        (("publish", "q", "m", "--header", "x"), "'x' is not of the form NAME=VALUE"),
+        (("publish", "q", "m", "--header", "x:=y"), "'y' is not valid JSON"),
+        (("publish", "q", "m", "--header", "x:=" + "[" * 100_000), "is not valid JSON"),
+        (("ping", "--timeout", "nan"), "nan is not a valid timeout"),
+        (("publish", "q", "m", "--file", "f"), "give either a body or --file"),
+        (
+            ("close_all_connections", "--global", "--user", "u", "why"),
+            "--global cannot be combined",
+        ),
         (("ping", "--config", "/nonexistent"), "/nonexistent: cannot be read: No such file"),
     ],
 )
@@ -58,7 +59,7 @@ def test_an_unknown_option_is_named() -> None:
     [
         (("add_user", "ann"), "standard input is closed: give the password as an argument"),
         (("publish", "q"), "standard input is closed: give a body or --file"),
-        (("import_definitions",), "standard input is closed: name a FILE"),
+        (("import_definitions",), "standard input is closed: specify a FILE"),
     ],
 )
 def test_a_closed_standard_input_is_named(command: tuple[str, ...], text: str) -> None:
@@ -73,8 +74,8 @@ def test_hyphens_do_as_well(tmp_path: Path) -> None:
     assert invoke("list-queues", "--help").exit_code == 0
     result = invoke("list-queues", "--data-dir", str(tmp_path))
     assert result.stderr == (
-        f"amqbroker: no broker runs on the data folder {tmp_path}; "
-        "--data-dir or --config names another one\n"
+        f"amqbroker: no broker is running in the data directory {tmp_path}; "
+        "select another with --data-dir or --config\n"
     )
 
 
@@ -120,7 +121,7 @@ def test_a_mistake_in_the_configuration_hides_no_broker(tmp_path: Path, mistake:
     result = invoke("--config", str(file), "ping")
     assert (result.exit_code, result.stderr[:40]) == (
         69,
-        "amqbroker: no broker runs on the data fo",
+        "amqbroker: no broker is running in the d",
     )
 
 
@@ -157,36 +158,3 @@ def test_no_argument_has_the_name_of_an_option() -> None:
     for name, command in ctl.commands.items():
         names = [parameter.name for parameter in command.params]
         assert len(set(names)) == len(names), name
-
-
-ROOT = Path(__file__).parents[3]
-# What rabbitmqctl has not.
-OWN = (
-    *("backup", "cancel_move", "change_queue", "get", "let_lead", "list_blocked_groups"),
-    *("list_moves", "move_messages", "pause_queue", "peek", "publish", "reload", "renew_cluster"),
-    *("resume_queue", "retry_now", "take_over"),
-)
-
-
-def rows() -> list[str]:
-    """The rows of docs/CTL.md as they should be, in order of their names."""
-    found = []
-    for name, command in ctl.commands.items():
-        words = [f"`{name}`"]
-        words += [
-            parameter.make_metavar(click.Context(command))
-            for parameter in command.params
-            if isinstance(parameter, click.Argument)
-        ]
-        effect = command.get_short_help_str(300).replace("|", "\\|")
-        effect = effect.replace(", in columns of your choice.", ".")  # [COLUMN]... says so
-        found.append(f"| {' '.join(words)} | {effect} |")
-    return sorted(found)
-
-
-def test_the_page_has_every_command() -> None:
-    page = (ROOT / "docs" / "CTL.md").read_text(encoding="utf-8")
-    found = [line for line in page.splitlines() if line.startswith("| `")]
-    assert sorted(found) == rows(), "\n".join(rows())
-    _, _, after = page.partition("RabbitMQ does not have ")
-    assert tuple(re.findall(r"`(\w+)`", after.partition(".")[0])) == OWN

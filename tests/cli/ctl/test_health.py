@@ -1,4 +1,4 @@
-"""Whether a broker is well, waiting for one, and its end, on the command line."""
+"""`ctl` commands for health checks, startup and shutdown."""
 
 from __future__ import annotations
 
@@ -22,22 +22,24 @@ def test_a_start_is_waited_for(tmp_path: Path) -> None:
     folder = str(tmp_path / "data")
     late = invoke(folder, "await_startup", "--timeout", "0.1")
     assert late.exit_code == 75
-    assert late.stderr == f"amqbroker: no broker serves on the data folder {folder} after 0.1 s\n"
+    assert (
+        late.stderr == f"amqbroker: no broker started in the data directory {folder} within 0.1 s\n"
+    )
     results: list[Result] = []
     waiting = threading.Thread(target=lambda: results.append(invoke(folder, "await_startup")))
     waiting.start()
     with broker(data_dir=folder):
         waiting.join()
         assert invoke(folder, "check_running").exit_code == 0
-    assert (results[0].exit_code, results[0].stdout) == (0, "the broker serves\n")
+    assert (results[0].exit_code, results[0].stdout) == (0, "the broker is running\n")
     assert invoke(folder, "check_running").exit_code == 69
 
 
 def test_what_is_no_list_may_be_json_too(running: Broker) -> None:
     folder = running.config.data_dir
     result = invoke(folder, "check_running", "--formatter", "json")
-    assert json.loads(result.stdout) == {"message": "the broker serves"}
-    assert invoke(folder, "check_running", "--formatter", "csv").stdout == "the broker serves\n"
+    assert json.loads(result.stdout) == {"message": "the broker is running"}
+    assert invoke(folder, "check_running", "--formatter", "csv").stdout == "the broker is running\n"
     assert invoke(folder, "--json", "check_running", "-q").stdout == ""
 
 
@@ -52,7 +54,7 @@ def test_listeners(running: Broker) -> None:
     wrong = invoke(folder, "check_port_listener", str(other))
     assert wrong.exit_code == 69
     assert wrong.stderr == (
-        f"amqbroker: the broker does not listen on port {other}: on {running.port}\n"
+        f"amqbroker: the broker is not listening on port {other}; its ports are {running.port}\n"
     )
     assert invoke(folder, "check_port_listener", "x").exit_code == 64
     assert f"{running.host}:{running.port} (amqp)" in invoke(folder, "status").stdout
@@ -102,5 +104,5 @@ def test_a_broker_is_stopped(tmp_path: Path) -> None:
         assert invoke(folder, "shutdown").stdout == "the broker has stopped\n"
         assert invoke(folder, "check_running").exit_code == 69
     with broker(data_dir=folder):
-        assert invoke(folder, "shutdown", "--no-wait").stdout == "the broker stops\n"
+        assert invoke(folder, "shutdown", "--no-wait").stdout == "the broker is stopping\n"
     assert invoke(folder, "shutdown").exit_code == 69

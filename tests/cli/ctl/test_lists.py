@@ -1,4 +1,4 @@
-"""Lists on the command line, of a broker."""
+"""The `ctl list_*` commands."""
 
 from __future__ import annotations
 
@@ -117,3 +117,13 @@ def test_a_character_that_the_terminal_does_not_have_is_a_question_mark(running:
     )
     assert (ended.returncode, ended.stderr) == (0, b"")
     assert ended.stdout.split() == [b"/", b"other", b"?\xf6"]
+
+
+def test_queues_are_sorted_by_name(tmp_path: Path) -> None:
+    with (
+        broker(data_dir=str(tmp_path)) as running,
+        pika.BlockingConnection(pika.URLParameters(running.url)) as connection,
+    ):
+        for name in ("m", "z", "a"):
+            connection.channel().queue_declare(name)
+        assert invoke(running, "-s", "list_queues", "name").stdout.split() == ["a", "m", "z"]

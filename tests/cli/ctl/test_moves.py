@@ -1,4 +1,4 @@
-"""Moves of messages on the command line, of a broker."""
+"""`ctl` commands that move messages."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_dead_letters_go_back(running: Broker) -> None:
     assert (count(running, "first"), count(running, "second")) == (1, 0)
     invoke(running, "delete_queue", "second")
     done = invoke(running, "move_messages", "dead", "--back")
-    assert done.stdout == "1 message moved\n2 messages stayed: no queue is known where they died\n"
+    assert done.stdout == "1 message moved\n2 messages skipped: source queue unknown\n"
 
 
 def test_messages_move_to_another_queue(running: Broker) -> None:

@@ -1,4 +1,4 @@
-"""Settings until a node's next start, on the command line."""
+"""`ctl` commands whose effect lasts until a restart."""
 
 from __future__ import annotations
 
@@ -70,6 +70,6 @@ def test_a_broker_is_stopped_and_started_in_its_process(tmp_path: Path) -> None:
                 "amqbroker: the broker was stopped by stop_app: start_app starts it\n"
             )
         assert invoke(folder, "await_startup", "--timeout", "0.1").exit_code == 75
-        assert invoke(folder, "start_app").stdout == "the broker serves\n"
+        assert invoke(folder, "start_app").stdout == "the broker is running\n"
         assert invoke(folder, "check_running").exit_code == 0
         process.connect()

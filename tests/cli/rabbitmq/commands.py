@@ -1,4 +1,4 @@
-"""Commands of `amqbroker rabbitmqctl` in this process, with the broker that they are for."""
+"""Runs `amqbroker rabbitmqctl` in-process against a test broker."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from amqbroker.testing import Broker
 
 
 def invoke(running: Broker | str, *args: str, stdin: str = "") -> Result:
-    """Run a command of any of RabbitMQ's tools on this broker, or on this data folder."""
+    """Run a rabbitmqctl command against a broker or a data directory."""
     folder = running if isinstance(running, str) else running.config.data_dir
     return CliRunner().invoke(
         cli.main,

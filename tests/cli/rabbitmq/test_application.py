@@ -1,4 +1,4 @@
-"""Settings until a node's next start, for scripts of rabbitmqctl."""
+"""`rabbitmqctl` commands whose effect lasts until a restart."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.server.process import broker_process
         (("set_vm_memory_high_watermark", "1.5"), 65, "from 0.0 to 1.0 is needed, not '1.5'"),
         (("set_vm_memory_high_watermark", "absolute", "much"), 65, "not 'much'"),
         (("set_disk_free_limit", "much"), 65, "not 'much'"),
-        (("set_disk_free_limit", "1", "2"), 64, "a size is needed, or 'mem_relative'"),
+        (("set_disk_free_limit", "1", "2"), 64, "expected a size, or 'mem_relative'"),
     ],
 )
 def test_what_is_no_limit(

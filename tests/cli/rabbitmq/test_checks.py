@@ -1,4 +1,4 @@
-"""Health checks that fail."""
+"""Output and exit codes of failing `rabbitmqctl` health checks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The expressions that Puppet and the Java client's tests give to `rabbitmqctl eval`."""
+"""The `rabbitmqctl eval` expressions used by Puppet and the Java client's tests."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_there_is_no_erlang(running: Broker) -> None:
     result = invoke(running, "eval", "1 + 1.")
     assert (result.exit_code, result.stderr) == (
         69,
-        "Error:\nthere is no Erlang here to evaluate this\n",
+        "Error:\nunsupported expression: amqbroker cannot evaluate Erlang\n",
     )
 
 

@@ -1,4 +1,4 @@
-"""Columns that RabbitMQ has and this broker does not count."""
+"""RabbitMQ list columns that amqbroker does not track."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How the broker is, in RabbitMQ's words."""
+"""Node status in RabbitMQ's format."""
 
 from __future__ import annotations
 

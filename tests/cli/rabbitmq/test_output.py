@@ -1,4 +1,4 @@
-"""The formats of RabbitMQ's tools."""
+"""The output formats of RabbitMQ's tools."""
 
 from __future__ import annotations
 

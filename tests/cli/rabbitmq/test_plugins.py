@@ -1,4 +1,4 @@
-"""Plug-ins that are enabled."""
+"""The `rabbitmq-plugins` commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`amqbroker rabbitmqctl` prints what RabbitMQ's tools print, and ends with their exit codes."""
+"""`amqbroker rabbitmqctl` matches the output and exit codes of RabbitMQ's tools."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_it_is_what_rabbitmq_prints(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         (("lst_users",), "Command 'lst_users' not found.\nDid you mean 'list_users'?"),
         (
             ("join_cluster", "rabbit@b"),
-            "the section cluster of the configuration lets a node join",
+            "a node joins at startup",
         ),
         (("list_users", "extra"), "users have no column 'extra'"),
         (("add_user", "ann", "s3cret", "s3cret"), "a password with spaces needs quotes"),
@@ -99,7 +99,9 @@ def test_without_a_command_it_is_64_and_says_which_there_are() -> None:
 def test_without_a_broker_it_is_69(tmp_path: Path) -> None:
     result = invoke(str(tmp_path), "-q", "list_users")
     assert (result.exit_code, result.stdout) == (69, "")
-    assert result.stderr.startswith(f"Error:\nno broker runs on the data folder {tmp_path}")
+    assert result.stderr.startswith(
+        f"Error:\nno broker is running in the data directory {tmp_path}"
+    )
 
 
 def test_options_may_stand_before_the_command(running: Broker) -> None:
@@ -125,7 +127,7 @@ def test_a_refusal_is_in_the_words_of_rabbitmq(running: Broker) -> None:
 
 def test_what_rabbitmq_does_not_have_is_that_of_ctl(running: Broker, tmp_path: Path) -> None:
     assert invoke(running, "backup", str(tmp_path / "copy")).exit_code == 0
-    assert "Show the first messages" in invoke(running, "help", "peek").stdout
+    assert "Show a queue's messages" in invoke(running, "help", "peek").stdout
     assert "list_queues" in invoke(running, "help").stdout
 
 

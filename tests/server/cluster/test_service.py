@@ -236,7 +236,7 @@ def test_leaders_are_spread_and_a_drained_node_leads_none(cluster):
     first, second, third = cluster.start_all("abc")
     ch = declared(first, 6)
     wait_until(lambda: leads(second) == {"a": 6, "b": 0, "c": 0}, "one node leads all")
-    assert run(second, "rebalance") == "4 queues get another leader\n"
+    assert run(second, "rebalance") == "queue leaders to be moved: 4\n"
     for number in range(6):
         ch.publish(b"second", key=f"q{number}")
     ch.expect_confirms(12, first=7)
@@ -305,7 +305,7 @@ def test_an_operator_lets_a_node_lead_that_lacks_messages(cluster):
     assert f"1 queues wait for nodes that are away, and node '{mirror}' may lack their last" in said
     assert "messages: q. These are lost if it leads" in said
     assert run(nodes[own], "let_lead", mirror, "--force") == (
-        f"node '{mirror}' leads 1 more queues\n"
+        f"node '{mirror}' now leads 1 more queue\n"
     )
     wait_until(lambda: leads(nodes[own])[mirror] == 1, "it leads the queue")
     assert nodes[own].channel().get_bodies("q") == [b"both have it"]
@@ -337,7 +337,7 @@ def test_a_disk_is_replaced_and_what_only_the_old_one_had_is_given_up(cluster):
     assert f"1 queues are on node '{lost}' alone, and would be deleted" in said
     assert "messages: alone. If that is what you want, say --force" in said
     assert run(nodes[own], "forget_cluster_node", lost, "--force") == (
-        f"node '{lost}' is forgotten, and 1 queues with it\n"
+        f"node '{lost}' removed; 1 queue deleted\n"
     )
     wait_until(lambda: (lost, False) not in running(nodes[own]), "it is forgotten")
     wait_until(lambda: copies(nodes[own], "mirrored") == ["a", "b", "c"], "the new disk has it")
@@ -387,7 +387,7 @@ def test_an_operator_lets_a_node_go_on_alone_that_lacks_messages(cluster):
     said = run(second, "take_over", code=69)
     assert "may lack the last definitions and messages, which are on: a. They are lost" in said
     said = run(second, "take_over", "--force")
-    assert said == "this node is the controller, and leads 1 more queues\n"
+    assert said == "this node is now the controller and took over 1 queue\n"
     second.await_ready()
     other = second.channel()
     assert other.get_bodies("q0") == [b"first"]
@@ -421,7 +421,7 @@ def test_a_cluster_is_restored_from_its_backups_in_a_new_place(cluster, with_bac
     if with_backup == "b":
         cluster.start("a", folder="empty")
         said = run(node, "forget_cluster_node", "a", "--force")
-        assert said == "node 'a' is forgotten, and 1 queues with it\n"
+        assert said == "node 'a' removed; 1 queue deleted\n"
     wait_until(lambda: running(node) == [("a", True), ("b", True)], "each is there once")
     wait_until(lambda: copies(node, "both") == ["a", "b"], "both nodes have copies")
     cluster.nodes["a"].await_ready()
@@ -441,12 +441,12 @@ def test_a_node_says_which_queues_need_it(tmp_path):
             first.expect_log("nodes of the cluster: a, b, c;")
             declared(first, 2)
             check = "check_if_node_is_quorum_critical"
-            assert run(third, check) == "quorum queues can do without this node\n"
+            assert run(third, check) == "no quorum queue depends on this node\n"
             second.stop(signal.SIGKILL)
             names = ["queue 'q0' in vhost '/'", "queue 'q1' in vhost '/'"]
             wait_until(lambda: names[1] in run(third, check, code=None), "the queues need c")
             said = run(third, check, code=69)
-            assert "2 quorum queues need this node: too few other nodes have all their" in said
+            assert "2 quorum queues need this node: too few other replicas are in sync" in said
             tool = invoke(str(third.data_dir), "-q", check)
             assert tool.exit_code == 69
             loss = "would lose quorum if node rabbit@localhost is stopped"
@@ -462,10 +462,10 @@ def test_a_node_says_which_queues_need_it(tmp_path):
             Api(third).get("health/checks/node-is-mirror-sync-critical")
             server.stop()
             first.expect_log("ZooKeeper does not answer")
-            assert "ZooKeeper does not answer: no node" in run(first, "cluster_status")
-            assert "does not answer: no other node can lead" in run(first, "status")
+            assert "nodes cannot join or leave: ZooKeeper" in run(first, "cluster_status")
+            assert "unavailable: queues led by this node" in run(first, "status")
             said = run(first, check, code=69)
-            assert "ZooKeeper does not answer, so no other node can lead them" in said
+            assert "ZooKeeper is unavailable, so they cannot fail over" in said
     finally:
         server.stop()
 

@@ -1,0 +1,102 @@
+"""Prints the messages of `ctl peek` and `ctl get` as one block each.
+
+A table does not suit messages: the headers of a dead letter alone are hundreds of columns wide.
+"""
+
+from __future__ import annotations
+
+import textwrap
+from base64 import b64decode
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Any, Final
+
+import click
+
+from amqbroker.cli.common import format_count
+from amqbroker.cli.output import Row, escape_controls, format_cell, print_rows, wants_table
+
+WIDTH: Final = 100
+LABEL_WIDTH: Final = 18
+DEATHS: Final = "x-death"
+# Headers that only repeat the oldest and the newest entry of x-death.
+DEATH_SUMMARIES: Final = ("x-first-death-", "x-last-death-")
+
+Fields = Iterator[tuple[str, object]]
+
+
+def print_messages(columns: list[str], rows: list[Row]) -> None:
+    """Print messages as blocks, or as rows if a machine-readable format was selected."""
+    if not wants_table():
+        print_rows(columns, rows)
+        return
+    blocks = [
+        format_message(number, dict(zip(columns, row, strict=True)))
+        for number, row in enumerate(rows, 1)
+    ]
+    if blocks:
+        click.echo("\n\n".join(blocks))
+    else:
+        click.echo("no messages", err=True)
+
+
+def format_message(number: int, message: dict[str, Any]) -> str:
+    """Format a message as labelled lines of at most WIDTH characters."""
+    lines = [f"Message {number}"]
+    for label, value in _fields(message):
+        text = f"{label:<{LABEL_WIDTH - 1}} {escape_controls(format_cell(value))}"
+        lines += textwrap.wrap(
+            text,
+            WIDTH,
+            initial_indent="  ",
+            subsequent_indent=" " * (LABEL_WIDTH + 2),
+            break_on_hyphens=False,
+        )
+    return "\n".join(lines)
+
+
+def _fields(message: dict[str, Any]) -> Fields:
+    fields = dict(message)
+    payload, encoding = fields.pop("payload"), fields.pop("payload_encoding")
+    size = fields.pop("payload_bytes")
+    properties = dict(fields.pop("properties"))
+    headers = properties.pop("headers", None) or {}
+
+    yield "body", payload
+    is_binary = encoding == "base64"
+    printed = len(b64decode(payload) if is_binary else payload.encode())
+    notes = ", base64" if is_binary else ""
+    notes += f", first {printed:,} shown (--json shows more)" if printed < size else ""
+    yield "size", format_count(size, "byte") + notes
+    yield "exchange", fields.pop("exchange") or "(default)"
+    yield from ((name, value) for name, value in fields.items() if value is not None)
+    yield from properties.items()
+    yield from _header_fields(headers)
+
+
+def _header_fields(headers: dict[str, Any]) -> Fields:
+    deaths = headers.get(DEATHS)
+    # Publishers can set x-death to anything. An unusual value is printed like any other header.
+    history = [_format_death(each) for each in deaths] if isinstance(deaths, list) else []
+    has_history = bool(history) and all(history)
+    if has_history:
+        yield from (("dead-lettered", line) for line in history)
+    for name, value in headers.items():
+        if not (has_history and (name == DEATHS or name.startswith(DEATH_SUMMARIES))):
+            yield "header", f"{name}: {format_cell(value)}"
+
+
+def _format_death(death: object) -> str:
+    """Describe one x-death entry, or return "" if it is malformed."""
+    if not isinstance(death, dict) or not {"queue", "reason"} <= death.keys():
+        return ""
+    details = dict(death)
+    text = f"{details.pop('reason')} in queue '{details.pop('queue')}'"
+    if isinstance(details.get("count"), int):
+        text += f", {format_count(details.pop('count'), 'time')}"
+    if isinstance(details.get("time"), int) and 0 <= details["time"] < 2**32:
+        when = datetime.fromtimestamp(details.pop("time"), UTC)
+        text += f", at {when:%Y-%m-%d %H:%M:%S} UTC"
+    if details.get("exchange") == "":
+        del details["exchange"]
+    return text + "".join(f", {name} {format_cell(value)}" for name, value in details.items())

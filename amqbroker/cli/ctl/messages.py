@@ -1,0 +1,201 @@
+"""`ctl` commands that publish and inspect messages."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import click
+
+from amqbroker.cli.client import (
+    EXIT_UNAVAILABLE,
+    EXIT_USAGE,
+    broker_options,
+    request,
+    request_rows,
+)
+from amqbroker.cli.common import fail, standard_input
+from amqbroker.cli.ctl.lists import complete_queue, vhost_option
+from amqbroker.cli.ctl.message_view import print_messages
+from amqbroker.cli.output import output_options, print_info, wants_json
+from amqbroker.queues.state_names import STATES
+
+# Body size limits: a preview for reading, and much more for JSON output.
+PREVIEW_BODY_BYTES: Final = 100
+JSON_BODY_BYTES: Final = 1024 * 1024
+
+INTEGER_PROPERTIES: Final = ("delivery_mode", "priority", "timestamp")
+# More digits than any 64-bit integer has.
+NUMBER_DIGITS_MAX: Final = 32
+
+Command = TypeVar("Command", bound=Callable[..., Any])
+
+
+def pairs_option(name: str, parameter: str, text: str) -> Callable[[Command], Command]:
+    """Return a repeatable NAME=VALUE option."""
+    return click.option(
+        name, parameter, metavar="NAME=VALUE", multiple=True, callback=_split, help=text
+    )
+
+
+def _split(_context: click.Context, option: click.Parameter, given: tuple[str, ...]) -> list[str]:
+    for pair in given:
+        if "=" not in pair:
+            raise click.BadParameter(f"{pair!r} is not of the form NAME=VALUE")
+    return list(given)
+
+
+@click.command()
+@broker_options
+@output_options
+@vhost_option
+@click.option("--exchange", default="", help="Target exchange (default: the default exchange).")
+@click.option(
+    "--file", "file", metavar="FILE", help="Read the body from a file, or - for standard input."
+)
+@pairs_option(
+    "--property",
+    "properties",
+    "Message property, such as content_type=text/plain or priority=5. Can be repeated.",
+)
+@pairs_option(
+    "--header",
+    "headers",
+    "String header; use NAME:=VALUE for a JSON value. Can be repeated.",
+)
+@click.option("--persistent", is_flag=True, help="Shorthand for --property delivery_mode=2.")
+@click.option("--confirm", is_flag=True, help="Wait for the publisher confirm.")
+@click.argument("routing_key")
+@click.argument("body", required=False)
+def publish(
+    vhost: str,
+    exchange: str,
+    file: str | None,
+    properties: list[str],
+    headers: list[str],
+    persistent: bool,
+    confirm: bool,
+    routing_key: str,
+    body: str | None,
+) -> None:
+    """Publish a message.
+
+    Without --exchange, ROUTING_KEY is a queue name. The body comes from BODY, --file or standard
+    input. Exits with 69 if the message is unroutable.
+    """
+    parsed = _properties(properties, headers)
+    if persistent:
+        parsed["delivery_mode"] = 2
+    result = request(
+        "publish",
+        vhost=vhost,
+        exchange=exchange,
+        routing_key=routing_key,
+        properties=parsed,
+        body_base64=b64encode(_body(body, file)).decode(),
+        confirm=confirm,
+    )
+    if not result.get("routed"):
+        fail(EXIT_UNAVAILABLE, "the message was unroutable and has been dropped")
+    print_info("published and confirmed" if result.get("confirmed") else "published")
+
+
+def _properties(properties: list[str], headers: list[str]) -> dict[str, object]:
+    parsed: dict[str, object] = {}
+    for pair in properties:
+        name, _, value = pair.partition("=")
+        # Overlong numbers are sent as strings, so that the broker reports the valid range.
+        number = (
+            name in INTEGER_PROPERTIES
+            and value.isascii()
+            and value.isdigit()
+            and len(value) <= NUMBER_DIGITS_MAX
+        )
+        parsed[name] = int(value) if number else value
+    table = parse_headers(headers)
+    if table:
+        parsed["headers"] = table
+    return parsed
+
+
+def parse_headers(headers: list[str]) -> dict[str, object]:
+    """Parse NAME=VALUE (string) and NAME:=VALUE (JSON) headers."""
+    table: dict[str, object] = {}
+    for pair in headers:
+        name, _, value = pair.partition("=")
+        if name.endswith(":"):
+            try:
+                table[name[:-1]] = json.loads(value)
+            except (ValueError, RecursionError):
+                raise click.BadParameter(f"{value!r} is not valid JSON in {pair!r}") from None
+        else:
+            table[name] = value
+    return table
+
+
+def _body(body: str | None, file: str | None) -> bytes:
+    if body is not None and file is not None:
+        raise click.UsageError("give either a body or --file, not both")
+    if body is not None:
+        return body.encode("utf-8", "surrogateescape")
+    if file is None or file == "-":
+        return standard_input("give a body or --file").buffer.read()
+    try:
+        return Path(file).read_bytes()
+    except OSError as error:
+        fail(EXIT_USAGE, f"{file}: cannot be read: {error.strerror}")
+
+
+@click.command()
+@broker_options
+@output_options
+@vhost_option
+@click.option("--count", default=1, show_default=True, help="Maximum number of messages.")
+@click.option(
+    "--ack/--requeue", default=False, help="Remove the messages, or requeue them (the default)."
+)
+@click.argument("name", metavar="QUEUE", shell_complete=complete_queue)
+def get(vhost: str, count: int, ack: bool, name: str) -> None:
+    """Fetch messages, then requeue or remove them.
+
+    Requeued messages return to their positions and are marked as redelivered. This counts as a
+    delivery attempt for delivery limits and delayed retries. Use peek to inspect messages without
+    affecting them.
+    """
+    print_messages(
+        *request_rows(
+            "get", vhost=vhost, name=name, count=count, ack=ack, body_bytes_max=_body_limit()
+        )
+    )
+
+
+@click.command()
+@broker_options
+@output_options
+@vhost_option
+@click.option("--count", default=10, show_default=True, help="Maximum number of messages.")
+@click.option(
+    "--state",
+    type=click.Choice(STATES),
+    help="Show messages in this state (default: ready and blocked).",
+)
+@click.argument("name", metavar="QUEUE", shell_complete=complete_queue)
+def peek(vhost: str, count: int, state: str | None, name: str) -> None:
+    """Show a queue's messages without affecting them."""
+    # Older brokers reject the `state` argument even if it is empty.
+    filters: dict[str, Any] = {"state": state} if state else {}
+    print_messages(
+        *request_rows(
+            "peek", vhost=vhost, name=name, count=count, body_bytes_max=_body_limit(), **filters
+        )
+    )
+
+
+def _body_limit() -> int:
+    return JSON_BODY_BYTES if wants_json() else PREVIEW_BODY_BYTES
+
+
+MESSAGE_COMMANDS: Final = (publish, get, peek)
