@@ -7,7 +7,8 @@ from typing import Final, TypedDict
 
 from amqbroker.cli.client import request
 from amqbroker.core.names import queue_resource
-from amqbroker.queues.arguments import CLASSIC, QUORUM
+from amqbroker.queue_options import CLASSIC, QUORUM
+from amqbroker.queues.types import type_named
 
 POLL_INTERVAL_S: Final = 0.25
 
@@ -53,7 +54,8 @@ def wait_for_replicas(kind: str, wait_s: float) -> bool:
     Unreplicated classic queues are ignored, as in RabbitMQ, because waiting cannot help them.
     """
     end = time.monotonic() + wait_s
-    while any(kind == QUORUM or not each["only_copy"] for each in find_critical_queues(kind)[0]):
+    has_members = type_named(kind).has_members
+    while any(has_members or not each["only_copy"] for each in find_critical_queues(kind)[0]):
         if time.monotonic() >= end:
             return False
         time.sleep(POLL_INTERVAL_S)

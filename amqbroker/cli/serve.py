@@ -248,7 +248,7 @@ def check_config(file: str) -> None:
 
     config = load_config(file, {})
     if config.definitions.file:
-        from amqbroker.admin.commands.definitions import check_file
+        from amqbroker.server.definitions_file import check_file
 
         problems, notes = check_file(config)
         if problems:
