@@ -4,6 +4,7 @@
     queue.py      model of a queue: one list of messages, each with its state
     channel.py    model of channels, consumers and transactions
     broker.py     model of the broker: the consequences of a step, until the broker is idle
+    orders.py     the search for an order of events that explains a step
     node.py       the real node in memory, with its commands, HTTP API and metrics
     view.py       the observable state of the node after a step
     run.py        one run: the node and the model, compared after each step

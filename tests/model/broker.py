@@ -3,6 +3,7 @@
 `settle` takes a `View` of the real node and adopts the node's outcome where the documentation
 allows several:
 
+- the order of the events that one step sets off (orders.py)
 - which of the eligible consumers receives a message
 - the order of the dead letters of one step, except from a plain queue
 - the time of a consumer timeout, within two ticks
@@ -19,8 +20,10 @@ allows several:
 """
 
 from dataclasses import replace
+from functools import partial
 
 from tests.model.channel import FAILED
+from tests.model.orders import Order, in_some_order
 from tests.model.queue import DEAD_LETTERING, WAITING, Queue
 from tests.model.rules import TICK_MS, UNLIMITED, Rules, definition_for
 
@@ -42,6 +45,7 @@ class Broker:
         self.cancels = []  # the tags of the consumers that the broker ended in this step
         # Consumers gained capacity one after another in this step, so priorities need not apply.
         self.room_comes_in_turns = False
+        self.order = Order(0)
 
     # Queues.
 
@@ -152,7 +156,7 @@ class Broker:
         for queue in self.queues.values():
             queue.expire_delayed()
             queue.end_delays(self.now)
-        for channel in self.channels:
+        for channel in self.order.arrange(self.channels):
             still_open = view.open_tags[channel]
             late = [d for d in channel.unacked.values() if self._times_out(d, d.tag in still_open)]
             slow = [each for each in channel.consumers.values() if each.tag in view.cancels]
@@ -172,12 +176,35 @@ class Broker:
 
     # After each step.
 
-    def settle(self, view):
-        """Deliver, drop and dead-letter messages until idle, then check that all events are
-        explained."""
-        served = []
-        while self._deliver(view, served) or self._try_again(view) or self._pass_on(view):
-            pass
+    def settle(self, view, actions):
+        """Finish a step with `actions` and all their consequences, and check the resulting state."""
+
+        def attempt(order):
+            self.order = order
+            for action in actions:
+                action(view)
+            self._run_until_idle(view)
+            assert sorted(view.rows) == sorted(self.queues), f"the queues are {list(view.rows)}"
+            for queue in self.queues.values():
+                view.check_messages(queue)
+                view.check_blocked(queue)
+
+        queues = {*self.queues.values(), *(letter.source for letter in self.letters)}
+        messages = [message for queue in queues for message in queue.messages]
+        in_some_order(attempt, [self, view, *queues, *messages, *self.letters, *self.channels])
+
+    def _run_until_idle(self, view):
+        """Deliver, drop and dead-letter messages, and check that this explains all events."""
+        served, queues = [], self.queues.values()
+        self.order.exhaust(
+            [
+                *(partial(_changes, queue, self._expire, view) for queue in queues),
+                *(partial(self._deliver, channel, view, served) for channel in self.channels),
+                *(partial(_changes, queue, _apply_rules_if_idle) for queue in queues),
+                partial(self._try_again, view),
+                partial(self._pass_on, view),
+            ]
+        )
         assert not view.deliveries, f"not the next of their queues: {view.deliveries}"
         assert not view.deaths, f"unexpected dead letters: {view.deaths}"
         if self.pages:
@@ -195,29 +222,22 @@ class Broker:
         if self.pages:
             self.forget_returns(view)
 
-    def _deliver(self, view, served):
-        """Replay one of the node's deliveries, or else apply queue rules. Return whether anything
-        changed."""
-        for queue in self.queues.values():
-            self._expire(queue, view)
-        for channel, shown in view.next_deliveries():
-            consumer = channel.consumers.get(shown.consumer)
-            assert consumer, f"{shown} is for a consumer that is gone"
-            queue = consumer.queue
-            message = next(filter(shown.is_of, queue.candidates()), None)
-            if message and consumer in queue.takers():
-                shown.check(message, queue.rules)
-                assert shown.tag == channel.deliver(queue, message, consumer, consumer.no_ack), (
-                    shown
-                )
-                view.deliveries.remove((channel, shown))
-                served.append(consumer)
-                return True
-        idle = [queue for queue in self.queues.values() if not (queue.next() and queue.takers())]
-        before = [(m, m.state, m.offered) for queue in idle for m in queue.messages]
-        for queue in idle:
-            queue.apply_rules()
-        return before != [(m, m.state, m.offered) for queue in idle for m in queue.messages]
+    def _deliver(self, channel, view, served):
+        """Replay the node's next delivery on a channel. Return whether the model allows it now."""
+        shown = view.next_delivery(channel)
+        if shown is None:
+            return False
+        consumer = channel.consumers.get(shown.consumer)
+        assert consumer, f"{shown} is for a consumer that is gone"
+        queue = consumer.queue
+        message = next(filter(shown.is_of, queue.candidates()), None)
+        if not message or consumer not in queue.takers():
+            return False
+        shown.check(message, queue.rules)
+        assert shown.tag == channel.deliver(queue, message, consumer, consumer.no_ack), shown
+        view.deliveries.remove((channel, shown))
+        served.append(consumer)
+        return True
 
     def _expire(self, queue, view):
         queue.expire_delayed()
@@ -277,3 +297,15 @@ class Broker:
         if target:
             target.append(letter.content)
         return True
+
+
+def _apply_rules_if_idle(queue):
+    if not (queue.next() and queue.takers()):
+        queue.apply_rules()
+
+
+def _changes(queue, action, *arguments):
+    """Call `action` for a queue, and return whether that changed any of its messages."""
+    before = [(message, message.state, message.offered) for message in queue.messages]
+    action(queue, *arguments)
+    return before != [(message, message.state, message.offered) for message in queue.messages]

@@ -147,20 +147,15 @@ class Run:
             self.tell(f"    {channel} gets {shown}")
         for shown in view.deaths:
             self.tell(f"    {shown.body} dies: {shown.death}")
-        for action in actions:
-            action(view)
-        self.model.settle(view)
+        self.model.settle(view, actions)
         self._compare(view)
 
     def _compare(self, view):
-        assert sorted(view.rows) == sorted(self.model.queues), f"the queues are {list(view.rows)}"
         if view.rows != self.reports[0]:
             # The API and the metrics are slow, so query them only after a change.
             self.reports = view.rows, self.node.api_queues(), self.node.metrics()
         _, api, metrics = self.reports
         for name, queue in self.model.queues.items():
-            view.check_messages(queue)
-            view.check_blocked(queue)
             view.check_figures(queue, api[name], metrics[name])
             if queue.owner is None:
                 ok = self.observer.call(Queue.Declare(queue=name, passive=True), Queue.DeclareOk)

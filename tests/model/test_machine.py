@@ -24,7 +24,10 @@ ROOM_AT_CONSUMERS = 3001159
 OLDER_STAYS_BLOCKED = 3000559
 # A queue is deleted while its dead letters are still being read from disk.
 DELETED_WHILE_LOADING = 2000157
+# Dead letters arrive together in a full queue with priorities, ahead of an expired message.
+LETTERS_IN_A_BATCH = 6000722
 RARE_CASES = [
+    LETTERS_IN_A_BATCH,
     DELETED_WHILE_LOADING,
     OLDER_STAYS_BLOCKED,
     ACK_IN_PARTS,

@@ -96,12 +96,9 @@ class View:
 
     # For the model.
 
-    def next_deliveries(self):
-        """Return the first unexplained delivery of each channel."""
-        firsts = {}
-        for channel, shown in self.deliveries:
-            firsts.setdefault(channel, shown)
-        return firsts.items()
+    def next_delivery(self, channel):
+        """Return the first unexplained delivery on a channel, or None."""
+        return next((shown for each, shown in self.deliveries if each is channel), None)
 
     def holds_back(self, letter):
         """Return whether a dead letter is still waiting in its source queue."""

@@ -1,0 +1,57 @@
+"""Search for an order of events that explains what the node did in one step.
+
+One step can set off several events: deliveries, expiry, length limits, and the arrival of dead
+letters. Their order depends on turn boundaries and disk reads, and is unspecified. It can change
+the result, though. For example, a full queue with priorities may keep different messages depending
+on whether three dead letters arrive together or one at a time.
+
+The model first tries its default order. If the result differs from the node's, it rolls back and
+tries other orders. Each event keeps its preconditions in every order, and the final state must
+match exactly.
+"""
+
+from random import Random
+
+ORDERS_MAX = 300
+
+
+class Order:
+    """One reproducible way to order concurrent events. Number 0 is the default order."""
+
+    def __init__(self, number):
+        self._random = Random(number) if number else None
+        # Orders range from fixed priorities, which form batches, to a new choice for each event.
+        self._change = self._random.choice([0, 0.1, 0.3, 1]) if number else 0
+
+    def arrange(self, items):
+        """Return the items in this order."""
+        items = list(items)
+        return self._random.sample(items, len(items)) if self._random else items
+
+    def exhaust(self, events):
+        """Call the functions in `events` until none of them reports progress."""
+        events = self.arrange(events)
+        while any(event() for event in events):
+            if self._change and self._random.random() < self._change:
+                events = self.arrange(events)
+
+
+def in_some_order(attempt, objects):
+    """Call `attempt` with one `Order` after another, until it raises no AssertionError.
+
+    `objects` are rolled back after each failure. If all orders fail, raise the first error.
+    """
+    saved = [(each, _copy(vars(each))) for each in objects]
+    errors = []
+    for number in range(ORDERS_MAX):
+        try:
+            return attempt(Order(number))
+        except AssertionError as error:
+            errors.append(error)
+        for each, attributes in saved:
+            vars(each).update(_copy(attributes))
+    raise errors[0]
+
+
+def _copy(attributes):
+    return {k: v.copy() if type(v) in (list, dict) else v for k, v in attributes.items()}
