@@ -288,3 +288,14 @@ def test_a_duplicate_is_not_confirmed_while_the_queue_has_too_few_replicas(clust
     publish(ch, b"m", properties=WITH_ID)
     cluster.advance(1.0)
     assert [type(each) for each in received(ch)] == [Basic.Nack]
+
+
+def test_nothing_is_pending_after_a_reset(cluster):
+    ch = declared(cluster, QUORUM)
+    cluster.slow_disks = {"a"}
+    publish(ch, b"m")
+    watermark = broker(cluster, "b").vhosts["/"].queues["q"].watermark
+    assert watermark.is_pending()
+    watermark.reset()
+    assert not watermark.is_pending()
+    disks_catch_up(cluster)

@@ -177,7 +177,7 @@ class Broker:
     # After each step.
 
     def settle(self, view, actions):
-        """Finish a step with `actions` and all their consequences, and check the resulting state."""
+        """Finish a step with `actions` and all their consequences, and check the result."""
 
         def attempt(order):
             self.order = order

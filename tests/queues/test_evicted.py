@@ -54,3 +54,20 @@ def test_messages_in_order_cost_one_pass(size, count, reads_max):
 def test_the_search_ends_in_a_damaged_file(change):
     house, entries = blocked_on_disk(1000, 10)
     assert read(house, EvictedMessages(), entries[3], change)[0] is None
+
+
+def test_damage_is_reported_with_its_file_and_offset():
+    house, entries = blocked_on_disk(1000, 10)
+    absent = EvictedMessages()
+    read(house, absent, entries[3], lambda data: bytes(len(data)))
+    (name,) = house._disk.segments
+    assert absent.problems[0].startswith(f"{name}, offset ")
+
+
+def test_a_failed_search_does_not_end_the_next_one():
+    house, entries = blocked_on_disk(1000, 10)
+    absent = EvictedMessages()
+    assert read(house, absent, entries[3], lambda data: b"")[0] is None
+    # A caller may ask for a piece twice, for example after a failed read.
+    assert absent.next_piece(entries[4].line, entries[4].index) is not None
+    assert int(read(house, absent, entries[4])[0].body) == 5

@@ -4,8 +4,8 @@ from pamqp.commands import Basic
 
 from amqbroker.queues.state_names import BLOCKED, DELAYED
 from amqbroker.queues.states import count_in
-from amqbroker.queues.waiting import FEW, WAITING_BYTES, WATERMARK_DIVISOR
-from tests.core.house import core
+from amqbroker.queues.waiting import FEW, WAITING_BYTES, WATERMARK_DIVISOR, Quota
+from tests.core.house import core, make_queue
 from tests.queues.test_groups import GROUPS, bodies
 from tests.queues.test_retries import WAITING
 
@@ -70,3 +70,23 @@ def test_queues_stop_delivering_while_the_node_has_too_many_delayed_messages(hou
     assert count_in(house.queue("second"), DELAYED) == 1
     house.advance(1.1)
     assert core(house.node).turn.delayed_quota.count == 0
+
+
+def test_a_higher_memory_watermark_resumes_a_stopped_queue(house):
+    allow(house, 2)
+    ch = block(house, "q", 5)
+    assert list(bodies(ch)) == [b"a0"]
+    allow(house, 10)
+    house.run()
+    assert list(bodies(ch)) == [b"b0"]
+
+
+def test_a_stopped_queue_is_woken_only_once():
+    queue, quota = make_queue(), Quota()
+    quota.limit_to(0)
+    assert not quota.allows(queue, 0)
+    quota.limit_to(1 << 20)
+    assert queue.turn.queues == [queue]
+    queue.turn.queues.pop().deliver()
+    quota.limit_to(1 << 21)
+    assert queue.turn.queues == []

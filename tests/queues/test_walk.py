@@ -270,3 +270,12 @@ def test_a_finished_move_leaves_no_message_set_aside():
     finish(house, begin(house, "q", "other", headers={"customer": "b"}))
     queue = house.queue("q")
     assert (queue.skipped, queue.line.ready.count) == (None, 1)
+
+
+def test_skipped_messages_rejoin_the_ready_list_when_the_move_ends(house, ch):
+    ch.declare_queue("q")
+    ch.declare_queue("other")
+    publish(ch, b"a1", b"b1", b"a2")
+    finish(house, begin(house, "q", "other", headers={"customer": "b"}))
+    # The ready list can be paged out without keeping an entry for each message.
+    assert house.queue("q").line.ready.count == 2

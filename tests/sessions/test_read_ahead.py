@@ -6,6 +6,7 @@ from pamqp.commands import Basic, Connection, Queue, Tx
 
 from amqbroker.management.actions import close_connections
 from amqbroker.management.vhosts import set_vhost_limits
+from amqbroker.sessions.read_ahead import CATCH_UP_S, LOOK_S
 from tests.cluster.nodes import MemoryCluster
 from tests.core.house import PERSISTENT, House, core
 from tests.semantics import wire
@@ -314,3 +315,51 @@ def test_publishes_that_an_alarm_blocked_go_with_their_connection_and_are_logged
     ch.peer.drop()
     assert ch.peer.transport._id not in core(house.node).clients
     assert any("are discarded" in line for line in house.log_lines)
+
+
+@pytest.mark.parametrize("is_redeclared", [False, True])
+def test_a_closed_connection_declares_only_new_exclusive_queues(is_redeclared):
+    bench = Bench(NodeBroker())
+    ch = bench.channel()
+    ch.declare_queue("out", durable=True)
+    if is_redeclared:
+        ch.declare_queue("own", exclusive=True)
+    limit(bench, 0)
+    burst(ch, 1)
+    ch.send(Queue.Declare(queue="own", exclusive=True, nowait=True))
+    ch.send(Queue.Bind(queue="own", exchange="amq.direct", nowait=True))
+    burst(ch, 1)
+    ch.peer.drop()
+    if is_redeclared:
+        bench.channel().declare_queue("own", exclusive=True)
+    limit(bench, -1)
+    bench.advance(0.2)
+    # A failed declare or bind would have closed the channel before the second publish.
+    assert ready(bench, "out") == 2
+
+
+def test_a_long_buffer_continues_in_the_next_turn_without_a_timer():
+    house = House()
+    ch = house.channel()
+    ch.declare_queue("out")
+    set_vhost_limits(core(house.node), "/", {"max-publish-rate": 0})
+    burst(ch, 100)
+    core(house.node).turn.work_max = 16
+    set_vhost_limits(core(house.node), "/", {"max-publish-rate": -1})
+    house.advance(2 * LOOK_S)
+    assert house.queue("out").ready_count() == 100
+
+
+def test_input_counts_as_delayed_for_a_while_after_the_socket_is_read_again(bench):
+    configure(bench, publish_buffer_bytes_max=0)
+    ch, tag = working(bench)
+    limit(bench, 0)
+    burst(ch, 3)
+    bench.advance(3)
+    limit(bench, -1)
+    # The ack may have waited in the client's socket buffer, which takes time to drain.
+    bench.advance(CATCH_UP_S / 2)
+    assert ready(bench, "timed") == 0
+    ch.ack(tag)
+    bench.advance(3)
+    assert ready(bench, "timed") == 0
