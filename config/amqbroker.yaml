@@ -1,61 +1,60 @@
-# Every setting of amqbroker with its default. The broker needs no configuration file. Write only the settings that you change.
+# Every amqbroker setting, with its default. The file is optional, and needs to contain only the settings that you change.
 #
 #   amqbroker --config amqbroker.yaml          starts the broker with this file
-#   amqbroker check-config amqbroker.yaml      lists all mistakes in the file, with their lines
-#   amqbroker ctl reload                       makes a running broker read the file again, as SIGHUP does; the answer names the
-#                                              changed settings that need a restart
+#   amqbroker check-config amqbroker.yaml      lists every error in the file, with line numbers
+#   amqbroker ctl reload                       reloads the file, like SIGHUP, and lists the changes that need a restart
 #
-# Environment variables override the file: AMQBROKER_<SECTION>_<KEY>, or AMQBROKER_<KEY> for keys outside a section, for example
-# AMQBROKER_LIMITS_HEARTBEAT_S=30 or AMQBROKER_DATA_DIR=/srv/amqbroker. Write lists with commas
-# (AMQBROKER_LISTENERS=0.0.0.0:5672,[::]:5672) or as YAML (AMQBROKER_LOOPBACK_USERS='[]'), and users, vhosts and extra properties
-# as YAML (AMQBROKER_VHOSTS='[{name: /}, {name: test}]'). Options of the command line override both. The log names AMQBROKER_
-# variables that are not settings. AMQBROKER_DEFAULT_<SECTION>_<KEY> changes only a default, so the file overrides it.
+# Environment variables override the file, and command-line options override both. Variables are named
+# AMQBROKER_<SECTION>_<KEY>, or AMQBROKER_<KEY> for top-level keys: AMQBROKER_LIMITS_HEARTBEAT_S=30,
+# AMQBROKER_DATA_DIR=/srv/amqbroker. Lists are comma-separated (AMQBROKER_LISTENERS=0.0.0.0:5672,[::]:5672) or YAML
+# (AMQBROKER_LOOPBACK_USERS='[]'). Users, vhosts and extra properties are YAML (AMQBROKER_VHOSTS='[{name: /}, {name: test}]').
+# Unknown AMQBROKER_ variables are logged. AMQBROKER_DEFAULT_<SECTION>_<KEY> changes only the default, so the file overrides it.
 #
 # Sizes are in bytes, or have a unit: k, M, G, kB, MB, GB (powers of 1000), Ki, Mi, Gi, KiB, MiB, GiB (powers of 1024).
-# Paths may begin with ~, the home folder. Relative paths start at the folder in which the broker was started.
-# A list or section with nothing below it is empty. Anchors and merge keys (<<) of YAML work. Top-level keys that begin with x-
+# Paths may start with ~. Relative paths are resolved from the broker's working directory.
+# A list or section without entries is empty. YAML anchors and merge keys (<<) are supported. Top-level keys that start with x-
 # are ignored, so you can define anchors there.
 
-# Addresses for clients: host:port or [ipv6]:port. The default port is 5672; port 0 takes any free port.
-# All interfaces: ["0.0.0.0:5672", "[::]:5672"]. A listener can have its own login mechanisms:
-# {address: "127.0.0.1:5672", mechanisms: [PLAIN]}. The default is PLAIN and AMQPLAIN.
+# AMQP listeners, as host:port or [ipv6]:port. The default port is 5672, and port 0 picks a free port. For all interfaces, use
+# ["0.0.0.0:5672", "[::]:5672"]. Listeners offer PLAIN and AMQPLAIN authentication unless you choose the mechanisms: {address:
+# "127.0.0.1:5672", mechanisms: [PLAIN]}.
 listeners:
   - "127.0.0.1:5672"
 
-# Addresses for clients with TLS, in the same form. The default port is 5671. They need tls.certificate.
+# AMQP listeners with TLS, in the same format. The default port is 5671. Requires tls.certificate.
 tls_listeners: []
 
-# Settings of all TLS listeners. Files are in PEM format. A reload reads them again, and open connections continue. If a new file
-# is invalid, the log says so and the old one stays in use.
+# Settings for all TLS listeners. Files are in PEM format. A reload picks up new files without dropping connections. If a new
+# file is invalid, the broker logs an error and keeps the old one.
 tls:
   # The broker's certificate, followed by the intermediate certificates.
   certificate: ""
-  # The private key. Empty: the key is in the file of the certificate.
+  # The private key. If empty, it is read from the certificate file.
   key: ""
   key_password: ""
-  # Client certificates: none (the broker does not ask for one), optional (the broker verifies it if there is one) or required.
+  # Whether clients must present a certificate: none (not requested), optional (verified if presented) or required.
   client_certificates: none
-  # The authorities that may sign client certificates.
+  # The CAs that are trusted to sign client certificates.
   ca_certificates: ""
-  # Login mechanisms of TLS listeners that have none of their own. EXTERNAL logs in the user that the client's certificate names,
-  # without a password. Only clients with a certificate are offered EXTERNAL, because some clients always choose it.
+  # Default authentication mechanisms for TLS listeners. EXTERNAL takes the user name from the client certificate and needs no
+  # password. It is offered only to clients that present a certificate, because some clients always choose it.
   mechanisms: [PLAIN, AMQPLAIN]
-  # The part of the certificate that contains the user's name: common_name, distinguished_name (in RabbitMQ's form,
-  # CN=ann,O=Firm), or the first alternative name of a type: dns, email, uri.
+  # The certificate field that holds the user name: common_name, distinguished_name (formatted as in RabbitMQ: CN=ann,O=Firm),
+  # or the first subject alternative name of type dns, email or uri.
   certificate_name: common_name
-  # 1.2 or 1.3.
+  # The minimum TLS version: 1.2 or 1.3.
   version_min: "1.2"
-  # The ciphers of TLS 1.2 in OpenSSL's form, for example ECDHE+AESGCM. Empty: Python's modern default.
+  # TLS 1.2 ciphers as an OpenSSL cipher list, such as ECDHE+AESGCM. If empty, Python's defaults apply.
   ciphers: ""
 
-# The folder for messages and definitions. Empty: /var/lib/amqbroker if it exists and is writable, otherwise
-# $XDG_STATE_HOME/amqbroker, otherwise ~/.local/state/amqbroker.
+# The directory for messages and definitions. If empty, the broker uses /var/lib/amqbroker if it exists and is writable,
+# otherwise $XDG_STATE_HOME/amqbroker, otherwise ~/.local/state/amqbroker.
 data_dir: ""
 
-# Virtual hosts. Empty: the first start with a new data folder creates the one in first_start. Every start resets the virtual
-# hosts in this list to these settings. If you remove one from the list, it stays with its queues until you delete it.
-# description and tags are notes for people. default_queue_type (classic or quorum) is for queues that are declared without a type.
-# max_connections, max_queues, and on each node max_publish_rate (messages a second) and max_publish_byte_rate: 0 means no limit.
+# Virtual hosts. If the list is empty, a new data directory gets the one in first_start. Listed virtual hosts are reset to these
+# settings at every start. Removing one from the list does not delete it or its queues.
+# description and tags are informational. default_queue_type (classic or quorum) applies to queues declared without a type.
+# For the max_ limits, 0 means unlimited. Rates are per second and per node.
 #
 #   vhosts:
 #     - name: /
@@ -68,22 +67,22 @@ data_dir: ""
 #       max_publish_byte_rate: 0
 vhosts: []
 
-# Users. Empty: the first start with a new data folder creates the one in first_start, unless definitions.file is set. Every start
-# resets the users in this list to these settings. If you remove one from the list, the user is deleted. Other users are added
-# while the broker runs (amqbroker ctl add_user) and are kept in the data folder.
+# Users. If the list is empty, a new data directory gets the user in first_start, unless definitions.file is set. Listed users
+# are reset to these settings at every start, and removing one from the list deletes it. Users added at run time (amqbroker ctl
+# add_user) are stored in the data directory.
 #
-# A user has a password, a password_hash, or neither if a client certificate is enough. The hash is RabbitMQ's, as in its
-# definitions (base64 of a salt of four bytes and the SHA-256, SHA-512 or MD5 of salt and password), or begins with $argon2id$
-# (amqbroker ctl hash_password).
-# permissions: for each virtual host, three regular expressions for names of queues and exchanges: configure (declare, delete),
-# write (publish, bind to) and read (consume, bind from). A missing expression allows nothing. The user cannot open other virtual
-# hosts. topic_permissions: for a virtual host and a topic exchange, two more for routing keys of messages (write) and binding keys
-# (read). {username} and {vhost} stand for the names. max_connections, max_channels (of all connections together), and on each node
-# max_publish_rate (messages a second) and max_publish_byte_rate: 0 means no limit.
+# Give each user a password, a password_hash, or neither for certificate-only login. A hash is either argon2id (amqbroker ctl
+# hash_password) or in the format of RabbitMQ's definitions (base64 of a four-byte salt and the SHA-256, SHA-512 or MD5 of salt
+# and password).
+# permissions has three regular expressions per virtual host, matched against queue and exchange names: configure (declare,
+# delete), write (publish, bind to) and read (consume, bind from). A missing expression or virtual host denies access.
+# topic_permissions has two per topic exchange, matched against routing keys (write) and binding keys (read). {username} and
+# {vhost} are expanded.
+# For the max_ limits, 0 means unlimited. max_channels covers all of the user's connections. Rates are per second and per node.
 #
 #   users:
 #     - name: app
-#       password: "a long one"
+#       password: "change me"
 #       password_hash: null
 #       tags: [administrator]
 #       permissions:
@@ -102,139 +101,136 @@ vhosts: []
 #       max_publish_byte_rate: 0
 users: []
 
-# The first start with a new data folder creates this administrator if users is empty, and this virtual host if vhosts is empty.
-# The user may do everything there. If definitions.file is set, neither is created. Later starts ignore these settings. The
-# variables of RabbitMQ's container image also set them: RABBITMQ_DEFAULT_USER, RABBITMQ_DEFAULT_PASS, RABBITMQ_DEFAULT_VHOST.
+# The administrator (if users is empty) and virtual host (if vhosts is empty) to create in a new data directory. The user gets
+# full permissions on that virtual host. Ignored on later starts, and if definitions.file is set. Also set by the variables of
+# RabbitMQ's container image: RABBITMQ_DEFAULT_USER, RABBITMQ_DEFAULT_PASS, RABBITMQ_DEFAULT_VHOST.
 first_start:
   user: guest
   password: guest
   vhost: /
 
-# Users who may log in only from this machine. RABBITMQ_DEFAULT_USER=guest empties this list, unless you set it.
+# Users who can log in only from localhost. RABBITMQ_DEFAULT_USER=guest changes the default to an empty list.
 loopback_users: [guest]
 
 limits:
-  # Largest frame that the broker offers to clients, in bytes. The minimum is 4096.
+  # Maximum frame size offered to clients, in bytes. At least 4096.
   frame_max: 131072
-  # Maximum number of channels of a connection. 0 means 65535.
+  # Maximum number of channels per connection. 0 means 65535.
   channel_max: 2047
-  # Heartbeat that the broker offers to clients, in seconds. 0 means none.
+  # Heartbeat timeout offered to clients, in seconds. 0 disables heartbeats.
   heartbeat_s: 60
   # Maximum time from connecting to connection.open, in seconds.
   handshake_timeout_s: 10
-  # Largest message body, in bytes. The maximum is 512 MiB.
+  # Maximum size of a message body. At most 512 MiB.
   message_size_bytes_max: 128MiB
   # Maximum number of client connections. 0 means no limit.
   connections_max: 0
-  # Maximum time in which a consumer must acknowledge a message, in milliseconds. 0 means no limit. The argument
-  # x-consumer-timeout of a consumer or a queue, and the policy consumer-timeout, override this limit.
+  # Time allowed for acknowledging a delivery, in milliseconds. 0 means no limit. Overridden by the x-consumer-timeout argument
+  # of a consumer or queue, and by the consumer-timeout policy key.
   consumer_timeout_ms: 0
-  # What happens after this time. cancel: the overdue messages return to their queue, and the consumer is cancelled. close: the
-  # channel is closed with error 406, as in RabbitMQ, and all its messages return.
+  # Action on a consumer timeout. cancel: requeue the overdue messages and cancel the consumer. close: close the channel with
+  # PRECONDITION_FAILED (406) and requeue all its messages, as RabbitMQ does.
   consumer_timeout_action: cancel
-  # Maximum number of bytes that wait to be sent to a connection. Its consumers get no more messages until the client reads them.
+  # Size of each connection's send buffer. While it is full, the connection's consumers receive no more messages.
   outbox_bytes_max: 256KiB
-  # Maximum number of bytes that the broker reads ahead from a connection that is over a publish rate limit. Then it stops reading.
-  # All connections together get at most an eighth of memory.high_watermark.
+  # Size of the buffer for a connection that exceeds a publish rate limit. When it is full, the broker stops reading from the
+  # connection. The total for all connections is capped at one eighth of memory.high_watermark.
   publish_buffer_bytes_max: 32MiB
-  # How long a client may read nothing while bytes wait for it, in seconds. Then the broker closes the connection, even if the
-  # client sends heartbeats, and other consumers get its messages. 0 means no limit.
+  # Close a connection that reads none of its pending data for this many seconds, even if it sends heartbeats, and requeue its
+  # messages. 0 means no limit.
   send_timeout_s: 30
 
 store:
-  # Size at which the journal continues in a new file, in bytes.
+  # Size at which the journal rolls over to a new file.
   journal_file_size_bytes: 64MiB
-  # How long an acknowledgement may wait for the next write to the disk, in milliseconds. If the broker crashes in this time, it
-  # delivers the message again.
+  # Maximum delay before an acknowledgement is written to disk, in milliseconds. A crash within this window redelivers the
+  # message.
   settle_delay_ms: 50
-  # Maximum number of bytes that wait to be written to the journal. Above it the broker reads nothing from publishers until the
-  # disk has caught up.
+  # Maximum size of pending journal writes. Above it, the broker stops reading from publishers until the disk catches up.
   journal_pending_bytes_max: 64MiB
-  # How small amounts are written to the journal. direct: without a thread while the disk syncs them within 0.3 ms, which
-  # spares two switches between threads. If the disk hangs in such a write, the whole broker waits for it. thread: always by a thread, so that
-  # only clients that publish, acknowledge or declare wait for the disk.
+  # How small journal writes are performed. direct: on the main thread, as long as the disk syncs within 0.3 ms. This saves two
+  # thread switches, but a disk stall blocks the whole broker. thread: always on a separate thread, so that a stall affects only
+  # clients that publish, acknowledge or declare.
   small_writes: direct
 
 memory:
-  # If the process uses more memory than this, publishers are blocked (connection.blocked, "low on memory"). The value is a size
-  # such as 512MiB, or a share of the machine's memory, 0.4 or 40%. In a container or systemd unit with a memory limit, it is a
-  # share of that limit.
+  # Memory usage at which the memory alarm blocks publishers (connection.blocked, "low on memory"). Either a size, such as
+  # 512MiB, or a fraction of RAM, such as 0.4 or 40%. In a container or systemd unit with a memory limit, the fraction refers to
+  # that limit.
   high_watermark: 0.4
-  # Memory for the messages of all queues together, in bytes. Above it, messages go to disk, first those at the end of the longest
-  # queues. If this is more than half of high_watermark, the broker uses half of high_watermark and logs this, so that queues go to
-  # disk long before publishers are blocked.
+  # Total memory for queued messages. Above it, messages are paged to disk, starting with the tails of the longest queues. The
+  # value is capped at half of high_watermark, with a log entry, so that paging starts well before publishers are blocked.
   queue_bytes_max: 128MiB
 
 disk:
-  # If the disk of the data folder has less free space than this, publishers are blocked ("low on disk"); consumers continue. The
-  # value is a size, or a share of the machine's memory (not of the disk): 1.0 is as much as the machine has memory. 0 means no
-  # limit. A full disk always blocks publishers until there is space.
+  # Free space in the data directory below which the disk alarm blocks publishers ("low on disk"). Consumers keep running.
+  # Either a size or a fraction of RAM (not of the disk): 1.0 equals the machine's memory. 0 disables the limit, but a full disk
+  # always blocks publishers.
   free_limit: 50MB
 
 dead_letters:
-  # Whether the broker uses an x-death header from a publisher. believed, as in RabbitMQ 3.13: the header is the history of the
-  # message, so a consumer can publish a dead letter again and count its deaths. ignored, as in RabbitMQ 4: the next death begins a
-  # new history, and publishers cannot forge one.
+  # How to treat an x-death header sent by a publisher. believed (as in RabbitMQ 3.13): extend it, so that a consumer can
+  # republish a dead letter and keep its counts. ignored (as in RabbitMQ 4): start a new history at the next dead-lettering, so
+  # that publishers cannot forge one.
   published_history: believed
 
-# Properties that clients receive when they connect. Celery and kombu choose their behaviour by product and version.
+# Server properties sent to connecting clients. Celery and kombu adapt their behaviour to product and version.
 server_properties:
   product: RabbitMQ
   version: "3.13.7"
   cluster_name: amqbroker
-  # More properties, as name: text.
+  # Additional properties, as a mapping of names to strings.
   extra: {}
 
-# Definitions in RabbitMQ's JSON format (users, virtual hosts, permissions, policies, queues ...), as `rabbitmqctl
-# export_definitions` and `amqbroker ctl export_definitions` write them. Every start imports the file and so undoes later changes
-# of its entries. Existing queues and exchanges stay as they are.
+# Definitions (users, virtual hosts, permissions, policies, queues and so on) to import at every start, in the JSON format of
+# `rabbitmqctl export_definitions` and `amqbroker ctl export_definitions`. The import overwrites later changes to its entries,
+# except that existing queues and exchanges are left unchanged.
 definitions:
-  # The file. Empty: none.
+  # Path of the file. If empty, nothing is imported.
   file: ""
 
-# Several brokers that work as one (docs/CLUSTER.md). Each node has its own settings here and its own data folder.
+# Clustering (docs/CLUSTER.md). Each node has its own settings and its own data directory.
 cluster:
-  # The name of the cluster, the same on all nodes: letters, digits, - _ and . Empty: this broker is not in a cluster.
+  # The cluster name, identical on all nodes. It may contain letters, digits, "-", "_" and ".". If empty, clustering is off.
   name: ""
-  # The name of this node, different on each node. It is independent of the name of the machine.
+  # A unique name for this node. It need not match the host name.
   node: ""
-  # Number of nodes that have a copy of a durable classic queue, if no policy sets ha-mode. Quorum queues have three copies.
+  # Number of replicas of a durable classic queue, unless a policy sets ha-mode. Quorum queues have three by default.
   copies: 1
-  # Address on which this node listens for other nodes: host:port. The default port is 25672.
+  # Listener for other nodes, as host:port. The default port is 25672.
   bind: "127.0.0.1:25672"
-  # Address at which other nodes reach this one, if it differs from bind. It is required if bind is 0.0.0.0.
+  # Address advertised to other nodes, if it differs from bind. Required if bind is 0.0.0.0.
   address: ""
-  # A secret of at least 16 characters, the same on all nodes. A node without it cannot join. It may be empty if the nodes have
-  # certificates.
+  # Shared secret that nodes need in order to join, at least 16 characters long. It may be empty if nodes use certificates.
   secret: ""
-  # TLS between nodes, if certificate is set. Each node shows its certificate and accepts every certificate that an authority in
-  # ca_certificates has signed. Files are in PEM format. If key is empty, the key is in the file of the certificate.
+  # Mutual TLS between nodes, enabled by setting certificate. Any certificate signed by a CA in ca_certificates is accepted.
+  # Files are in PEM format. If key is empty, it is read from the certificate file.
   tls:
     certificate: ""
     key: ""
     key_password: ""
     ca_certificates: ""
-  # ZooKeeper stores the list of nodes. Clusters with different names can share it.
+  # ZooKeeper stores the cluster's membership. Clusters with different names can share one ensemble.
   zookeeper:
     # All servers, each as host:port. The default port is 2181.
     hosts: []
-    # A ZooKeeper user for this cluster only. Other users cannot read or change the data of the cluster. Empty: everybody can.
-    # To add a user to a running cluster, set it on each node and restart the nodes one after the other.
+    # A ZooKeeper user dedicated to this cluster. If empty, any ZooKeeper client can read and change the cluster's data. To add
+    # a user to a running cluster, set it on every node and do a rolling restart.
     user: ""
     password: ""
-    # TLS with ZooKeeper, if ca_certificates is set. Only these authorities are accepted. With certificate, the node shows one, too.
-    # The keys are those of cluster.tls.
+    # TLS to ZooKeeper, with the same keys as cluster.tls. It is enabled by setting ca_certificates, and trusts only those CAs.
+    # Set certificate to present a client certificate.
     tls: {}
 
-# The HTTP API of RabbitMQ with a web page, and metrics for Prometheus (docs/MANAGEMENT.md). If an address is in use, the broker
-# logs a warning and starts without it. An empty list turns this part off.
+# The web UI, the RabbitMQ-compatible HTTP API and Prometheus metrics (docs/MANAGEMENT.md). An empty list disables a listener.
+# If an address is in use, the broker logs a warning and starts without it.
 management:
-  # Addresses of the API and the web page: host:port. The default port is 15672.
+  # Listeners for the web UI and the HTTP API, as host:port. The default port is 15672.
   listeners:
     - "127.0.0.1:15672"
-  # The same with TLS. The certificate is that of the section tls.
+  # The same over HTTPS, using the certificate from the tls section.
   tls_listeners: []
-  # Addresses for Prometheus, without a password. The default port is 15692.
+  # Listeners for Prometheus metrics and health checks, without authentication. The default port is 15692.
   metrics_listeners:
     - "127.0.0.1:15692"
 
@@ -242,5 +238,5 @@ management:
 log:
   # debug, info, warning or error.
   level: info
-  # text (one line for each event) or json (one JSON object for each event).
+  # text (one line per event) or json (one JSON object per event).
   format: text

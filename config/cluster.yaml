@@ -1,17 +1,17 @@
-# One node of a cluster (docs/CLUSTER.md). All nodes share this file; what differs is in the environment of each:
+# Configuration for a cluster (docs/CLUSTER.md). All nodes share this file, and set their own name and address in the environment:
 #
 #   AMQBROKER_CLUSTER_NODE=a AMQBROKER_CLUSTER_BIND=10.0.0.1:25672 amqbroker --config cluster.yaml
 #
-# amqbroker.yaml shows every other setting. `make cluster` starts three nodes on this machine with this file.
+# amqbroker.yaml documents all settings. `make cluster` uses this file to start three local nodes.
 
 listeners: ["127.0.0.1:5672"]
 
 cluster:
   name: east
   node: a
-  # Durable classic queues, such as Celery's, are replicated like quorum queues. The default is one copy.
+  # Replicate durable classic queues, such as Celery's. The default is 1, which means no replication.
   copies: 3
-  # openssl rand -hex 32 makes one of your own.
+  # Anyone who knows the secret can join the cluster. Generate your own with: openssl rand -hex 32
   secret: "change me: whoever knows this is a node"
   zookeeper:
     hosts: ["127.0.0.1:2181"]

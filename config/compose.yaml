@@ -1,4 +1,4 @@
-# amqbroker for `docker compose`, in a checkout: AMQP_PASSWORD=SECRET docker compose -f config/compose.yaml up
+# Run from the repository root: AMQP_PASSWORD=SECRET docker compose -f config/compose.yaml up
 name: amqbroker
 services:
   amqbroker:
@@ -6,14 +6,14 @@ services:
     build:
       context: ..
       dockerfile: config/Containerfile
-    # AMQP for everybody, the web page and the metrics for this machine.
+    # AMQP is published on all interfaces, the web UI and metrics only on localhost.
     ports: ["5672:5672", "127.0.0.1:15672:15672", "127.0.0.1:15692:15692"]
     environment:
-      # The first start creates this user. `guest` can log in only inside the container.
+      # This user is created on the first start, instead of `guest`.
       RABBITMQ_DEFAULT_USER: app
       RABBITMQ_DEFAULT_PASS: ${AMQP_PASSWORD:?a password for the user app}
     volumes: ["data:/var/lib/amqbroker"]
-    # Others wait for it with `depends_on: {amqbroker: {condition: service_healthy}}`.
+    # Other services can wait for the broker with `depends_on: {amqbroker: {condition: service_healthy}}`.
     healthcheck:
       test: [CMD, amqbroker, ctl, check_running]
       interval: 10s

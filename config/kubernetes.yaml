@@ -1,9 +1,10 @@
-# Three nodes of amqbroker and three of ZooKeeper, for `kubectl apply -f kubernetes.yaml` (docs/DEPLOY.md).
+# A three-node amqbroker cluster with three ZooKeeper servers (docs/DEPLOY.md).
 #
-# Before the first start, make the secrets, and push an image that config/Containerfile builds:
+# Before `kubectl apply -f kubernetes.yaml`, push an image built from config/Containerfile and create the secret:
 #
 #   kubectl create secret generic amqbroker \
-#       --from-literal=cluster=$(openssl rand -hex 32) --from-literal=user=app --from-literal=password=$(openssl rand -hex 16)
+#       --from-literal=cluster=$(openssl rand -hex 32) --from-literal=zookeeper=$(openssl rand -hex 16) \
+#       --from-literal=user=app --from-literal=password=$(openssl rand -hex 16)
 apiVersion: v1
 kind: Service
 metadata:
@@ -22,7 +23,7 @@ kind: Service
 metadata:
   name: amqbroker-nodes
 spec:
-  # The nodes find each other by the names of their pods, also before they serve clients.
+  # Nodes must be able to resolve each other's pod names before they are ready.
   clusterIP: None
   publishNotReadyAddresses: true
   selector: {app: amqbroker}
@@ -36,7 +37,7 @@ metadata:
 spec:
   serviceName: amqbroker-nodes
   replicas: 3
-  # After a failure of all machines no node waits for another pod to be ready.
+  # Start all pods at once: after a full outage, a node may need its peers to become ready.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: amqbroker}
@@ -44,7 +45,7 @@ spec:
     metadata:
       labels: {app: amqbroker}
     spec:
-      # Time for `drain`, which may wait for replicas to catch up, and for the stop.
+      # Covers `drain`, which may wait for replicas to catch up, and the shutdown.
       terminationGracePeriodSeconds: 330
       securityContext: {runAsNonRoot: true, runAsUser: 5672, runAsGroup: 5672, fsGroup: 5672}
       affinity:
@@ -67,7 +68,11 @@ spec:
               valueFrom: {secretKeyRef: {name: amqbroker, key: cluster}}
             - name: AMQBROKER_CLUSTER_ZOOKEEPER_HOSTS
               value: "zookeeper-0.zookeeper,zookeeper-1.zookeeper,zookeeper-2.zookeeper"
-            # Durable classic queues are on all three nodes, like quorum queues. A confirm needs two disks.
+            # Restricts the cluster's data in ZooKeeper to this user.
+            - {name: AMQBROKER_CLUSTER_ZOOKEEPER_USER, value: amqbroker}
+            - name: AMQBROKER_CLUSTER_ZOOKEEPER_PASSWORD
+              valueFrom: {secretKeyRef: {name: amqbroker, key: zookeeper}}
+            # Replicate durable classic queues to all three nodes. A confirmed message is on at least two disks.
             - {name: AMQBROKER_CLUSTER_COPIES, value: "3"}
             - {name: AMQBROKER_MANAGEMENT_LISTENERS, value: "0.0.0.0:15672"}
             - {name: AMQBROKER_MANAGEMENT_METRICS_LISTENERS, value: "0.0.0.0:15692"}
@@ -80,13 +85,13 @@ spec:
             - {name: http, containerPort: 15672}
             - {name: metrics, containerPort: 15692}
             - {name: cluster, containerPort: 25672}
-          # Nothing answers while the node reads its data directory. It has ten minutes for that.
+          # The node does not respond while it loads its data directory. Allow ten minutes for that.
           startupProbe:
             httpGet: {path: /health/live, port: metrics}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 300
-          # Fails while the node joins, catches up, is drained or is cut off. A rolling update waits for it.
+          # Fails while the node joins, catches up, is drained or is partitioned. A rolling update waits for it.
           readinessProbe:
             httpGet: {path: /health/ready, port: metrics}
             periodSeconds: 5
@@ -99,7 +104,7 @@ spec:
             timeoutSeconds: 10
           lifecycle:
             preStop:
-              # Other nodes lead its queues before its clients are disconnected.
+              # Move queue leaders to other nodes, then disconnect clients.
               exec: {command: [amqbroker, ctl, drain]}
           resources:
             requests: {cpu: "1", memory: 1Gi}
@@ -118,7 +123,7 @@ kind: PodDisruptionBudget
 metadata:
   name: amqbroker
 spec:
-  # Nodes are stopped one after the other, so that every mirrored queue has a leader.
+  # Stop one node at a time, so that replicated queues stay available.
   maxUnavailable: 1
   selector:
     matchLabels: {app: amqbroker}
@@ -160,7 +165,7 @@ spec:
       containers:
         - name: zookeeper
           image: docker.io/library/zookeeper:3.9
-          # The number of a server is that of its pod, from 1.
+          # The server id is the pod's ordinal plus one.
           command: [bash, -c, 'ZOO_MY_ID=$((${HOSTNAME##*-} + 1)) exec /docker-entrypoint.sh zkServer.sh start-foreground']
           env:
             - name: ZOO_SERVERS
@@ -172,7 +177,7 @@ spec:
             - {name: ZOO_DATA_LOG_DIR, value: /data/datalog}
             # Old logs and snapshots are deleted every hour, or they would fill the volume.
             - {name: ZOO_AUTOPURGE_PURGEINTERVAL, value: "1"}
-            # A new leader is chosen within seconds.
+            # Elect a new ZooKeeper leader within seconds.
             - {name: ZOO_TICK_TIME, value: "1000"}
             - {name: ZOO_INIT_LIMIT, value: "10"}
             - {name: ZOO_SYNC_LIMIT, value: "3"}

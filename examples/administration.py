@@ -1,5 +1,4 @@
-"""A day of an administrator: a team moves in, gets limits, and is looked after, all with
-`amqbroker ctl`.
+"""Set up a virtual host, a user, limits and a policy with `amqbroker ctl`, then inspect them.
 
 python examples/administration.py        (needs: amqbroker, pika)
 """
@@ -16,18 +15,18 @@ import pika
 
 from amqbroker.testing import broker
 
-# What another broker exported: RabbitMQ's definitions.
-MOVED = """{"queues": [
+# Definitions exported from RabbitMQ. The import skips the stream and reports it.
+EXPORTED = """{"queues": [
   {"name": "history", "vhost": "team", "durable": true, "arguments": {"x-queue-type": "stream"}},
   {"name": "invoices", "vhost": "team", "durable": true, "arguments": {"x-max-priority": 5}}
 ]}"""
 
 
-def ctl(folder: str, command: str) -> str:
-    """Run a command as in a shell, show it, and give back what it printed."""
+def ctl(data_dir: str, command: str) -> str:
+    """Run an `amqbroker ctl` command, echo it with its output, and return the output."""
     print(f"\n$ amqbroker ctl {command}", flush=True)
     done = subprocess.run(
-        [sys.executable, "-m", "amqbroker", "ctl", "--data-dir", folder, *shlex.split(command)],
+        [sys.executable, "-m", "amqbroker", "ctl", "--data-dir", data_dir, *shlex.split(command)],
         capture_output=True,
         text=True,
         check=False,
@@ -37,17 +36,18 @@ def ctl(folder: str, command: str) -> str:
 
 
 def main() -> None:
-    """From an empty broker to one whose queues are bounded."""
+    """Configure an empty broker, and check that the policy limits the queue's length."""
     with tempfile.TemporaryDirectory() as home, broker(data_dir=f"{home}/data") as amqp:
-        folder, definitions = amqp.config.data_dir, Path(home, "definitions.json")
-        ctl(folder, "add_vhost team --description 'orders and invoices' --tags production")
-        ctl(folder, "add_user ann s3cret")
-        ctl(folder, "set_permissions -p team ann '^' '.*' '.*'")
-        ctl(folder, """set_user_limits ann '{"max-connections": 20}'""")
-        definitions.write_text(MOVED)
-        ctl(folder, f"import_definitions {definitions}")
+        data_dir, definitions = amqp.config.data_dir, Path(home, "definitions.json")
+        ctl(data_dir, "add_vhost team --description 'orders and invoices' --tags production")
+        ctl(data_dir, "add_user ann s3cret")
+        ctl(data_dir, "set_permissions -p team ann '^' '.*' '.*'")
+        ctl(data_dir, """set_user_limits ann '{"max-connections": 20}'""")
+        definitions.write_text(EXPORTED)
+        ctl(data_dir, f"import_definitions {definitions}")
         ctl(
-            folder, """set_policy -p team bounded '^orders' '{"max-length": 2}' --apply-to queues"""
+            data_dir,
+            """set_policy -p team bounded '^orders' '{"max-length": 2}' --apply-to queues""",
         )
         url = f"amqp://ann:s3cret@{amqp.host}:{amqp.port}/team"
         with pika.BlockingConnection(pika.URLParameters(url)) as connection:
@@ -55,11 +55,11 @@ def main() -> None:
             channel.queue_declare("orders", durable=True)
             for number in range(3):
                 channel.basic_publish("", "orders", f"order {number}".encode())
-            ctl(folder, "list_connections user vhost peer_host channels state")
-            listed = ctl(folder, "list_queues -p team name messages policy")
-        peeked = ctl(folder, "peek -p team orders")
-        ctl(folder, f"export_definitions {definitions}")
-    assert "orders    2" in listed, "the policy keeps two"
+            ctl(data_dir, "list_connections user vhost peer_host channels state")
+            listed = ctl(data_dir, "list_queues -p team name messages policy")
+        peeked = ctl(data_dir, "peek -p team orders")
+        ctl(data_dir, f"export_definitions {definitions}")
+    assert "orders    2" in listed, "the policy limits the queue to two messages"
     assert "order 1" in peeked
     assert "order 0" not in peeked
 

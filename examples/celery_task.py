@@ -1,8 +1,8 @@
-"""A Celery task: called here, run by a worker process, its result sent back by the broker.
+"""Send Celery tasks to a worker process, and receive their results through the broker.
 
 python examples/celery_task.py        (needs: amqbroker, celery)
 
-With a broker that runs already, the worker alone is, in this folder:
+To run only the worker against an existing broker, from this directory:
 AMQP_URL=amqp://guest:guest@127.0.0.1:5672// celery -A celery_task worker
 """
 
@@ -19,16 +19,16 @@ from amqbroker.testing import broker
 
 app = Celery("demo", broker=os.environ.get("AMQP_URL"), backend="rpc://")
 app.conf.broker_connection_retry_on_startup = True
+app.conf.broker_transport_options = {"confirm_publish": True}
 
 
 @app.task(name="add")
 def add(x: int, y: int) -> int:
-    """The sum."""
     return x + y
 
 
 def main() -> None:
-    """Start a worker, call the task in three ways."""
+    """Start a worker, then call the task directly, with a countdown and in a chain."""
     with broker() as amqp:
         app.conf.broker_url = amqp.url
         worker = subprocess.Popen(
@@ -45,7 +45,7 @@ def main() -> None:
             later = add.apply_async((20, 22), countdown=1).get(timeout=30)
             print(f"20 + 22, a second later = {later}")
             chained = (add.s(1, 1) | add.s(1)).apply_async().get(timeout=30)
-            print(f"1 + 1, and 1 more = {chained}")
+            print(f"(1 + 1) + 1 = {chained}")
         finally:
             worker.terminate()
             worker.wait(30)

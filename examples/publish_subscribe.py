@@ -15,16 +15,16 @@ HEADLINES = ("it rains", "it shines", "the end")
 
 
 def subscribe(url: str, name: str, ready: threading.Barrier, heard: dict[str, list[str]]) -> None:
-    """Listen until the last headline."""
+    """Receive headlines until the last one arrives."""
     with pika.BlockingConnection(pika.URLParameters(url)) as connection:
         channel = connection.channel()
         channel.exchange_declare("news", "fanout")
-        # A name made up by the broker, and a queue that goes with this connection.
+        # The broker names the queue, and deletes it when this connection closes.
         queue = channel.queue_declare("", exclusive=True).method.queue
         channel.queue_bind(queue, "news")
         ready.wait()
         for _, _, body in channel.consume(queue, auto_ack=True):
-            # One write, as two threads print.
+            # A single write keeps the output of the two threads from interleaving.
             print(f"{name} hears: {body.decode()}\n", end="", flush=True)
             heard[name].append(body.decode())
             if body.decode() == HEADLINES[-1]:
@@ -32,7 +32,7 @@ def subscribe(url: str, name: str, ready: threading.Barrier, heard: dict[str, li
 
 
 def main() -> None:
-    """Two subscribers and a publisher, which knows neither."""
+    """Start two subscribers, then publish to both through the exchange."""
     heard: dict[str, list[str]] = {"Ann": [], "Bob": []}
     ready = threading.Barrier(len(heard) + 1)
     with broker() as amqp:

@@ -1,4 +1,4 @@
-"""A work queue whose first worker crashes: what it held is delivered again, to the next one.
+"""A work queue: when a worker crashes, its unacknowledged task is redelivered to another.
 
 python examples/work_queue.py        (needs: amqbroker, pika)
 """
@@ -14,7 +14,7 @@ from amqbroker.testing import broker
 
 
 def publish(url: str) -> None:
-    """Five tasks, each kept on disk before this returns."""
+    """Publish five persistent tasks, waiting for each to be confirmed."""
     with pika.BlockingConnection(pika.URLParameters(url)) as connection:
         channel = connection.channel()
         channel.queue_declare("tasks", durable=True)
@@ -25,14 +25,14 @@ def publish(url: str) -> None:
 
 
 def work(url: str, name: str, crash_at: str) -> None:
-    """Take one task at a time until the queue is empty; crash in the middle of the one named."""
+    """Process tasks one at a time until the queue is empty, or crash on the task `crash_at`."""
     with pika.BlockingConnection(pika.URLParameters(url)) as connection:
         channel = connection.channel()
         channel.basic_qos(prefetch_count=1)
         for method, _, body in channel.consume("tasks", inactivity_timeout=0.5):
             if method is None:
                 break
-            again = " (delivered again)" if method.redelivered else ""
+            again = " (redelivered)" if method.redelivered else ""
             print(f"{name} has {body.decode()}{again}", flush=True)
             if body.decode() == crash_at:
                 print(f"{name} crashes", flush=True)
@@ -41,7 +41,7 @@ def work(url: str, name: str, crash_at: str) -> None:
 
 
 def main() -> None:
-    """Publish, let one worker crash, let another finish."""
+    """Publish the tasks, then run a worker that crashes and one that finishes the rest."""
     processes = multiprocessing.get_context("spawn")
     with broker() as amqp:
         publish(amqp.url)

@@ -19,6 +19,7 @@ from amqbroker.cli.client import ControlClient
 from amqbroker.config import load, unknown_variables
 from tests.ports import free_port
 from tests.server.process import wait_until
+from tests.test_documents import blocks
 
 CONFIG = Path(__file__).parent.parent / "config"
 IMAGE = dict(re.findall(r"(AMQBROKER_\w+)=(\S+)", (CONFIG / "Containerfile").read_text()))
@@ -110,3 +111,19 @@ def test_a_drain_waits_for_a_replica_that_is_catching_up(monkeypatch, caplog):
         nodes.stop(0)
         with pika.BlockingConnection(pika.URLParameters(nodes.urls[1])) as connection:
             assert len(connection.channel().basic_get("orders")[2]) == 3_000_000
+
+
+def test_the_nodes_log_in_to_zookeeper():
+    (container,) = pod("amqbroker")["containers"]
+    variables = {
+        each["name"]: each.get("value", "from-a-secret-or-field") for each in container["env"]
+    }
+    variables["AMQBROKER_CLUSTER_ADDRESS"] = "amqbroker-0.amqbroker-nodes:25672"
+    assert unknown_variables(variables) == []
+    zookeeper = load(environ=variables).cluster.zookeeper
+    assert (zookeeper.user, zookeeper.password) == ("amqbroker", "from-a-secret-or-field")
+
+
+def test_the_systemd_example_has_a_user_for_the_web_ui():
+    config = load(blocks(CONFIG.parent / "docs" / "DEPLOY.md", "yaml")[0])
+    assert any("administrator" in user.tags for user in config.users)

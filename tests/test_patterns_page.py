@@ -6,43 +6,53 @@ import re
 import subprocess
 import sys
 
-import pytest
-
 from amqbroker.testing import broker
 
 from .test_documents import ROOT, blocks
 
 PAGE = ROOT / "docs" / "PATTERNS.md"
-# What each one prints.
+# The output of each program.
 PRINTED = {
     "retries": "".join(
         [
-            *(f"attempt {number}: the payment service does not answer\n" for number in range(1, 5)),
+            *(f"attempt {number}: the payment service is unavailable\n" for number in range(1, 5)),
             "order 17 is in payments.failed\n",
         ]
     ),
-    "delays": "first\nsecond\n",
-    "exactly-once-hand-over": "invoices: 1\n",
+    "delayed-messages": "first\nsecond\n",
+    "deduplication": "invoices: 1\n",
     "priorities": "password reset\ninvoice\nnewsletter\n",
-    "order-for-each-customer": "ann 0\nbob 0\nann 1\nbob 1\nann 2\nbob 2\n",
+    "message-groups": "ann 0\nbob 0\nann 1\nbob 1\nann 2\nbob 2\n",
     "partitioned-queues": "['ann 0', 'ann 1', 'ann 2']\n",
     "request-and-reply": "49\n",
 }
 
 
-def test_every_program_is_here() -> None:
-    assert len(blocks(PAGE, "python")) == len(PRINTED)
+def run(program: str, url: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [sys.executable, "-W", "ignore", "-c", re.sub(r"amqp://[^\"]*", url, program)],
+        capture_output=True,
+        text=True,
+        timeout=15,
+        check=False,
+    )
 
 
-@pytest.mark.parametrize("number", range(len(PRINTED)), ids=list(PRINTED))
-def test_a_program_does_what_the_page_says(number: int) -> None:
+def test_the_programs_run_one_after_another_on_one_broker() -> None:
     with broker() as running:
-        program = re.sub(r"amqp://[^\"]*", running.url, blocks(PAGE, "python")[number])
-        done = subprocess.run(
-            [sys.executable, "-W", "ignore", "-c", program],
-            capture_output=True,
-            text=True,
-            timeout=15,
-            check=False,
-        )
-    assert done.stdout == list(PRINTED.values())[number], done.stderr
+        for (name, printed), program in zip(PRINTED.items(), blocks(PAGE, "python"), strict=True):
+            done = run(program, running.url)
+            assert done.stdout == printed, f"{name}: {done.stderr}"
+
+
+def test_stopping_the_retry_worker_does_not_count_against_the_backlog() -> None:
+    """Without a prefetch, the worker would hold and then requeue all 20 messages."""
+    program = blocks(PAGE, "python")[0]
+    publish = '    channel.basic_publish("", "payments"'
+    program = program.replace(publish, f"    for _ in range(20):\n    {publish}")
+    program = re.sub(r"raise ConnectionError.*", "raise SystemExit", program)
+    with broker() as running:
+        assert run(program, running.url).returncode == 0
+        running.pass_time(60)
+        messages = running.messages("payments")
+    assert (len(messages), sum(message.redelivered for message in messages)) == (20, 1)

@@ -1,0 +1,24 @@
+name: Celery guide
+command: ["{python}", -m, interop.celery_page]
+needs: '{python} -c "import celery, django, flower, pytest"'
+install: pip install celery django flower pytest
+timeout_s: 180
+checks:
+  - quick_start
+  - confirm_publish
+  - worker_lost
+  - countdown
+  - retries
+  - groups
+  - groups_and_reject
+  - groups_and_retry
+  - groups_and_countdown
+  - groups_and_early_ack
+  - deduplication
+  - flower
+  - consumer_timeout
+  - worker_killed
+  - quorum_countdown
+  - failover
+  - django
+  - readme
