@@ -107,6 +107,11 @@ void PyErr_Clear(void);
 # noise.
 COMPILER_OPTIONS = ("-fvisibility=hidden", "-w")
 
+# mypyc's runtime forwards an exception to an awaited coroutine with the three-argument throw(),
+# which Python 3.12 deprecated. If warnings are errors, that breaks every cancellation.
+DEPRECATED_THROW = "PyObject_CallFunctionObjArgs(_m, type, value, traceback, NULL)"
+THROW = "PyObject_CallOneArg(_m, value)"
+
 BUILDING = {"bdist_wheel", "build", "build_ext", "install"}
 
 
@@ -217,6 +222,7 @@ def merge_sources(sources: list[str]) -> list[str]:
     Every file includes the same large headers, so fewer files compile faster.
     """
     codes = {Path(source).name: Path(source).read_text() for source in sources}
+    codes["misc_ops.c"] = codes["misc_ops.c"].replace(DEPRECATED_THROW, THROW)
     hot = [f"__native_{PACKAGE}___{name.replace('.', '___')}.c" for name in HOT]
     hot += [name for name in codes if not name.startswith("__native")]
     # The hot unit takes longest to compile, so it starts first.
