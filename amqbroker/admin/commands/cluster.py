@@ -116,6 +116,7 @@ class ClusterCommands:
             "state": self.state(),
             "epoch": self._cluster.election.epoch(),
             "coordinator_answers": self._coordinator_answers(),
+            "coordinator_error": self._coordination.error(),
             "members": members,
         }
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from pamqp import commands
 
-from amqbroker.cli.client import ControlClient, greeting
+from amqbroker.cli.client import ControlClient, try_ping
 from tests.ports import free_port
 from tests.server.process import START_S, BrokerProcess, broker_process, wait_until
 
@@ -23,7 +23,7 @@ def ask(process: BrokerProcess, command: str) -> dict[str, object]:
 
 
 def runs(process: BrokerProcess) -> object:
-    return greeting(process.data_dir).get("running")
+    return try_ping(process.data_dir).get("running")
 
 
 def write(file: Path, **limits: object) -> None:
@@ -97,7 +97,7 @@ def test_a_start_that_fails_can_be_tried_again(tmp_path: Path) -> None:
         with socket.create_server((process.host, process.port)):
             assert ask(process, "start_app")["result"] == {}
             wait_until(
-                lambda: "Address already in use" in str(greeting(process.data_dir).get("failure")),
+                lambda: "Address already in use" in str(try_ping(process.data_dir).get("failure")),
                 "the failure is told",
             )
         start_app(process)

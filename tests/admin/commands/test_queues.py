@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from pamqp import commands as amqp
 
-from amqbroker.cli.client import Answer, ControlClient
+from amqbroker.cli.client import ControlClient, Response
 from tests.server.process import BrokerProcess, broker_process
 
 PERSISTENT = amqp.Basic.Properties(delivery_mode=2)
@@ -21,7 +21,7 @@ def process(tmp_path: Path) -> Iterator[BrokerProcess]:
         yield made
 
 
-def ask(process: BrokerProcess, command: str, **arguments: object) -> Answer:
+def ask(process: BrokerProcess, command: str, **arguments: object) -> Response:
     """The result of a command."""
     with ControlClient(process.data_dir, 60) as client:
         return client.ask(command, arguments)
@@ -36,7 +36,7 @@ def rows(process: BrokerProcess, command: str, **arguments: object) -> list[list
     return found
 
 
-def error_of(answer: Answer) -> tuple[object, object]:
+def error_of(answer: Response) -> tuple[object, object]:
     """Code and text."""
     error = answer["error"]
     assert isinstance(error, dict)
@@ -84,7 +84,7 @@ def test_a_connection_is_told_why_it_ends(process: BrokerProcess) -> None:
     assert other.expect(amqp.Connection.Close).reply_code == 320
 
 
-def publish(process: BrokerProcess, key: str, body: bytes, **more: object) -> Answer:
+def publish(process: BrokerProcess, key: str, body: bytes, **more: object) -> Response:
     """Publish to the default exchange."""
     encoded = b64encode(body).decode()
     arguments = {"vhost": "/", "exchange": "", "routing_key": key, "body_base64": encoded}
