@@ -12,7 +12,6 @@ from amqbroker.management.queue_columns import QUEUE_COLUMNS
 
 DOWN: Final = "down"
 LEADER_ONLY: Final = frozenset(column.name for column in QUEUE_COLUMNS if column.leader_only)
-FIGURES: Final = LEADER_ONLY
 
 
 def reason(count: int, node: str) -> str:

@@ -26,7 +26,6 @@ from amqbroker.admin.registry import (
 )
 from amqbroker.management.definitions.export import head, items
 from amqbroker.management.definitions.importer import DefinitionsImport
-from amqbroker.server.definitions_file import check_file as check_file
 from amqbroker.server.definitions_file import report, shortened
 from amqbroker.server.runner import Runner
 
