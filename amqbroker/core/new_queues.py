@@ -79,7 +79,7 @@ def check_new_queue(
     auto_delete: bool,
     arguments: Table,
 ) -> None:
-    """Raise 403 or 406 for a queue that cannot be made, or not by this user."""
+    """Raise 406 for an invalid declaration, or 403 if the user lacks a permission that it needs."""
     resource = queue_resource(name, vhost.name)
     _check_dead_letter_exchange(user, vhost.name, name, arguments)
     check_queue_arguments(resource, arguments)

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from amqbroker import queue_options
 from amqbroker.errors import AmqpError, precondition_failed
 from amqbroker.exchanges.base import Table, freeze
 from amqbroker.exchanges.terms import field_type, term
@@ -22,9 +21,6 @@ from amqbroker.queue_options import (
     Values,
 )
 from amqbroker.queues.types import CLASSIC_TYPE, TYPES, QueueType, is_registered, type_of
-
-CLASSIC: Final = queue_options.CLASSIC
-QUORUM: Final = queue_options.QUORUM
 
 # Delayed retries (backoff.py).
 RETRY_TYPE: Final = "x-delayed-retry-type"

@@ -223,7 +223,7 @@ class Queue:
         return Settings(self.arguments, last.declared, self.consumers.is_paused, last.history)
 
     def set_settings(self, settings: Settings) -> None:
-        """Take over other settings. The rules that follow from them are for `set_rules`."""
+        """Apply new settings. If the arguments changed, the caller must then call `set_rules`."""
         self._settings = settings
         self.consumers.single_active = is_single_active(settings.arguments)
         self.consumers.pause(settings.is_paused)
@@ -394,8 +394,7 @@ class Queue:
             self.turn.queues.append(self)
 
     def deliver(self) -> bool:
-        """Send what consumers can take, and drop what rules want gone; True if there is more to do
-        than one turn allows."""
+        """Deliver messages and apply the rules. Return whether work remains for the next turn."""
         self.dirty = False
         if self.dead_letters is not None and self.dead_letters.loader is not None:
             self.dead_letters.loader.go_on()
@@ -440,6 +439,7 @@ class Queue:
         return True
 
     def _serve(self) -> bool:
+        """Run one pass of the delivery loop. Return whether work remains."""
         line = self.line
         has_levels = self.levels is not None
         consumers = self.consumers
@@ -526,7 +526,7 @@ class Queue:
         return self.skipped is not None and self.skipped.restore_head()
 
     def _prepare_next_pass(self, pruner: Pruner) -> None:
-        """Replace released messages that rules have dropped, and set the timer for expiry."""
+        """Replace released group messages that the rules dropped, and set the expiry timer."""
         if self.ready_count() == 0 and not self.rules.limit_messages():
             # The last message that could expire is gone.
             self.has_rules = False
@@ -536,7 +536,7 @@ class Queue:
             pruner.set_timer()
 
     def may_expire(self) -> bool:
-        """Whether messages expire now. They do not while too many dead letters are refused."""
+        """Return whether messages may expire now. Too many blocked dead letters suspend expiry."""
         is_full_of_retries = self.retries is not None and self.retries.is_full
         return not self.holds_back or (is_full_of_retries and self.blocked_dead_letters() == 0)
 
@@ -550,8 +550,8 @@ class Queue:
         return [] if backlog is None or backlog.loader is None else backlog.loader.entries()
 
     def discard(self, entries: list[QueueEntry], reason: int) -> None:
-        """Entries that are neither ready nor outstanding leave for this reason: to the dead-letter
-        exchange at the end of the turn (dead_lettering.py), or for ever."""
+        """Dead-letter entries at the end of the turn, or drop them if the queue has no dead-letter
+        exchange. The entries must be neither ready nor unacknowledged."""
         if self.rules.dead_letter_exchange is not None and not self.deleted:
             self.ensure_dead_letters().add(entries, reason)
             return
@@ -669,7 +669,7 @@ class Queue:
                     line.put_back(back)
 
     def lie_down(self) -> None:
-        """Another node serves this queue: no rule acts here, and nothing is on its way."""
+        """Stop timers and abandon pending work, because another node now leads the queue."""
         if self.pruner is not None:
             self.pruner.reset()
         if self.expiry is not None:
