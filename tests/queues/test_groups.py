@@ -9,7 +9,7 @@ from amqbroker.core.policy_changes import clear_policy, set_policy
 from amqbroker.management.queue_settings import change_queue
 from amqbroker.management.session import Session
 from amqbroker.message import Message
-from amqbroker.queues.groups import NO_KEY, key_of
+from amqbroker.queues.groups import AT_ONCE, NO_KEY, key_of
 from amqbroker.queues.limits import have_room
 from amqbroker.queues.policies import ALL, Policy
 from amqbroker.queues.queue import DELIVERIES_A_TURN
@@ -645,3 +645,24 @@ def test_a_free_slot_unblocks_a_message_although_a_later_one_is_ready(house, ch)
     assert blocked(house) == [b"a2"]
     ch.ack(first.tag)
     assert blocked(house) == []
+
+
+def test_a_get_blocks_a_bounded_number_of_messages_in_one_turn(house, ch):
+    declare(ch)
+    publish(ch, b"a1")
+    queue = house.queue("q")
+    message = queue.line.ready.head().message
+    ch.must_get("q")
+    for _ in range(AT_ONCE + 10):
+        queue.enqueue(message)
+    assert not queue.groups.find_next()
+    assert len(blocked(house)) == AT_ONCE
+
+
+def test_a_group_keeps_its_limit_after_the_groups_were_reset(house, ch):
+    declare(ch)
+    publish(ch, b"a1", b"a2")
+    ch.nack(ch.must_get("q").tag)
+    house.queue("q").groups.let_go()
+    assert ch.must_get("q").body == b"a1"
+    assert ch.get("q") is None
