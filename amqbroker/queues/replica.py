@@ -31,7 +31,7 @@ from amqbroker.message import (
 )
 from amqbroker.queues.arrivals import Arrivals
 from amqbroker.queues.dead_letters import has_bcc
-from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
 from amqbroker.queues.line import Line
 from amqbroker.queues.replicator import Replicator
 from amqbroker.store.observer import LogObserver
@@ -269,7 +269,7 @@ class Replica(LogObserver):
         log = line.log
         assert log is not None, line.id
         for entry in [*line.ready.take_all(), *held]:
-            if entry.index in self.entries:
+            if entry.index in self.entries and entry.delivery_tag != NEVER_ENQUEUED:
                 continue
             if entry.message.is_absent():
                 line.memory.unloaded -= 1

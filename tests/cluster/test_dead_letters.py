@@ -3,6 +3,7 @@
 import pytest
 
 from amqbroker.management.policies import set_policy
+from tests.cluster import at_rest
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_mirrored import declared
 from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
@@ -76,3 +77,24 @@ def test_letters_wait_for_a_queue_without_a_leader_whatever_its_overflow():
     cluster.nodes["b"].start()
     cluster.advance(10.0)
     assert ch.get_bodies("dead") == [b"m"]
+
+
+def test_a_deposed_leader_releases_the_memory_of_a_refused_publish():
+    """The refused message shares its index with the next one, which the replica keeps."""
+    cluster = MemoryCluster()
+    arguments = {"x-max-length": 1, "x-overflow": "reject-publish-dlx", **TO_DEAD}
+    ch = channel(cluster, "b")
+    ch.declare_queue("q", durable=True, arguments=arguments)
+    replicate(cluster, "q")
+    cluster.slow_disks = {"c"}
+    for body in (b"accepted", b"refused"):
+        ch.publish(body, key="q", properties=PERSISTENT)
+    ch.must_get("q")
+    ch.publish(b"next", key="q", properties=PERSISTENT)
+    cluster.hung = {"b"}
+    cluster.slow_disks = set()
+    cluster.advance(10.0)
+    cluster.hung = set()
+    cluster.advance(10.0)
+    assert queue(cluster, "b").placement.leader != "b"
+    at_rest.check_accounts(cluster)
