@@ -1,4 +1,4 @@
-"""Finds the RabbitMQ to start: the one that `make beside` got from conda-forge, or the system's."""
+"""Finds the reference RabbitMQ: the conda-forge installation in .rabbitmq, or the system's."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 from typing import Final, final
 
-#: Where `make beside` lets micromamba install it, with an Erlang of its own.
+#: Where `make interop SUITE=beside` installs RabbitMQ and Erlang with micromamba.
 _OWN: Final = Path(__file__).parents[2] / ".rabbitmq"
 
 
