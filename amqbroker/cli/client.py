@@ -69,7 +69,6 @@ _META_KEYS: Final = {
 
 Response = dict[str, object]
 Row = list[object]
-Answer = Response
 Seconds = TypeVar("Seconds", float, float | None)
 Command = TypeVar("Command", bound=Callable[..., None])
 
@@ -283,9 +282,6 @@ def try_ping(directory: Path) -> Response:
             return _result_of(client.ask("ping", {}))
     except (OSError, ValueError, BrokerError):
         return {}
-
-
-greeting = try_ping
 
 
 def complete_from_list(

@@ -347,3 +347,11 @@ def test_a_definition_that_makes_no_sense_is_named(
     result = invoke(command, "--data-dir", str(tmp_path))
     assert result.exit_code == 1
     assert f"the definition {key!r} is malformed" in result.output
+
+
+def test_a_fresh_backup_is_not_called_unclean(running, tmp_path: Path) -> None:
+    backup = str(tmp_path / "backup")
+    CliRunner().invoke(cli.main, ["backup", "--data-dir", running.config.data_dir, backup])
+    first, *_, last = invoke("verify", "--data-dir", backup).stdout.splitlines()
+    assert "normal for a backup" in first
+    assert last == "No damage found."

@@ -103,6 +103,7 @@ def test_an_emptied_zookeeper_is_not_believed_and_one_command_mends_it(cluster, 
     delete_register(cluster, zookeeper)
     for node in (first, second):
         node.expect_log("there is nothing of the cluster .*amqbroker ctl renew_cluster")
+    assert "amqbroker ctl renew_cluster" in run(second, "cluster_status")
     assert second.channel().queue_exists("q")
     done = CliRunner().invoke(ctl, ["--data-dir", str(second.data_dir), "renew_cluster"])
     assert done.exit_code == 0, done.output
