@@ -1,1 +1,1 @@
-"""Durability: the node's journal, its records on disk and what a start recovers from them."""
+"""Durable storage: the journal, segments, their file formats, and recovery at startup."""

@@ -1,12 +1,12 @@
-"""The edge: a consistent copy of a data folder that is being written to.
+"""Online backup: a consistent copy of a data directory that is in use.
 
-A folder is consistent between two batches of the journal, for a start must be able to go on from
-there after a crash. At such a moment names and sizes are noted and deletes are held back
-(pinned_disk.py); the copying itself has time. Files that are never written to again become hard
-links, or copies where there can be none; of those that grow, the bytes that were there are copied.
+The directory is consistent between any two journal batches, because recovery must be able to resume
+from there after a crash. At such a moment the backup records file names and sizes, and deletions
+are suspended (see pinned_disk.py). Copying can then take as long as it needs. Immutable files are
+hard-linked, or copied if linking fails. Growing files are copied up to their recorded size.
 
-The copy is made as `<destination>.partial` and gets its name when all of it is on disk, so that
-what has the name is whole. Each step is one call, to be made in a worker thread.
+The copy is built as `<destination>.partial` and renamed once it is durable, so a directory with the
+final name is always complete. Each step is a blocking call, meant for a worker thread.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from amqbroker.store.records import SNAPSHOT_NAME, journal_number
 from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_FOLDER
 
 PARTIAL_SUFFIX: Final = ".partial"
-# What one step copies at most: a cancelled backup ends that soon.
+# Maximum number of bytes copied per step, which bounds the delay in cancelling a backup.
 STEP_BYTES: Final = 8 * 1024 * 1024
 
 
 @final
 class GrowingFiles:
-    """The segments of a running node that may still grow, and those that a backup does not need.
+    """The segments that may still grow, and the queues that a backup can skip.
 
-    `transient_queues` are the ids of queues that no restart brings back.
+    `transient_queues` holds the ids of queues that do not survive a restart.
     """
 
     def __init__(self, segments: set[str], transient_queues: set[int]) -> None:
@@ -41,7 +41,7 @@ class GrowingFiles:
 
 
 @final
-class _Planned:
+class _PlannedFile:
     def __init__(self, name: str, size: int, grows: bool) -> None:
         self.name = name
         self.size = size
@@ -50,9 +50,11 @@ class _Planned:
 
 @final
 class Backup:
-    """One backup: `begin`, `look` between two batches, `copy_some` until it is false, `finish`.
+    """A backup in progress.
 
-    After any error: `discard`. All of them raise DiskError.
+    Call `begin`, record the file list between two batches, call `copy_some` until it returns False,
+    and then call `finish`. Each step may raise DiskError, after which the caller must call
+    `discard`.
     """
 
     def __init__(self, source: Path, destination: Path) -> None:
@@ -62,37 +64,37 @@ class Backup:
         self.bytes = 0
         self._source = source
         self._partial = destination.with_name(destination.name + PARTIAL_SUFFIX)
-        # The copy by its name of the moment, as long as it is not whole.
-        self._made: Path | None = None
+        # Current path of the copy while it is incomplete.
+        self._incomplete_path: Path | None = None
         self._can_link = True
-        # Small files that are replaced as a whole, by name.
-        self._replaced: dict[str, bytes] = {}
-        self._plan: list[_Planned] = []
-        # Of the first planned file.
+        # Contents of the snapshot and the mark, read up front because they may be replaced.
+        self._small_files: dict[str, bytes] = {}
+        self._plan: list[_PlannedFile] = []
+        # Bytes copied so far from the first file in the plan.
         self._copied = 0
 
     def begin(self) -> None:
-        """Make the folder."""
+        """Validate the destination and create the partial directory."""
         destination, partial = self.destination, self._partial
         if not destination.is_absolute():
-            raise DiskError(f"the backup's folder must be an absolute path, not {destination}")
+            raise DiskError(f"the backup directory must be an absolute path, not {destination}")
         source = self._source.resolve()
-        # Links may go round in circles, which is an error of the system a little later.
+        # realpath tolerates symlink loops, which a later system call reports as an error.
         resolved = Path(os.path.realpath(destination))
         if source in (resolved, *resolved.parents):
-            raise DiskError(f"the backup's folder {destination} lies in the data folder {source}")
+            raise DiskError(f"the backup path {destination} is inside the data directory {source}")
         for path in (destination, partial):
             if os.path.lexists(path):
-                raise DiskError(f"{path} is there already: a backup overwrites nothing")
+                raise DiskError(f"{path} already exists, and a backup never overwrites")
         try:
             partial.mkdir(mode=0o700)
-            self._made = partial
+            self._incomplete_path = partial
             (partial / SEGMENTS_FOLDER).mkdir(mode=0o700)
         except OSError as error:
             raise _disk_error("create", partial, error) from error
 
     def look(self, growing: GrowingFiles) -> None:
-        """Note what is there. No batch may be under way, and nothing may go from here on."""
+        """Record the files to copy. No batch may be in flight, and deletions must be suspended."""
         try:
             numbers = {
                 number: name for name in os.listdir(self._source) if (number := _number(name))
@@ -110,12 +112,12 @@ class Backup:
             for name in (SNAPSHOT_NAME, MARK_NAME):
                 path = self._source / name
                 if path.exists():
-                    self._replaced[name] = path.read_bytes()
+                    self._small_files[name] = path.read_bytes()
         except OSError as error:
             raise _disk_error("read", self._source, error) from error
 
     def copy_some(self) -> bool:
-        """Link or copy a piece; False if nothing is left."""
+        """Link one file or copy part of one. Return False if nothing is left to do."""
         if not self._plan:
             return False
         planned = self._plan[0]
@@ -136,33 +138,33 @@ class Backup:
         return True
 
     def finish(self) -> None:
-        """Write the snapshot and the mark, make all of it durable, and give it its name."""
+        """Write the snapshot and the mark, sync the copy, and rename it to its final name."""
         partial = self._partial
         try:
-            for name, data in self._replaced.items():
+            for name, data in self._small_files.items():
                 _write_synced(partial / name, data)
                 self.files += 1
                 self.bytes += len(data)
-            _sync_folder(partial / SEGMENTS_FOLDER)
-            _sync_folder(partial)
+            _sync_directory(partial / SEGMENTS_FOLDER)
+            _sync_directory(partial)
             if os.path.lexists(self.destination):
-                raise DiskError(f"{self.destination} is there now: a backup overwrites nothing")
+                raise DiskError(f"{self.destination} was created during the backup")
             os.rename(partial, self.destination)
-            self._made = self.destination
-            _sync_folder(self.destination.parent)
-            self._made = None
+            self._incomplete_path = self.destination
+            _sync_directory(self.destination.parent)
+            self._incomplete_path = None
         except OSError as error:
             raise _disk_error("write", self.destination, error) from error
 
     def discard(self) -> None:
-        """Leave nothing behind."""
-        if self._made is not None:
-            shutil.rmtree(self._made, ignore_errors=True)
-            self._made = None
+        """Remove the incomplete copy."""
+        if self._incomplete_path is not None:
+            shutil.rmtree(self._incomplete_path, ignore_errors=True)
+            self._incomplete_path = None
 
     def _add(self, name: str, grows: bool) -> None:
         size = os.stat(self._source / name).st_size
-        self._plan.append(_Planned(name, size, grows))
+        self._plan.append(_PlannedFile(name, size, grows))
 
     def _link(self, source: Path, copy: Path) -> bool:
         if not self._can_link:
@@ -172,13 +174,13 @@ class Backup:
         except FileExistsError:
             raise
         except OSError:
-            # Another file system, one without links, or too many of them: the copy will tell if
-            # something else is wrong.
+            # The target is on another file system, or links are unsupported or exhausted. Fall back
+            # to copying, which reports any other problem.
             self._can_link = False
         return self._can_link
 
     def _copy_piece(self, source: Path, copy: Path, size: int) -> bool:
-        """Go on with the copy of a file; True if it is whole and on disk."""
+        """Copy the next part of a file. Return True once the copy is complete and synced."""
         length = min(STEP_BYTES, size - self._copied)
         flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | (0 if self._copied else os.O_EXCL)
         from_file = os.open(source, os.O_RDONLY | os.O_CLOEXEC)
@@ -199,13 +201,13 @@ class Backup:
         while self._copied < end:
             data = os.pread(from_file, min(1024 * 1024, end - self._copied), self._copied)
             if not data:
-                raise DiskError(f"{source} has become shorter, at {self._copied} bytes")
+                raise DiskError(f"{source} was truncated to {self._copied} bytes during the backup")
             written = os.pwrite(to_file, data, self._copied)
             self._copied += written
 
 
 def _number(name: str) -> int:
-    """The number of a journal file, 0 for other names."""
+    """Return the number of a journal file, or 0 for any other name."""
     return 0 if name.endswith(DAMAGED_SUFFIX) else journal_number(name) or 0
 
 
@@ -217,7 +219,7 @@ def _write_synced(path: Path, data: bytes) -> None:
         sync_all(descriptor)
 
 
-def _sync_folder(path: Path) -> None:
+def _sync_directory(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         sync_all(descriptor)
@@ -225,6 +227,6 @@ def _sync_folder(path: Path) -> None:
         os.close(descriptor)
 
 
-def _disk_error(doing: str, path: Path, error: OSError) -> DiskError:
+def _disk_error(action: str, path: Path, error: OSError) -> DiskError:
     reason = os.strerror(error.errno) if error.errno else str(error)
-    return DiskError(f"cannot {doing} {error.filename or path}: {reason}")
+    return DiskError(f"cannot {action} {error.filename or path}: {reason}")

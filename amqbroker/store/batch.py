@@ -1,4 +1,4 @@
-"""A batch: all that the journal hands to the edge to be written at once."""
+"""The unit of work that the journal passes to the I/O layer."""
 
 from __future__ import annotations
 
@@ -9,20 +9,24 @@ from mypy_extensions import i64
 if TYPE_CHECKING:
     from amqbroker.store.segment_outbox import SegmentWrite
 
-# What a small batch writes at most.
+# Maximum size of a small batch, which may be written on the event loop and into padding.
 SMALL_BYTES: Final = 4096
 
 
 @final
 class Batch:
-    """The parts that the edge writes at once, in this order.
+    """A group of file operations, which the I/O layer performs in this order:
 
-    First the `segments`, each synced if it says so. With `starts_file` a new journal file
-    `file_number` begins with these chunks, else they go to its end. `sync` says that someone waits
-    for it; the last block is `sequence` then, and `is_last` says that none follows. Then the
-    `snapshot`, if there is one, replaces the definitions file, and at last the `deletable` journal
-    files and the segments named in `unlinks` go, and those in `cuts` are cut to these sizes: they
-    go later, piece by piece. Those in `set_aside` are damaged, and kept under another name.
+    1. Write `segments`, and sync those that ask for it.
+    2. Append `chunks` to journal file `file_number`, which is created first if `starts_file` is
+       set. Sync the file if `sync` is set.
+    3. Replace the definitions file with `snapshot`, if there is one.
+    4. Delete the `deletable` journal files.
+    5. Rename the damaged segments in `set_aside`, delete the segments in `unlinks`, and truncate
+       those in `cuts`. Truncation deletes a large segment in steps.
+
+    `sequence` is the sequence number of the last block. `is_last` marks the batch of a clean
+    shutdown.
     """
 
     def __init__(
@@ -48,12 +52,12 @@ class Batch:
         self.set_aside: list[str] = []
 
     def only_appends(self) -> bool:
-        """Whether it goes to the end of the journal, and changes no other file."""
+        """Return whether the batch appends to the current journal file and does nothing else."""
         others = self.segments or self.deletable or self.unlinks or self.cuts or self.set_aside
         return not (self.starts_file or self.snapshot is not None or others)
 
     def size(self) -> i64:
-        """About how much it writes."""
+        """Return the approximate number of bytes to write."""
         size: i64 = 0
         for chunk in self.chunks:
             size += len(chunk)

@@ -1,4 +1,4 @@
-"""The sound blocks of a journal file or a snapshot, and what is damaged between them."""
+"""Iteration over the blocks of a journal file or snapshot, skipping damaged regions."""
 
 from __future__ import annotations
 
@@ -20,33 +20,34 @@ from amqbroker.store.records import (
 
 
 def guess_header_crc(data: bytes, magic: bytes, number: int) -> int | None:
-    """Find the start value of the blocks' CRCs in a file whose header is damaged. None if its first
-    block does not confirm it.
+    """Recover the initial value of the block CRCs in a file whose header is damaged.
 
-    Either the header's CRC is sound, or the damage is in what is known anyway.
+    There are two candidates: the stored header CRC, and the CRC of a header rebuilt from the known
+    magic and file number. Return the candidate that validates the first block, or None.
     """
     if len(data) < FILE_HEADER_BYTES + BLOCK_HEADER_BYTES:
         return None
     stored: i64 = i64(read_i32_be(data, FILE_HEADER_BYTES - 4))
     rebuilt = file_header(magic, number, data[MAGIC_BYTES + 12 : FILE_HEADER_BYTES - 4])
     for crc in (stored & 0xFFFF_FFFF, header_crc(rebuilt)):
-        if _block_header_is_sound(data, FILE_HEADER_BYTES, crc):
+        if _header_crc_matches(data, FILE_HEADER_BYTES, crc):
             return crc
     return None
 
 
-def _block_header_is_sound(data: bytes, offset: i64, file_crc: int) -> bool:
+def _header_crc_matches(data: bytes, offset: i64, file_crc: int) -> bool:
     crc = crc32(data[offset : offset + BLOCK_HEADER_BYTES - 4], file_crc)
     return read_i32_be(data, offset + BLOCK_HEADER_BYTES - 4) == as_i32(crc)
 
 
 @final
 class BlockReader:
-    """Walks through the blocks of a file: while `next()`, the records are at `start` to `end`.
+    """A cursor over the intact blocks of a file.
 
-    Bytes that are no sound block are stepped over to the next sound one and noted in `damage`
-    (offset, what). Where no sound block follows them they are the `tail`: torn by a crash, if this
-    is the last file. `tail` is -1 if there is none.
+    After `next()` returns True, the block's records lie between `start` and `end`. Damaged regions
+    are skipped and listed in `damage` as (offset, description). If no intact block follows a
+    damaged region, its offset is stored in `tail`, which is otherwise -1. In the last journal file,
+    such a tail is usually a torn write.
     """
 
     def __init__(self, data: bytes, file_crc: int) -> None:
@@ -61,57 +62,57 @@ class BlockReader:
         self._offset: i64 = FILE_HEADER_BYTES
 
     def next(self) -> bool:
-        """Go to the next sound block."""
+        """Advance to the next intact block. Return False at the end of the file."""
         size: i64 = len(self._data)
         while self._offset < size:
             offset = self._offset
-            if not self._header_is_sound(offset):
-                what = "the header of a block is damaged"
+            if not self._header_is_valid(offset):
+                description = "the header of a block is damaged"
                 search_from = offset + 1
             else:
                 search_from = offset + BLOCK_HEADER_BYTES + i64(read_i32_be(self._data, offset + 4))
                 if search_from > size:
-                    what = "a block is incomplete"
-                elif not self._records_are_sound(offset, search_from):
-                    what = "the records of a block are damaged"
+                    description = "a block is incomplete"
+                elif not self._records_are_intact(offset, search_from):
+                    description = "the records of a block are damaged"
                 else:
                     self.sequence = read_i64_be(self._data, offset + 8)
                     self.start = offset + BLOCK_HEADER_BYTES
                     self.end = search_from
                     self._offset = search_from
                     return True
-            following = self._find(search_from)
+            following = self._find_header(search_from)
             if following < 0:
                 self.tail = offset
-                self.tail_what = what
+                self.tail_what = description
                 self._offset = size
             else:
-                self.damage.append((offset, what))
+                self.damage.append((offset, description))
                 self._offset = following
         return False
 
     def tail_is_room(self) -> bool:
-        """Whether the tail is zeros only: room for more blocks."""
+        """Return whether the tail contains only zeros, which makes it unused padding."""
         return self._data.count(0, self.tail) == len(self._data) - self.tail
 
-    def _header_is_sound(self, offset: i64) -> bool:
+    def _header_is_valid(self, offset: i64) -> bool:
         data = self._data
         if offset + BLOCK_HEADER_BYTES > len(data) or data[offset : offset + 4] != BLOCK_MARKER:
             return False
-        if not _block_header_is_sound(data, offset, self._file_crc):
+        if not _header_crc_matches(data, offset, self._file_crc):
             return False
-        # A block that is behind the last one was not written there.
+        # Sequence numbers only increase, so a block with an older one does not belong here.
         return read_i32_be(data, offset + 4) >= 0 and read_i64_be(data, offset + 8) > self.sequence
 
-    def _records_are_sound(self, offset: i64, end: i64) -> bool:
+    def _records_are_intact(self, offset: i64, end: i64) -> bool:
         crc = crc32(memoryview(self._data)[offset + BLOCK_HEADER_BYTES : end])
         return read_i32_be(self._data, offset + 16) == as_i32(crc)
 
-    def _find(self, offset: i64) -> i64:
-        """The first sound block header from this offset on, or -1."""
+    def _find_header(self, offset: i64) -> i64:
+        """Return the offset of the first valid block header at or after `offset`, or -1."""
         found: i64 = self._data.find(BLOCK_MARKER, offset)
         while found >= 0:
-            if self._header_is_sound(found):
+            if self._header_is_valid(found):
                 return found
             found = self._data.find(BLOCK_MARKER, found + 1)
         return -1

@@ -1,7 +1,7 @@
-"""CRC-32 as zlib computes it, of every block on disk.
+"""The zlib-compatible CRC-32 that protects every block on disk.
 
-Intel's ISA-L, which the extra `fast` installs, computes the same ten times faster with the
-processor's own instructions.
+The `fast` extra installs Intel's ISA-L, which uses dedicated CPU instructions to compute the same
+checksum ten times faster.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
-"""How often messages of one queue were delivered and came back, for queues with a delivery limit.
+"""Persistent delivery counts for queues with a delivery limit.
 
-A message that is written carries its count. One that comes back later has a new one, which the next
-batch records as an index and a count; nobody waits for that, as for a settled range: a crash may
-forget the last few. While the message is in a journal file its count is in that file or in a
-younger one, and those go later. A message in a segment may outlive them all: its count is kept
-here, and is written with each snapshot.
+A message record includes the count at the time of writing. If the message is requeued later, the
+next batch records its index and new count. Like settled ranges, these records are not synced, so a
+crash may lose the latest increments.
+
+Journal files are deleted oldest first, so the count of a message in the journal lasts as long as
+the message. A message in a segment can outlive every journal file. Its count is therefore kept in
+memory and written to each snapshot.
 """
 
 from __future__ import annotations
@@ -19,44 +21,42 @@ from amqbroker.store.backlog import Backlog
 
 @final
 class DeliveryCounts:
-    """The counts of one queue's log. `in_segments` has those of messages in segments."""
+    """The delivery counts of one queue. `in_segments` holds those of messages in segments."""
 
-    __slots__ = ("_fresh", "in_segments")
+    __slots__ = ("_pending", "in_segments")
 
     def __init__(self, in_segments: dict[int, int]) -> None:
-        self._fresh: dict[int, int] = {}
+        self._pending: dict[int, int] = {}
         self.in_segments = in_segments
 
     def note(self, entry: Entry) -> bool:
-        """A written entry came back; True if it is the first one for the next batch."""
-        is_first = not self._fresh
-        self._fresh[entry.index] = entry.deliveries
+        """Record the new count of a requeued entry. Return True if no other count was pending."""
+        is_first = not self._pending
+        self._pending[entry.index] = entry.deliveries
         if entry.file == IN_SEGMENT:
             self.in_segments[entry.index] = entry.deliveries
         return is_first
 
     def take(self) -> list[tuple[int, int]]:
-        """Take the indexes and counts that the next batch records."""
-        fresh = list(self._fresh.items())
-        self._fresh = {}
-        return fresh
+        """Remove and return the pending (index, count) pairs, for the next batch."""
+        pending = list(self._pending.items())
+        self._pending = {}
+        return pending
 
     def put_back(self, taken: list[tuple[int, int]]) -> bool:
-        """Take back counts that were not recorded. True if nothing else waits for the next
-        batch."""
-        is_first = not self._fresh
+        """Restore the counts of a refused batch. Return True if no other count was pending."""
+        is_first = not self._pending
         for index, count in taken:
-            self._fresh.setdefault(index, count)
+            self._pending.setdefault(index, count)
         return is_first
 
     def kept(self, backlog: Backlog) -> list[tuple[int, int]]:
-        """The counts for a snapshot. Those of messages that are settled, or in no segment any more,
-        are forgotten."""
+        """Return the counts for a snapshot, dropping those of messages that left the backlog."""
         self.in_segments = {
             index: count for index, count in self.in_segments.items() if backlog.has(index)
         }
         return list(self.in_segments.items())
 
     def of(self, index: i64, written: i64) -> i64:
-        """The count of a message that comes from a segment where it has this one."""
+        """Return the current count of a message whose segment record has the count `written`."""
         return max(written, self.in_segments.get(index, 0))

@@ -1,23 +1,31 @@
-"""Reads, cuts and writes the data folder in such an order that a crash between any two steps loses
-nothing that was promised.
+"""Crash-safe ordering of all writes to the data directory.
 
-A start reads everything, cuts the torn tail, syncs what is left of that file, begins a new one, and
-then removes files that hold nothing. (On a full disk the first batch begins the new one.) So no
-process appends to a file of another one, and the marker of a clean stop counts once: a file follows
-it. A batch is written and synced before anybody hears of it; a file's name is synced with its first
-batch; a snapshot replaces the one before under a synced rename, and only then do the files go that
-it covers. Files go oldest first on the disk too: a younger one has the settled ranges of an older
-one. When a file has its first synced batch, and at a clean stop, the mark names it, so that it is
-missed if it goes by itself; and the first file that stays, before older ones go. In between the
-mark follows the last synced batch, unsynced and sometimes later, so that damage at the end does not
-pass for a torn write. A batch for which there is no room is undone: files that it began go, others
-are cut to what they were. Segments are written and synced before the journal names them, and go
-after it has forgotten them; what nothing names is removed at a start.
+A crash between any two steps must not lose confirmed data.
+
+Startup reads the journal, truncates a torn tail, syncs the rest of that file, creates a new file,
+and removes empty ones. On a full disk, the first batch creates the new file instead. A process thus
+never appends to another process's file, and a clean-shutdown record is honoured only once, because
+a newer file follows it.
+
+Rules for batches:
+- A batch is written and synced before it is confirmed. A new file's directory entry is synced with
+  its first batch.
+- Segments are synced before the journal references them, and deleted after it stops referencing
+  them. Startup removes unreferenced segments.
+- The snapshot is replaced by a synced rename before the files that it covers are deleted.
+- Journal files are deleted oldest first, with syncs in between, because newer files hold the
+  settled ranges of older ones.
+- The mark (see mark.py) is replaced durably after a file's first synced batch, before files are
+  deleted, and at a clean shutdown. In between, it is overwritten without a sync and may lag
+  slightly.
+- A batch that runs out of space is undone: new files are deleted, and others are truncated to their
+  previous size.
 
 After a failed sync, Linux keeps the unwritten pages in its cache and marks them clean. Later reads
-and syncs succeed, although the disk lacks the data. So a failure cuts the journal back to its last
-sync. The process may die before that, so a start also writes again all blocks behind the mark.
-Other files need neither: nothing names a segment, snapshot or mark before its sync has succeeded.
+and syncs succeed although the disk lacks the data. A failure therefore truncates the journal to its
+last successful sync. The process may die before it can do so, so startup also rewrites all blocks
+after the mark. Other files need neither step, because nothing references a segment, snapshot or
+mark until its sync has succeeded.
 """
 
 from __future__ import annotations
@@ -51,14 +59,14 @@ from amqbroker.store.segment import cut_short
 from amqbroker.store.segment_outbox import SegmentWrite
 from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_FOLDER
 
-# Locked while a node runs; holds its process id.
+# Locked while a node is running, and contains its process id.
 LOCK_NAME: Final = "lock"
 DAMAGED_SUFFIX: Final = ".damaged"
 
 
 @final
 class JournalFiles:
-    """The journal's files on a disk: what is open, and whether it may still be written to."""
+    """The journal's files on disk. This class carries out the file operations of each batch."""
 
     def __init__(
         self,
@@ -68,38 +76,39 @@ class JournalFiles:
         first_header: bytes = b"",
         damaged: frozenset[str] = frozenset(),
     ) -> None:
-        """`numbers` are those of all files that hold anything, and last of the one that is open.
+        """`numbers` lists all non-empty journal files, followed by the current one.
 
-        A start on a full disk has no `file` yet: the first batch begins it with `first_header`.
+        After startup on a full disk, `file` is None, and the first batch creates it with
+        `first_header`.
         """
         self._disk = disk
         self._numbers = numbers
-        # Files in which a start found damage: somebody may want to look at them.
+        # Files in which recovery found damage. They are kept for inspection instead of deleted.
         self._damaged = damaged
         self._end = None if file is None else JournalEnd(file)
         self._first_header = first_header
         self._number = numbers[-1]
         self._name = journal_name(self._number)
-        # This start began it, and none before: the number tells the lives of a node apart.
+        # Every startup creates a new file, so its number identifies this incarnation of the node.
         self.began = numbers[-1]
         self._size = FILE_HEADER_BYTES
         self._synced_size = FILE_HEADER_BYTES
         self._failure = ""
-        # A file has gone, and a crash may bring it back.
-        self._has_deleted = False
-        # How to undo what a batch did beside the journal: files, and the size that they had; 0:
-        # none.
+        # Whether a deletion is not yet synced, so that a crash could undo it.
+        self._has_unsynced_delete = False
+        # Undo log of the current batch, as (file name, previous size). Size 0 means that the batch
+        # created the file.
         self._undo: list[tuple[str, int]] = []
-        # The last file of which the mark names a block, and the mark.
-        self._marked = 0
+        # Number of the last journal file that the mark references, and the open mark file.
+        self._marked_file_number = 0
         self._mark_file: DiskFile | None = None
-        # A synced batch that no mark names yet.
+        # The last synced batch, if the mark does not include it yet.
         self._unmarked: Batch | None = None
-        # In the order in which they are released.
+        # Reserve files, in the order in which they are released.
         self._reserves: list[Reserve] = []
 
     def keep_reserve(self) -> None:
-        """Set some disk space aside for the time when the disk is full."""
+        """Create the reserve files, whose space is released when the disk is full."""
         self._reserves = [
             Reserve(self._disk, RESERVE_NAME, FREE_BYTES_MIN),
             Reserve(self._disk, LAST_RESERVE_NAME, REFILL_FREE_BYTES_MIN),
@@ -108,10 +117,13 @@ class JournalFiles:
             reserve.refill()
 
     def write(self, batch: Batch, marks: bool = True) -> None:
-        """Write a batch, durably if it says so. After a DiskFullError nothing of it is there, and
-        any batch may follow; another DiskError is for good: raised ever after.
+        """Write a batch, and sync it if required.
 
-        Without `marks` the caller calls `mark` soon, so that many small batches share one mark.
+        After a DiskFullError the batch has been undone, and any batch may follow. Any other
+        DiskError is permanent and makes all later calls fail.
+
+        If `marks` is false, the caller must call `mark` soon. This lets many small batches share
+        one update of the mark.
         """
         if self._failure:
             raise DiskError(self._failure)
@@ -125,21 +137,21 @@ class JournalFiles:
         self._undo.clear()
         if batch.sync:
             self._unmarked = batch
-            if marks or batch.is_last or self._marked != self._number:
+            if marks or batch.is_last or self._marked_file_number != self._number:
                 self.mark()
         for reserve in self._reserves:
             reserve.refill()
 
     def mark(self) -> None:
-        """Remember that the last synced block is there."""
+        """Update the mark to reference the last synced block."""
         batch, self._unmarked = self._unmarked, None
         if batch is not None:
-            # It is a help, and nothing depends on it; the next batch tries again.
+            # The mark only helps to detect damage, so ignore errors. The next batch tries again.
             with suppress(DiskError):
-                self._mark(batch)
+                self._update_mark(batch)
 
     def close(self) -> None:
-        """Give the open files back."""
+        """Update the mark and close the open files."""
         self.mark()
         if self._mark_file is not None:
             with suppress(DiskError):
@@ -148,28 +160,28 @@ class JournalFiles:
             self._end.close()
 
     def cut_room(self) -> None:
-        """Let the journal end with its last block: from then on its file only grows."""
+        """Truncate the journal's padding, so that its existing bytes no longer change."""
         if self._end is not None:
             self._end.cut_room()
 
-    def _open_end(self) -> JournalEnd:
-        """The end of the journal file that is written to."""
+    def _current_file(self) -> JournalEnd:
+        """Return the current journal file, which must be open."""
         assert self._end is not None
         return self._end
 
     def _fail(self, error: DiskError) -> None:
-        """Refuse all further batches, and cut off the bytes that may not be on the disk."""
-        self._failure = f"the journal failed before: {error}"
+        """Refuse all further batches, and truncate the bytes that may not be durable."""
+        self._failure = f"the journal has already failed: {error}"
         end, self._end = self._end, None
         if end is not None:
             with suppress(DiskError):
                 end.close()
-            # Without a sync: another failed one can make btrfs read-only.
+            # Do not sync, because another failed sync can make btrfs read-only.
             with suppress(DiskError):
                 self._disk.shorten(self._name, self._synced_size)
 
     def _write_with_reserve(self, batch: Batch) -> None:
-        """Write a batch. If it only frees space, and deletes files, it may use the last reserve."""
+        """Write a batch. A relief batch that deletes files may use the last reserve."""
         try:
             self._write_or_undo(batch)
         except DiskFullError:
@@ -182,7 +194,9 @@ class JournalFiles:
         number, size = self._number, self._size
         try:
             if self._end is None:
-                self._end = JournalEnd(_begin_file(self._disk, self._number, self._first_header))
+                self._end = JournalEnd(
+                    _create_journal_file(self._disk, self._number, self._first_header)
+                )
             self._write(batch)
         except DiskFullError:
             try:
@@ -197,20 +211,21 @@ class JournalFiles:
         if batch.starts_file:
             self._start_file(batch.file_number)
         assert batch.file_number == self._number, (batch.file_number, self._number)
-        self._size += self._open_end().write(batch)
+        self._size += self._current_file().write(batch)
         if batch.sync or batch.deletable:
             self._synced_size = self._size
         if batch.starts_file:
-            self._sync_folder()
+            self._sync_directory()
         if batch.snapshot is not None:
             self._write_snapshot(batch.snapshot)
         if batch.deletable:
             try:
-                self._let_go(batch)
+                self._delete_journal_files(batch)
             except DiskFullError as error:
-                # The snapshot covers the batch: it cannot be undone any more.
+                # The snapshot already covers the batch, so it can no longer be undone.
                 raise DiskError(str(error)) from error
-        # Nothing is lost if these fail: nothing names the files any more, and a start removes them.
+        # Failures are harmless here: these files are unreferenced, and the next startup removes
+        # them.
         for name in batch.set_aside:
             with suppress(DiskError):
                 disk.rename(name, name + DAMAGED_SUFFIX)
@@ -223,9 +238,9 @@ class JournalFiles:
                 disk.shorten(name, size)
 
     def _start_file(self, number: int) -> None:
-        # Batches without a sync may still be on their way, and a torn end is only expected in the
-        # last file.
-        before = self._open_end()
+        # Sync the previous file first. It may have unsynced batches, and recovery accepts a torn
+        # tail only in the last file.
+        before = self._current_file()
         before.cut_room()
         before.sync()
         self._synced_size = self._size
@@ -239,32 +254,32 @@ class JournalFiles:
         self._synced_size = 0
         before.close()
 
-    def _let_go(self, batch: Batch) -> None:
-        """Journal files go, and get another name if they are damaged. Nobody misses them."""
+    def _delete_journal_files(self, batch: Batch) -> None:
+        """Update the mark, then delete obsolete journal files. Damaged ones are renamed instead."""
         disk = self._disk
         count = len(batch.deletable)
         assert batch.deletable == self._numbers[:count], (batch.deletable, self._numbers)
         del self._numbers[:count]
         try:
-            self._mark_anew(batch)
+            self._replace_mark(batch)
         except DiskError:
-            # Without a mark nothing is missed.
-            self._marked = 0
+            # Remove the stale mark, or recovery would report the deleted files as missing.
+            self._marked_file_number = 0
             if MARK_NAME in disk.list_names():
                 disk.delete(MARK_NAME)
-                self._sync_folder()
+                self._sync_directory()
         for number in batch.deletable:
-            if self._has_deleted:
-                self._sync_folder()
+            if self._has_unsynced_delete:
+                self._sync_directory()
             name = journal_name(number)
             if name in self._damaged:
                 disk.rename(name, name + DAMAGED_SUFFIX)
             else:
                 disk.delete(name)
-            self._has_deleted = True
+            self._has_unsynced_delete = True
 
     def _write_segments(self, writes: list[SegmentWrite]) -> None:
-        """All of them are on disk before the journal says so."""
+        """Write the segment data, which must be durable before the journal references it."""
         disk = self._disk
         creates = False
         for write in writes:
@@ -292,43 +307,42 @@ class JournalFiles:
             file.close()
         disk.rename(SNAPSHOT_NEW_NAME, SNAPSHOT_NAME)
         self._undo.pop()
-        self._sync_folder()
+        self._sync_directory()
 
-    def _mark(self, batch: Batch) -> None:
-        """Remember that this block is there.
+    def _update_mark(self, batch: Batch) -> None:
+        """Update the mark to reference the batch's last block.
 
-        Mostly that is not synced: a process that is killed leaves it to the system, and after a
-        power cut an older mark is as true.
+        This is usually an unsynced overwrite. The kernel still writes it if the process is killed,
+        and after a power failure an older mark is still correct.
         """
-        if batch.is_last or self._marked != self._number:
-            self._mark_anew(batch)
+        if batch.is_last or self._marked_file_number != self._number:
+            self._replace_mark(batch)
         elif self._mark_file is not None:
             self._mark_file.write([self._make_mark(batch).encode()])
 
-    def _mark_anew(self, batch: Batch) -> None:
-        """Remember which file is the first one, and which the last: a start misses these two by
-        nothing else."""
+    def _replace_mark(self, batch: Batch) -> None:
+        """Durably replace the mark, the only evidence of which files are first and last."""
         if self._mark_file is not None:
             self._mark_file.close()
             self._mark_file = None
         _write_mark(self._disk, self._make_mark(batch))
-        self._marked = self._number
+        self._marked_file_number = self._number
         self._mark_file = self._disk.open_fixed(MARK_NAME)
 
     def _make_mark(self, batch: Batch) -> Mark:
         oldest = self._numbers[0]
         if oldest == self._number and self._size <= FILE_HEADER_BYTES:
-            oldest = 0  # a start that finds nothing in it removes it
+            oldest = 0  # the file is still empty, so the next startup may delete it
         return Mark(batch.file_number, batch.sequence, oldest)
 
-    def _sync_folder(self) -> None:
+    def _sync_directory(self) -> None:
         self._disk.sync_folder()
-        self._has_deleted = False
+        self._has_unsynced_delete = False
 
-    # A full disk.
+    # Handling a full disk.
 
     def _undo_batch(self, number: int, size: int) -> None:
-        """Go back to before the batch, whose journal file this was. The last write may be torn."""
+        """Undo a partly written batch, restoring journal file `number` to `size` bytes."""
         disk = self._disk
         undo = self._undo[::-1]
         self._undo = []
@@ -342,8 +356,8 @@ class JournalFiles:
             disk.truncate(self._name, size)
         for name, before in undo:
             if before == 0:
-                # A crash may bring the name back, but not what the file said: a journal file would
-                # name messages in segments that were cut.
+                # Truncate first, because a crash may undo the deletion. A resurrected journal file
+                # would reference segment data that has been truncated.
                 disk.truncate(name, 0)
                 disk.delete(name)
             else:
@@ -358,7 +372,7 @@ class JournalFiles:
 
 
 def _write_mark(disk: Disk, mark: Mark) -> None:
-    """Replace the mark. What it names is synced."""
+    """Atomically replace the mark. The files and the block that it references must be synced."""
     if MARK_NEW_NAME in disk.list_names():
         disk.delete(MARK_NEW_NAME)
     file = disk.create(MARK_NEW_NAME)
@@ -372,7 +386,7 @@ def _write_mark(disk: Disk, mark: Mark) -> None:
 
 
 def read_folder(disk: Disk) -> Recovered:
-    """Read the folder and change nothing. Raises DiskError if a start must not go on."""
+    """Recover the state without modifying any file. Raise DiskError if startup must abort."""
     names = disk.list_names()
     recovery = Recovery()
     if MARK_NAME in names:
@@ -388,26 +402,27 @@ def read_folder(disk: Disk) -> Recovered:
 def open_folder(
     disk: Disk, seed: bytes, file_bytes_max: int = JOURNAL_FILE_BYTES
 ) -> tuple[Recovered, Journal, JournalFiles]:
-    """Recover, and make the folder ready for the first batch. `seed` is random.
+    """Recover the data directory and prepare it for the first batch. `seed` must be random.
 
-    On a full disk the reserve goes for it. If there is no room then either, the new journal file is
-    begun with the first batch for which there is.
+    If the disk is full, delete the reserve and retry. If there is still no space, the first batch
+    that fits creates the new journal file.
     """
     try:
-        return _open_folder(disk, seed, file_bytes_max, False)
+        return _open_directory(disk, seed, file_bytes_max, False)
     except DiskFullError:
         if RESERVE_NAME in disk.list_names():
             disk.delete(RESERVE_NAME)
-        return _open_folder(disk, seed, file_bytes_max, True)
+        return _open_directory(disk, seed, file_bytes_max, True)
 
 
-def _open_folder(
+def _open_directory(
     disk: Disk, seed: bytes, file_bytes_max: int, is_full: bool
 ) -> tuple[Recovered, Journal, JournalFiles]:
     names = disk.list_names()
     existing = _journal_numbers(names)
     if is_full and existing:
-        # There may be no room to write its end again, so read what the disk really has.
+        # There may be no space to rewrite the file's tail, so bypass the page cache and read the
+        # data that is really on disk.
         disk.drop_cache(journal_name(existing[-1]))
     recovered = read_folder(disk)
     number = max([recovered.marked_number, *existing]) + 1
@@ -417,12 +432,12 @@ def _open_folder(
     if not is_full:
         _make_last_durable(disk, recovered)
     disk.make_folder(SEGMENTS_FOLDER)
-    _tidy_segments(disk, recovered)
+    _check_segments(disk, recovered)
     header = file_header(JOURNAL_MAGIC, number, seed)
     numbers = [found.number for found in recovered.files if found.blocks]
     file: DiskFile | None = None
     try:
-        file = _begin_file(disk, number, header)
+        file = _create_journal_file(disk, number, header)
     except DiskFullError:
         if not is_full:
             if journal_name(number) in disk.list_names():
@@ -431,7 +446,7 @@ def _open_folder(
     else:
         try:
             _write_mark(disk, Mark(number, recovered.sequence, numbers[0] if numbers else 0))
-            # The mark before may name one of these.
+            # Only now, because the previous mark may reference one of these files.
             _remove_empty(disk, recovered)
         except DiskError as error:
             if not isinstance(error, DiskFullError):
@@ -442,9 +457,12 @@ def _open_folder(
     return recovered, journal, JournalFiles(disk, file, [*numbers, number], header, damaged)
 
 
-def _begin_file(disk: Disk, number: int, header: bytes) -> DiskFile:
-    """A new journal file. After a DiskFullError it is empty, and can be begun again: the next start
-    sees by it that a broker may have served since a clean stop."""
+def _create_journal_file(disk: Disk, number: int, header: bytes) -> DiskFile:
+    """Create a journal file and write its header.
+
+    After a DiskFullError the file is left empty, and the call can be retried. The empty file tells
+    the next startup that a broker may have run since the last clean shutdown.
+    """
     name = journal_name(number)
     file = disk.open_append(name) if name in disk.list_names() else disk.create(name)
     try:
@@ -460,15 +478,17 @@ def _begin_file(disk: Disk, number: int, header: bytes) -> DiskFile:
 
 
 def _cut_torn_tail(disk: Disk, recovered: Recovered) -> None:
-    """The last file ends with its last sound block; it is the only one that a crash may tear."""
+    """Truncate the last journal file, the only one a crash can tear, after its last intact
+    block.
+    """
     torn = recovered.torn_tail
     if torn is None:
         return
     if recovered.misses_blocks():
         _keep_copy(disk, torn.file)
     if torn.offset == 0 and recovered.files[-1].size > FILE_HEADER_BYTES:
-        # A crash tears the header of a file only together with its first batch. Where more than
-        # that might be lost, a person can still look at it.
+        # A crash can tear a header only along with the file's first batch. More than that may be
+        # lost here, so keep the file for inspection.
         disk.rename(torn.file, torn.file + DAMAGED_SUFFIX)
         disk.sync_folder()
     else:
@@ -476,7 +496,7 @@ def _cut_torn_tail(disk: Disk, recovered: Recovered) -> None:
 
 
 def _keep_copy(disk: Disk, name: str) -> None:
-    """Keep a copy of a damaged file whose end was synced: somebody may want to look at it."""
+    """Copy a file with damage in its synced part, for later inspection."""
     copy = name + DAMAGED_SUFFIX
     if copy in disk.list_names():
         disk.delete(copy)
@@ -491,7 +511,7 @@ def _keep_copy(disk: Disk, name: str) -> None:
 
 
 def _make_last_durable(disk: Disk, recovered: Recovered) -> None:
-    """Make sure that the disk has all that was read from the last journal file.
+    """Ensure that everything recovered from the last journal file is durable.
 
     A killed process may have left the end of the file unsynced, or its last sync may have failed.
     """
@@ -502,21 +522,21 @@ def _make_last_durable(disk: Disk, recovered: Recovered) -> None:
             disk.write_again(name, last.marked_size)
 
 
-def _tidy_segments(disk: Disk, recovered: Recovered) -> None:
-    """Remove segments that nothing names: of transient messages, or of a write before a crash.
+def _check_segments(disk: Disk, recovered: Recovered) -> None:
+    """Remove unreferenced segments, and report those that are missing or too short.
 
-    If the journal is damaged, it may have named them: then they are kept aside. Those that are
-    missing or too short are problems.
+    Unreferenced segments hold transient messages or a write interrupted by a crash. If the journal
+    is damaged, a lost record may have referenced them, so they are renamed instead.
     """
     problems = recovered.problems
     is_damaged = bool(problems)
-    named = {
+    referenced = {
         segment.name.removeprefix(SEGMENTS_FOLDER + "/"): segment
         for segments in recovered.segments.values()
         for segment in segments
     }
     for name, size in disk.sizes(SEGMENTS_FOLDER).items():
-        found = named.pop(name, None)
+        found = referenced.pop(name, None)
         if found is not None:
             if size < found.size:
                 problems.append(Problem(found.name, size, cut_short(found)))
@@ -528,13 +548,13 @@ def _tidy_segments(disk: Disk, recovered: Recovered) -> None:
             disk.rename(path, path + DAMAGED_SUFFIX)
         else:
             disk.delete(path)
-    for segment in named.values():
-        what = f"missing, with {segment.live()} messages"
-        problems.append(Problem(segment.name, 0, what))
+    for segment in referenced.values():
+        description = f"missing, with {segment.live()} messages"
+        problems.append(Problem(segment.name, 0, description))
 
 
 def _remove_empty(disk: Disk, recovered: Recovered) -> None:
-    """Remove files of starts that wrote nothing. What is only unreadable stays, and is reported."""
+    """Remove the empty journal files of earlier runs. Unreadable files are kept and reported."""
     names = disk.list_names()
     torn = recovered.torn_tail
     for file in recovered.files:

@@ -1,87 +1,92 @@
-"""All that the store asks of the operating system: one data folder, its files and its folders.
+"""The store's interface to the file system. `files.RealDisk` is the real implementation.
 
-`files.RealDisk` is the real one. Names are relative to the folder. Every method may raise DiskError
-and nothing else: DiskFullError if there is no room for what is created, written or renamed. After a
-failed write or sync the end of that file is unknown: reads may return bytes that are only in the
-page cache, and that no later sync writes.
+File names are relative to the data directory. Methods raise only DiskError, or its subclass
+DiskFullError if a create, write or rename runs out of space. After a failed write or sync, the end
+of the file is undefined: reads may return bytes that exist only in the page cache and that no later
+sync will write.
 """
 
 from __future__ import annotations
 
 from typing import Final, Protocol
 
-# Where a node that runs takes commands; one that was killed leaves it.
+# The control socket of a running node. A killed node leaves it behind.
 SOCKET_NAME: Final = "control.sock"
 
 
 class DiskFile(Protocol):
-    """A file that is open for writing, at its end if nothing else is said."""
+    """A file that is open for writing. Writes append, unless it was opened with `open_fixed`."""
 
     def write(self, chunks: list[bytes]) -> None:
-        """Write all chunks; until `sync` returns a crash may lose any part of their end, and of
-        what replaces room any part."""
+        """Write all chunks.
 
-    def write_with_room(self, chunks: list[bytes], room: int) -> int:
-        """Write all chunks, and so many zeros behind them, which the next writes replace; how many
-        the disk had room for."""
+        Until `sync` returns, a crash may lose any suffix of appended data, and any part of data
+        that overwrote padding.
+        """
+
+    def write_with_room(self, chunks: list[bytes], padding: int) -> int:
+        """Write all chunks, followed by up to `padding` zero bytes for later writes to overwrite.
+
+        Return the number of zeros that fit on the disk.
+        """
 
     def cut(self) -> None:
-        """Cut off the room that is left behind what was written."""
+        """Truncate the unused padding."""
 
     def sync(self) -> None:
-        """Return once all that was written is on the disk."""
+        """Block until all written data is durable."""
 
     def close(self) -> None:
-        """Give the file back; this syncs nothing."""
+        """Close the file without syncing it."""
 
 
 class Disk(Protocol):
-    """A data folder."""
+    """File operations within one data directory."""
 
-    def list_names(self, folder: str = "") -> list[str]:
-        """The names in the folder, or in a folder in it, in order. One that is missing is empty."""
+    def list_names(self, directory: str = "") -> list[str]:
+        """Return the sorted names in a directory. A missing subdirectory counts as empty."""
 
-    def sizes(self, folder: str) -> dict[str, int]:
-        """The files of a folder in the folder, by name, in order. One that is missing is empty."""
+    def sizes(self, directory: str) -> dict[str, int]:
+        """Return the file sizes in a subdirectory, sorted by name. It may be missing."""
 
     def read(self, name: str) -> bytes:
-        """A whole file."""
+        """Return the contents of a file."""
 
-    def make_folder(self, folder: str) -> None:
-        """A folder in the folder, if it is missing. A crash may lose it until `sync_folder`."""
+    def make_folder(self, directory: str) -> None:
+        """Create a subdirectory if needed. It is durable only after its parent is synced."""
 
     def read_at(self, name: str, offset: int, length: int) -> bytes:
-        """A piece of a file; less than asked for where the file ends."""
+        """Read `length` bytes at `offset`, or fewer at the end of the file."""
 
     def create(self, name: str) -> DiskFile:
-        """A new, empty file; the name must be free. A crash may lose it until `sync_folder`."""
+        """Create a file that must not exist yet. It is durable only after a directory sync."""
 
     def open_append(self, name: str) -> DiskFile:
-        """A file that is there, to be written at its end."""
+        """Open an existing file for appending."""
 
     def open_fixed(self, name: str) -> DiskFile:
-        """A file that is there, whose first bytes each write replaces; a crash may undo that."""
+        """Open an existing file so that every write starts at offset 0. A crash may undo it."""
 
     def truncate(self, name: str, size: int) -> None:
-        """Cut a file to this size and sync it."""
+        """Truncate a file and sync it."""
 
     def write_again(self, name: str, offset: int) -> None:
-        """Overwrite a file from this offset on with its own content, and sync it."""
+        """Rewrite a file in place from `offset` to its end, and sync it."""
 
     def drop_cache(self, name: str) -> None:
-        """Sync a file and ask the system to drop it from the page cache."""
+        """Sync a file and ask the kernel to evict it from the page cache."""
 
     def shorten(self, name: str, size: int) -> None:
-        """Cut off an end that nobody needs; a crash may undo it, and it may not be done at all."""
+        """Truncate a file on a best-effort basis, without syncing it."""
 
     def rename(self, old: str, new: str) -> None:
-        """Rename a file over another. A crash may undo it until `sync_folder`."""
+        """Rename a file, replacing `new`. This is durable only after a directory sync."""
 
     def delete(self, name: str) -> None:
-        """Remove a file. A crash may undo it until `sync_folder`."""
+        """Delete a file. This is durable only after a directory sync."""
 
-    def sync_folder(self, folder: str = "") -> None:
-        """Return once all creates, renames and deletes in the folder are on the disk."""
+    def sync_folder(self, directory: str = "") -> None:
+        """Block until all creations, renames and deletions in a directory are durable."""
 
     def free_bytes(self) -> int:
-        """How much the disk still takes."""
+        """Return the free disk space."""

@@ -1,5 +1,4 @@
-"""Parts of a batch that the journal (journal.py) only passes on: definitions, and the records of a
-clean stop."""
+"""Encoding of definitions and clean-shutdown records for a journal batch."""
 
 from __future__ import annotations
 
@@ -12,7 +11,7 @@ from amqbroker.store.records import REDELIVERED_RANGES, BlockWriter
 
 
 def encode_definitions(writer: BlockWriter, defined: list[tuple[bytes, bytes | None]]) -> None:
-    """Twice, in two blocks: if one is damaged no queue is lost by it."""
+    """Encode the definitions twice, in separate blocks, so one damaged block loses no queue."""
     for _ in range(2):
         writer.end_block()
         for key, value in defined:
@@ -23,7 +22,10 @@ def encode_definitions(writer: BlockWriter, defined: list[tuple[bytes, bytes | N
 
 
 def encode_stop(writer: BlockWriter, redelivered: list[Entry], logs: Iterable[QueueLog]) -> None:
-    """Only entries that are on disk or in this batch are named."""
+    """Encode the redelivered flags and the STOPPED record that end a clean shutdown.
+
+    Entries that are neither on disk nor in this batch are skipped.
+    """
     indexes: dict[int, list[tuple[int, int]]] = {}
     for entry in redelivered:
         if entry.state == WRITTEN:

@@ -1,8 +1,9 @@
-"""The places of one queue's messages in the journal file that is being read.
+"""An index of one queue's messages in the journal file that recovery is reading.
 
-Most of them are settled, or in a segment, before the file ends. So one that comes costs two numbers
-in a buffer, and ranges that go are looked at only once, at the end. What comes out of order, which
-is what was written once more, is kept by index.
+Most messages are settled or moved to a segment before the file ends, so the index is built to be
+cheap. Adding a message appends two integers to a buffer, and dropped ranges are applied only once,
+at the end. Messages that appear out of order, because compaction rewrote them, go into a dictionary
+instead.
 """
 
 from __future__ import annotations
@@ -14,16 +15,18 @@ from mypy_extensions import i64
 
 from amqbroker.store.ranges import Ranges
 
-# An index and an offset.
-PLACE_BYTES: Final = 16
+# Size of an (index, offset) pair in the buffer.
+PAIR_BYTES: Final = 16
 INDEX_MAX: Final = (1 << 63) - 1
 
-Found = TypeVar("Found")
+Value = TypeVar("Value")
 
 
-def without(table: dict[int, Found], first: i64, last: i64) -> dict[int, Found]:
-    """The table without these indexes; it may be the same one. Neither a long range nor a long
-    table is walked through if the other one is short."""
+def without(table: dict[int, Value], first: i64, last: i64) -> dict[int, Value]:
+    """Remove the keys from `first` to `last` and return the result, which may be `table` itself.
+
+    The cost is proportional to the smaller of the range and the table.
+    """
     if not table:
         return table
     if last - first >= len(table):
@@ -35,53 +38,53 @@ def without(table: dict[int, Found], first: i64, last: i64) -> dict[int, Found]:
 
 @final
 class FileIndex:
-    """Indexes of one queue, and the offset of each one's record.
+    """A mapping from message index to record offset, for one queue.
 
-    `_places` has ascending indexes, each larger than all that were dropped before it came: so those
-    in `_dropped` were dropped since. `_largest` is the largest index of both. `_late` has the rest.
+    An index enters `_in_order` only if it exceeds `_largest`, the largest index added or dropped so
+    far. Any match in `_dropped` must therefore have been dropped after it was added. All other
+    indexes go into `_out_of_order`.
     """
 
-    __slots__ = ("_dropped", "_largest", "_late", "_places")
+    __slots__ = ("_dropped", "_in_order", "_largest", "_out_of_order")
 
     def __init__(self) -> None:
-        self._places = BytesWriter()
+        self._in_order = BytesWriter()
         self._dropped = Ranges()
         self._largest: i64 = -1
-        self._late: dict[int, int] = {}
+        self._out_of_order: dict[int, int] = {}
 
     def add(self, index: i64, offset: i64) -> None:
-        """There is a message with this index, there."""
+        """Record the offset of a message."""
         if index > self._largest:
             self._largest = index
-            write_i64_le(self._places, index)
-            write_i64_le(self._places, offset)
+            write_i64_le(self._in_order, index)
+            write_i64_le(self._in_order, offset)
         else:
-            self._late[index] = offset
+            self._out_of_order[index] = offset
 
     def drop(self, first: i64, last: i64) -> None:
-        """Messages with these indexes, if there are any, do not count any more."""
+        """Remove any messages with indexes from `first` to `last`."""
         self._dropped.add(first, last)
         self._largest = max(self._largest, last)
-        self._late = without(self._late, first, last)
+        self._out_of_order = without(self._out_of_order, first, last)
 
     def offsets(self) -> list[int]:
-        """The offsets of what is left; if an index is there twice, the record that counts is the
-        last one."""
+        """Return the offsets of the remaining records. For a repeated index, the last one wins."""
         found: list[int] = []
         dropped = self._dropped.items()
-        # No queue gets that far.
+        # Sentinel: no message index is this large.
         dropped.append((INDEX_MAX, INDEX_MAX))
-        place = 0
+        position = 0
         first: i64 = dropped[0][0]
         last: i64 = dropped[0][1]
-        data = self._places.getvalue()
-        for at in range(0, len(data), PLACE_BYTES):
+        data = self._in_order.getvalue()
+        for at in range(0, len(data), PAIR_BYTES):
             index = read_i64_le(data, at)
             while index > last:
-                place += 1
-                first = dropped[place][0]
-                last = dropped[place][1]
+                position += 1
+                first = dropped[position][0]
+                last = dropped[position][1]
             if index < first:
                 found.append(read_i64_le(data, at + 8))
-        found += self._late.values()
+        found += self._out_of_order.values()
         return found

@@ -1,8 +1,8 @@
-"""The edge: the data folder on a real disk, and its lock.
+"""The I/O layer of the store: the data directory on a real file system, and its lock.
 
-The functions that touch files are synchronous: writer.py writes batches, reads that have to wait
-for a device go through aiofiles, and a start runs them as they are, since nothing else runs then.
-Every error of the operating system becomes a DiskError that names the file and the reason.
+The file operations are synchronous. writer.py schedules batch writes, reads that would block go
+through aiofiles, and startup calls them directly because nothing else is running yet. Every OSError
+becomes a DiskError that names the file and the reason.
 """
 
 from __future__ import annotations
@@ -31,25 +31,26 @@ from amqbroker.store.records import SEED_BYTES
 from amqbroker.store.recovery import Recovered
 from amqbroker.store.writer import JournalWriter
 
-# The system is asked to have so much in memory behind a piece that had to be waited for.
-READ_ON_BYTES: Final = 2 * 1024 * 1024
-# What is read without a thread takes less time than to wake one.
+# Amount of read-ahead to request from the kernel after a blocking read.
+READ_AHEAD_BYTES: Final = 2 * 1024 * 1024
+# Largest read from the page cache that is faster than waking a thread.
 READ_CACHED_BYTES_MAX: Final = 256 * 1024
 WRITE_AGAIN_BYTES: Final = 1024 * 1024
 
-# Many connections at once may take the last files, for as long as it takes to refuse them.
-NO_FILES: Final = (errno.EMFILE, errno.ENFILE)
+# A burst of connections can exhaust the file descriptors until the excess is refused, so opening a
+# file is retried.
+NO_DESCRIPTOR_ERRNOS: Final = (errno.EMFILE, errno.ENFILE)
 OPEN_ATTEMPTS: Final = 50
 OPEN_RETRY_S: Final = 0.1
 
 
 def _open(path: Path, flags: int) -> int:
-    """A descriptor, as soon as there is one."""
+    """Open a file, retrying for a while if no file descriptor is available."""
     for _ in range(OPEN_ATTEMPTS):
         try:
             return os.open(path, flags | os.O_CLOEXEC, 0o600)
         except OSError as error:
-            if error.errno not in NO_FILES:
+            if error.errno not in NO_DESCRIPTOR_ERRNOS:
                 raise
         time.sleep(OPEN_RETRY_S)
     return os.open(path, flags | os.O_CLOEXEC, 0o600)
@@ -65,32 +66,35 @@ def _read_all(descriptor: int, offset: int, length: int) -> bytes:
     return data
 
 
-def _read_on(descriptor: int, offset: int) -> None:
-    """Have the system read what will be wanted next; that is not waited for."""
+def _read_ahead(descriptor: int, offset: int) -> None:
+    """Ask the kernel to prefetch the data from `offset` onward, without waiting for it."""
     if sys.platform == "linux":
-        os.posix_fadvise(descriptor, offset, READ_ON_BYTES, os.POSIX_FADV_WILLNEED)
+        os.posix_fadvise(descriptor, offset, READ_AHEAD_BYTES, os.POSIX_FADV_WILLNEED)
 
 
 @final
 class CachedReads:
-    """Reads of what the system has in memory. One serves one thread."""
+    """Non-blocking reads from the page cache. An instance is not thread-safe."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
         self._buffer = memoryview(bytearray(READ_CACHED_BYTES_MAX))
 
     def read_cached(self, name: str, offset: int, length: int) -> bytes | None:
-        """A piece of a file; None if it is long, if a device would have to be waited for, and
-        whenever something is wrong: `RealDisk.read_at` says what."""
-        # Linux can do it, but not every C library, or not the one that Python was built with.
-        at_once: int | None = getattr(os, "RWF_NOWAIT", None)
-        if length > READ_CACHED_BYTES_MAX or at_once is None:
+        """Read a byte range without blocking.
+
+        Return None if the range is too long, is not cached, or cannot be read. The caller then uses
+        `RealDisk.read_at`, which reports any error.
+        """
+        # Linux supports this flag, but Python may have been built with a C library that lacks it.
+        nowait: int | None = getattr(os, "RWF_NOWAIT", None)
+        if length > READ_CACHED_BYTES_MAX or nowait is None:
             return None
         data = self._buffer[:length]
         try:
-            descriptor = os.open(self._folder / name, os.O_RDONLY | os.O_CLOEXEC)
+            descriptor = os.open(self._directory / name, os.O_RDONLY | os.O_CLOEXEC)
             try:
-                size = os.preadv(descriptor, [data], offset, at_once)
+                size = os.preadv(descriptor, [data], offset, nowait)
             finally:
                 os.close(descriptor)
         except (OSError, NotImplementedError):
@@ -100,82 +104,73 @@ class CachedReads:
 
 @final
 class RealDisk:
-    """A data folder of the operating system."""
+    """The `Disk` implementation for a real directory."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
 
-    def list_names(self, folder: str = "") -> list[str]:
-        """The names in the folder, or in a folder in it, in order."""
-        path = self._folder / folder
+    def list_names(self, directory: str = "") -> list[str]:
+        path = self._directory / directory
         with OsErrors(path, "list"):
             try:
                 return sorted(os.listdir(path))
             except FileNotFoundError:
-                if folder:
+                if directory:
                     return []
                 raise
 
-    def sizes(self, folder: str) -> dict[str, int]:
-        """The files of a folder in the folder, by name, in order."""
-        path = self._folder / folder
+    def sizes(self, directory: str) -> dict[str, int]:
+        path = self._directory / directory
         with OsErrors(path, "list"):
             found: dict[str, int] = {}
-            for name in self.list_names(folder):
-                # A link may lead nowhere.
+            for name in self.list_names(directory):
+                # The entry may be a dangling symlink.
                 with suppress(FileNotFoundError):
                     found[name] = (path / name).stat().st_size
             return found
 
     def read(self, name: str) -> bytes:
-        """A whole file."""
-        path = self._folder / name
+        path = self._directory / name
         with OsErrors(path, "read"):
             return path.read_bytes()
 
-    def make_folder(self, folder: str) -> None:
-        """A folder in the folder, if it is missing."""
-        path = self._folder / folder
+    def make_folder(self, directory: str) -> None:
+        path = self._directory / directory
         with OsErrors(path, "create", is_write=True):
             path.mkdir(mode=0o700, exist_ok=True)
 
     def read_at(self, name: str, offset: int, length: int) -> bytes:
-        """A piece of a file; less than asked for where the file ends. The system is told that what
-        comes behind it is wanted next."""
-        path = self._folder / name
+        """Read up to `length` bytes at `offset`, and start read-ahead for the data after them."""
+        path = self._directory / name
         with OsErrors(path, "read"):
             descriptor = _open(path, os.O_RDONLY)
             try:
                 data = _read_all(descriptor, offset, length)
-                _read_on(descriptor, offset + length)
+                _read_ahead(descriptor, offset + length)
                 return data
             finally:
                 os.close(descriptor)
 
     def create(self, name: str) -> OpenFile:
-        """A new, empty file; the name must be free."""
-        path = self._folder / name
+        path = self._directory / name
         with OsErrors(path, "create", is_write=True):
             return OpenFile(_open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL), path)
 
     def open_append(self, name: str) -> OpenFile:
-        """A file that is there, to be written at its end."""
-        path = self._folder / name
+        path = self._directory / name
         with OsErrors(path, "open"):
             descriptor = _open(path, os.O_WRONLY)
             os.lseek(descriptor, 0, os.SEEK_END)
             return OpenFile(descriptor, path)
 
     def open_fixed(self, name: str) -> OpenFile:
-        """A file that is there, whose first bytes each write replaces."""
-        path = self._folder / name
+        path = self._directory / name
         with OsErrors(path, "open"):
             return OpenFile(_open(path, os.O_WRONLY), path, is_fixed=True)
 
     def truncate(self, name: str, size: int) -> None:
-        """Cut a file to this size and sync it."""
-        path = self._folder / name
-        with OsErrors(path, "cut"):
+        path = self._directory / name
+        with OsErrors(path, "truncate"):
             descriptor = _open(path, os.O_WRONLY)
             try:
                 os.ftruncate(descriptor, size)
@@ -184,8 +179,7 @@ class RealDisk:
                 os.close(descriptor)
 
     def write_again(self, name: str, offset: int) -> None:
-        """Overwrite a file from this offset on with its own content, and sync it."""
-        path = self._folder / name
+        path = self._directory / name
         with OsErrors(path, "open"):
             descriptor = _open(path, os.O_RDWR)
         file = OpenFile(descriptor, path)
@@ -200,8 +194,7 @@ class RealDisk:
             file.close()
 
     def drop_cache(self, name: str) -> None:
-        """Sync a file and ask the system to drop it from the page cache."""
-        path = self._folder / name
+        path = self._directory / name
         with OsErrors(path, "sync"):
             descriptor = _open(path, os.O_WRONLY)
             try:
@@ -212,27 +205,24 @@ class RealDisk:
                 os.close(descriptor)
 
     def shorten(self, name: str, size: int) -> None:
-        """Cut a file that nobody needs; a backup may have it too, and need it whole."""
-        path = self._folder / name
-        with OsErrors(path, "cut"):
+        """Truncate a file, unless a backup shares it through a hard link."""
+        path = self._directory / name
+        with OsErrors(path, "truncate"):
             if path.stat().st_nlink == 1:
                 os.truncate(path, size)
 
     def rename(self, old: str, new: str) -> None:
-        """Give a file the name of another, which is replaced."""
-        path = self._folder / old
+        path = self._directory / old
         with OsErrors(path, "rename", is_write=True):
-            os.replace(path, self._folder / new)
+            os.replace(path, self._directory / new)
 
     def delete(self, name: str) -> None:
-        """Remove a file."""
-        path = self._folder / name
+        path = self._directory / name
         with OsErrors(path, "delete"):
             path.unlink()
 
-    def sync_folder(self, folder: str = "") -> None:
-        """Return once all creates, renames and deletes in the folder are on the disk."""
-        path = self._folder / folder
+    def sync_folder(self, directory: str = "") -> None:
+        path = self._directory / directory
         with OsErrors(path, "sync"):
             descriptor = _open(path, os.O_RDONLY | os.O_DIRECTORY)
             try:
@@ -241,70 +231,73 @@ class RealDisk:
                 os.close(descriptor)
 
     def free_bytes(self) -> int:
-        """How much the disk still takes."""
-        with OsErrors(self._folder, "look at"):
-            status = os.statvfs(self._folder)
+        with OsErrors(self._directory, "inspect"):
+            status = os.statvfs(self._directory)
             return status.f_bavail * status.f_frsize
 
 
 @final
 class FolderLock:
-    """Keeps other processes out of a data folder for as long as this one holds it, or lives.
+    """An exclusive lock on a data directory, held until it is released or the process exits.
 
-    The folder itself is locked too, where that can be done: people remove lock files.
+    Where possible the directory itself is locked too, because operators sometimes delete lock
+    files.
     """
 
-    def __init__(self, folder: Path) -> None:
-        """Take the lock. The DiskError names the process that has it."""
+    def __init__(self, directory: Path) -> None:
+        """Acquire the lock, or raise a DiskError that names the process holding it."""
         self._descriptor = -1
-        self._folder_descriptor = -1
-        path = folder / LOCK_NAME
+        self._directory_descriptor = -1
+        path = directory / LOCK_NAME
         try:
             with OsErrors(path, "lock"):
-                self._lock(folder, path)
+                self._lock(directory, path)
         except DiskError as error:
             self.release()
             if isinstance(error.__cause__, PermissionError):
-                what = f"{error}; the folder must belong to the user whom the broker runs as"
-                raise DiskError(what) from None
+                message = f"{error}; the directory must be owned by the user that runs the broker"
+                raise DiskError(message) from None
             raise
 
-    def _lock(self, folder: Path, path: Path) -> None:
+    def _lock(self, directory: Path, path: Path) -> None:
         self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             holder = os.read(self._descriptor, 32).decode(errors="replace").strip()
             raise DiskError(
-                f"the data folder {folder} is in use by process {holder or 'unknown'}: "
-                "stop that one, or name another folder with --data-dir"
+                f"the data directory {directory} is in use by process {holder or 'unknown'}: "
+                "stop that process, or choose another directory with --data-dir"
             ) from None
-        self._folder_descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        if not _lock_folder(self._folder_descriptor, fcntl.LOCK_EX):
+        self._directory_descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        if not _lock_directory(self._directory_descriptor, fcntl.LOCK_EX):
             raise DiskError(
-                f"the data folder {folder} is in use by a process whose file {path} was removed"
+                f"the data directory {directory} is in use by a process whose lock file {path}"
+                " was removed"
             )
-        # For people only: a full disk need not have room for it.
+        # The process id is only informational, so ignore errors such as a full disk.
         with suppress(OSError):
             os.ftruncate(self._descriptor, 0)
             os.write(self._descriptor, f"{os.getpid()}\n".encode())
 
     def release(self) -> None:
-        """Let others in."""
-        for descriptor in (self._descriptor, self._folder_descriptor):
+        for descriptor in (self._descriptor, self._directory_descriptor):
             if descriptor >= 0:
-                # A process that was forked from this one has the file open as well.
+                # Unlock explicitly, because a forked child may still have the file open.
                 with suppress(OSError):
                     fcntl.flock(descriptor, fcntl.LOCK_UN)
-                # Nothing was written that anybody depends on.
+                # Nothing important was written, so ignore errors.
                 with suppress(OSError):
                     os.close(descriptor)
         self._descriptor = -1
-        self._folder_descriptor = -1
+        self._directory_descriptor = -1
 
 
-def _lock_folder(descriptor: int, kind: int) -> bool:
-    """False if another process has it. Network file systems may have no locks for folders."""
+def _lock_directory(descriptor: int, kind: int) -> bool:
+    """Try to lock a directory. Return False only if another process holds the lock.
+
+    Other errors are ignored, because network file systems may not support directory locks.
+    """
     try:
         fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -314,14 +307,17 @@ def _lock_folder(descriptor: int, kind: int) -> bool:
     return True
 
 
-def folder_user(folder: Path) -> str:
-    """The process that has a data folder open, empty if there is none. Nothing is changed."""
-    path = folder / LOCK_NAME
-    with OsErrors(path, "look at"):
+def folder_user(directory: Path) -> str:
+    """Return the id of the process that has locked a data directory, without modifying it.
+
+    Return "unknown" if the id cannot be read, and an empty string if the directory is not locked.
+    """
+    path = directory / LOCK_NAME
+    with OsErrors(path, "inspect"):
         try:
             descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:
-            return _folder_user_without_file(folder)
+            return _holder_without_lock_file(directory)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -331,17 +327,17 @@ def folder_user(folder: Path) -> str:
     return ""
 
 
-def _folder_user_without_file(folder: Path) -> str:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def _holder_without_lock_file(directory: Path) -> str:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        return "" if _lock_folder(descriptor, fcntl.LOCK_SH) else "unknown"
+        return "" if _lock_directory(descriptor, fcntl.LOCK_SH) else "unknown"
     finally:
         os.close(descriptor)
 
 
 @final
 class DataFolder:
-    """An open data folder: what it held, the journal that goes on, and its writer."""
+    """An open data directory, with its recovered state, journal and journal writer."""
 
     def __init__(
         self,
@@ -353,7 +349,7 @@ class DataFolder:
         journal: Journal,
     ) -> None:
         self._path = path
-        self._is_backed_up = False
+        self._backup_is_running = False
         self.recovered = recovered
         self.journal = journal
         self.began_file = files.began
@@ -366,39 +362,39 @@ class DataFolder:
         self.read_cached = CachedReads(path).read_cached
 
     async def read_at(self, name: str, offset: int, length: int) -> bytes:
-        """A piece of a segment, read in a worker thread; DiskError if it cannot be read."""
+        """Read part of a segment in a worker thread. Raise DiskError on failure."""
         data: bytes = await self._read_at(name, offset, length)
         return data
 
     async def free_bytes(self) -> int:
-        """How much the disk still takes, for the disk alarm."""
+        """Return the free disk space, for the disk alarm."""
         free: int = await self._free_bytes()
         return free
 
     async def backup(self, destination: Path, growing: Callable[[], GrowingFiles]) -> Backup:
-        """Write a consistent copy to a new folder; what it took.
+        """Write a consistent copy to a new directory, and return the backup with its statistics.
 
-        `growing` is asked between two batches. Everything that was durable before this call is in
-        the copy. Raises DiskError; then, or if it is cancelled, nothing is left of the copy.
+        The copy contains everything that was durable before this call. `growing` is called between
+        two batches. On a DiskError or cancellation, the partial copy is removed.
         """
-        if self._is_backed_up:
+        if self._backup_is_running:
             raise DiskError("another backup is under way")
-        self._is_backed_up = True
+        self._backup_is_running = True
         backup = Backup(self._path, destination)
         try:
             await to_thread.run_sync(backup.begin)
             try:
-                await self._copy_held(backup, growing)
+                await self._copy_pinned(backup, growing)
                 await to_thread.run_sync(backup.finish)
             except BaseException:
                 with anyio.CancelScope(shield=True):
                     await to_thread.run_sync(backup.discard)
                 raise
         finally:
-            self._is_backed_up = False
+            self._backup_is_running = False
         return backup
 
-    async def _copy_held(self, backup: Backup, growing: Callable[[], GrowingFiles]) -> None:
+    async def _copy_pinned(self, backup: Backup, growing: Callable[[], GrowingFiles]) -> None:
         between_batches = self.writer.between_batches
         try:
             async with between_batches():
@@ -410,12 +406,12 @@ class DataFolder:
         finally:
             with anyio.CancelScope(shield=True):
                 async with between_batches():
-                    # What cannot be deleted now is tried again with the next batch.
+                    # Deletions that fail now are retried by a later batch.
                     with suppress(DiskError):
                         await to_thread.run_sync(self._disk.release)
 
     def close(self) -> None:
-        """Give everything back, once a batch that is being written is on the disk."""
+        """Wait for the batch in flight, then close all files and release the lock."""
         self.writer.close()
         try:
             self._files.close()
@@ -424,16 +420,16 @@ class DataFolder:
 
 
 def open_data_folder(path: Path, file_bytes_max: int = JOURNAL_FILE_BYTES) -> DataFolder:
-    """Lock the folder, which is made if it is missing, and recover what it holds.
+    """Create the data directory if necessary, lock it, and recover its contents.
 
-    DiskError if another process has it, it cannot be written, its format is newer than ours, or
-    what it holds is damaged so that a start would make it worse.
+    Raise DiskError if it is locked by another process, is not writable, has an unsupported format,
+    or has damage that starting would make worse.
     """
     with OsErrors(path, "create"):
         try:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
         except FileExistsError:
-            raise DiskError(f"the data folder {path} is no folder") from None
+            raise DiskError(f"the data directory {path} is not a directory") from None
     lock = FolderLock(path)
     try:
         disk = PinnedDisk(RealDisk(path))

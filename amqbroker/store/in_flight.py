@@ -1,7 +1,7 @@
-"""The records that a batch took from the journal, so that they can be put back.
+"""Undo information for the batch that is being written.
 
-A disk that is full has not taken a batch; it is the journal's again, as if it had never left. What
-was settled meanwhile need not be written any more.
+If the disk is full, the batch's records return to the journal as if they had never been taken.
+Entries that were settled in the meantime no longer need to be written.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from amqbroker.store.records import SegmentPart
 
 @final
 class JournalFile:
-    """A journal file on disk, and how many entries in it live."""
+    """A journal file and its number of live entries."""
 
     def __init__(self, number: i64) -> None:
         self.number: i64 = number
@@ -28,7 +28,7 @@ class JournalFile:
 
 @final
 class Rewritten:
-    """An entry that was written once more, and the file that it was in."""
+    """An entry that compaction rewrote, and the number of the file it came from."""
 
     def __init__(self, entry: Entry, file: i64) -> None:
         self.entry = entry
@@ -37,17 +37,18 @@ class Rewritten:
 
 @final
 class InFlightBatch:
-    """One batch that is with the edge. `sequence`, `covered` and `file_bytes` are those before it.
+    """The contents of the batch being written, kept so that it can be rolled back.
 
-    A batch that `relieves` has only what makes room: nothing that was waited for is durable by it.
+    `sequence`, `covered` and `file_bytes` are the journal's values from before the batch. A relief
+    batch contains only records that free disk space, and does not advance the synced position.
     """
 
-    def __init__(self, relieves: bool, sequence: i64, covered: i64, file_bytes: i64) -> None:
-        self.relieves = relieves
+    def __init__(self, is_relief: bool, sequence: i64, covered: i64, file_bytes: i64) -> None:
+        self.relieves = is_relief
         self.sequence: i64 = sequence
         self.covered: i64 = covered
         self.file_bytes: i64 = file_bytes
-        # What waited, and what of it is in segments.
+        # Size of the pending data in this batch, and the portion of it that goes to segments.
         self.pending_bytes: i64 = 0
         self.moved_bytes: i64 = 0
         self.stops = False

@@ -1,17 +1,17 @@
-"""Reads the data folder of a stopped node for people: what is there, and what is broken.
+"""Offline inspection of a stopped node's data directory.
 
-A start reads as little as it can; this reads every byte. It goes on behind damage, names it by file
-and offset, and changes nothing. What the queues hold is what a start would find, since the same
-`Recovery` folds it.
+Startup reads as little as possible, whereas inspection reads every byte. It continues past damage,
+reports it by file and offset, and modifies nothing. The reported queue contents match those of a
+real startup, because both use `Recovery`.
 
-Two kinds of places:
+There are two kinds of findings:
 
-    problem   bytes that were promised to be there and are not as they were written
-    note      what a crash may leave, and the next start puts in order: a block that was cut short
-              at the very end, half a snapshot, a segment that nothing names
+- A problem is durable data that is missing or has changed.
+- A note is a normal leftover of a crash that the next startup cleans up, such as a truncated final
+  block, an incomplete snapshot or an unreferenced segment.
 
-A damaged block at the end of the last file is a problem unless it is cut short or ends with zeros:
-a crash leaves one of these two, a bad disk neither.
+A damaged block at the end of the last file is a note if it is truncated or ends in zeros, which is
+how a crash leaves it. Otherwise it points to a faulty disk and is a problem.
 """
 
 from __future__ import annotations
@@ -59,35 +59,37 @@ from amqbroker.store.segments import (
     segment_header,
 )
 
-# So many zeros at the end of a file are a write whose data never came: the least that disks write.
+# The smallest unit that disks write. This many trailing zeros indicate a write whose data never
+# reached the disk.
 SECTOR_BYTES: Final = 512
-NOT_KNOWN: Final = -1
-# Files of a folder that hold no messages.
-OWN_NAMES: Final = (SNAPSHOT_NAME, MARK_NAME, SEGMENTS_FOLDER, SOCKET_NAME, *RESERVE_NAMES)
+UNKNOWN: Final = -1
+# Names that belong in a data directory, besides the journal files and the lock.
+KNOWN_NAMES: Final = (SNAPSHOT_NAME, MARK_NAME, SEGMENTS_FOLDER, SOCKET_NAME, *RESERVE_NAMES)
 
 
 @final
 class FileReport:
-    """One journal file, or the snapshot. Counts are of what is sound in it."""
+    """Statistics of one journal file or snapshot. The counts cover only intact blocks."""
 
     def __init__(self, name: str, number: int, size: int) -> None:
         self.name = name
-        # The number in the header; a snapshot covers the blocks up to it.
+        # The number in the file header. For a snapshot, this is the last block that it covers.
         self.number = number
         self.size = size
         self.blocks = 0
         self.first_sequence = 0
         self.last_sequence = 0
         self.records = 0
-        # Message records: one for each queue that a message is in.
+        # Number of message records. A message has one for each queue that it is in.
         self.messages = 0
 
 
 @final
 class SegmentReport:
-    """One segment. `live` of its messages are neither settled nor only for this run of the node.
+    """Statistics of one segment. `live` is its number of unsettled durable messages.
 
-    `named`: the journal counts on it, from index `first` to `last` in its first `counted` bytes.
+    If the journal references the segment, indexes `first` to `last` and the first `counted` bytes
+    are valid.
     """
 
     def __init__(self, name: str, size: int) -> None:
@@ -99,14 +101,14 @@ class SegmentReport:
         self.last = 0
         self.counted = 0
         self.live = 0
-        # Of these, messages that can be read.
+        # Number of live messages that can actually be read.
         self.readable = 0
         self.settled: list[tuple[int, int]] = []
 
 
 @final
 class QueueReport:
-    """The messages that a start would find of one durable queue."""
+    """The message counts that startup would recover for one durable queue."""
 
     def __init__(self, queue_id: int, next_index: int) -> None:
         self.queue_id = queue_id
@@ -116,13 +118,16 @@ class QueueReport:
         self.segments = 0
 
     def messages(self) -> int:
-        """How many messages wait."""
+        """Return the total number of stored messages."""
         return self.in_journal + self.in_segments
 
 
 @final
 class FolderReport:
-    """All that was found. `recovered` is None if a start would refuse; `refusal` says why."""
+    """The result of an inspection.
+
+    If the node would refuse to start, `recovered` is None and `refusal` gives the reason.
+    """
 
     def __init__(self) -> None:
         self.files: list[FileReport] = []
@@ -137,7 +142,7 @@ class FolderReport:
 
 @final
 class StoredMessage:
-    """A message that waits on disk, and where."""
+    """A message stored on disk, with its location."""
 
     __slots__ = ("deliveries", "expires_at", "file", "index", "message", "redelivered")
 
@@ -160,7 +165,7 @@ class StoredMessage:
 
 @final
 class _Counter(RecordVisitor):
-    """Counts the records of one file."""
+    """A visitor that counts the records of one file."""
 
     def __init__(self) -> None:
         self.records = 0
@@ -168,92 +173,78 @@ class _Counter(RecordVisitor):
         self.has_end = False
 
     def on_message(self, queue_id: i64, index: i64, record_at: i64, message_at: i64) -> None:
-        """A message in a queue."""
         self.records += 1
         self.messages += 1
 
     def on_settled(self, queue_id: i64, first: i64, last: i64) -> None:
-        """A range."""
         self.records += 1
 
     def on_redelivered(self, queue_id: i64, first: i64, last: i64) -> None:
-        """A range."""
         self.records += 1
 
     def on_deliveries(self, queue_id: i64, index: i64, deliveries: i64) -> None:
-        """A count."""
         self.records += 1
 
     def on_number(self, queue_id: i64, source: i64, number: i64) -> None:
-        """The number of a publish."""
         self.records += 1
 
     def on_define(self, key: bytes, value: bytes) -> None:
-        """A definition."""
         self.records += 1
 
     def on_undefine(self, key: bytes) -> None:
-        """A definition that is gone."""
         self.records += 1
 
     def on_stopped(self) -> None:
-        """A clean stop."""
         self.records += 1
 
     def on_next_index(self, queue_id: i64, index: i64) -> None:
-        """A queue that the snapshot knows."""
         self.records += 1
 
     def on_next_queue(self, queue_id: i64) -> None:
-        """The snapshot's free queue id."""
         self.records += 1
 
     def on_end(self) -> None:
-        """The snapshot is complete."""
         self.records += 1
         self.has_end = True
 
     def on_segment(self, part: SegmentPart) -> None:
-        """Count a record of a segment."""
         self.records += 1
 
 
 @final
 class _Inspection:
-    """One walk through a folder."""
+    """A single pass over a data directory."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self._recovery = Recovery()
-        # Of the last sound block so far.
-        self._sequence = NOT_KNOWN
+        # Sequence number of the last intact block so far.
+        self._sequence = UNKNOWN
         self._snapshot_sequence = 0
         self.report = FolderReport()
 
     def run(self) -> None:
-        """Look at every file."""
+        """Inspect every file and fill in the report."""
         names = self._disk.list_names()
         numbers = sorted(number for number in map(journal_number, names) if number is not None)
         known = {journal_name(number) for number in numbers}
         if SNAPSHOT_NAME in names:
-            self._snapshot(SNAPSHOT_NAME)
+            self._check_snapshot(SNAPSHOT_NAME)
         if MARK_NAME in names:
-            self._mark()
+            self._check_mark()
         for number in numbers:
-            self._journal_file(number, number == numbers[-1])
+            self._check_journal_file(number, number == numbers[-1])
         for name in names:
             if name == SNAPSHOT_NEW_NAME:
-                self._note(name, 0, "half a snapshot: the next start removes it")
-                self._snapshot(name)
+                self._note(name, 0, "incomplete snapshot: the next start removes it")
+                self._check_snapshot(name)
             elif name == MARK_NEW_NAME:
-                self._note(
-                    name, 0, "half a mark of the last journal file: the next start removes it"
-                )
+                self._note(name, 0, "incomplete end-of-journal mark: the next start removes it")
             elif name == LOCK_NAME:
-                self._lock_file()
+                self._check_lock_file()
             elif name.endswith(DAMAGED_SUFFIX):
-                self._note(name, 0, "damaged, and kept aside by a start")
-            elif name not in OWN_NAMES and name not in known:
+                self._note(name, 0, "damaged file, kept for inspection")
+            elif name not in KNOWN_NAMES and name not in known:
                 self.report.others.append(name)
         if not self.report.refusal:
             recovered = self.report.recovered = self._recovery.finish()
@@ -261,39 +252,39 @@ class _Inspection:
                 each for each in recovered.problems if each.file in (SNAPSHOT_NAME, MARK_NAME)
             ]
             self._count_queues(recovered)
-        self._segments(bool(self.report.problems or self.report.refusal))
+        self._check_segments(bool(self.report.problems or self.report.refusal))
 
     # The snapshot and the journal.
 
-    def _snapshot(self, name: str) -> None:
+    def _check_snapshot(self, name: str) -> None:
         data = self._read(name)
         if data is None:
             return
-        counts = name == SNAPSHOT_NAME
-        found = self.report.problems if counts else self.report.notes
+        is_current = name == SNAPSHOT_NAME
+        found = self.report.problems if is_current else self.report.notes
         file = FileReport(name, 0, len(data))
         self.report.files.append(file)
-        header = self._header(name, data, SNAPSHOT_MAGIC, found)
+        header = self._read_header(name, data, SNAPSHOT_MAGIC, found)
         if header is None:
             found.append(Problem(name, 0, "the file header is damaged or incomplete"))
-            file.number = NOT_KNOWN
+            file.number = UNKNOWN
         else:
             file.number = header.number
             counter = _Counter()
             reader = BlockReader(data, header.crc)
-            self._blocks(file, data, reader, counter, found)
+            self._check_blocks(file, data, reader, counter, found)
             if reader.tail >= 0:
                 found.append(Problem(name, reader.tail, reader.tail_what))
             elif not counter.has_end:
                 found.append(Problem(name, len(data), "the end is missing"))
-        if counts:
+        if is_current:
             self._snapshot_sequence = file.number
             try:
                 self._recovery.add_snapshot(data)
             except DiskError as error:
                 self.report.refusal = str(error)
 
-    def _mark(self) -> None:
+    def _check_mark(self) -> None:
         data = self._read(MARK_NAME)
         if data is None:
             return
@@ -302,7 +293,7 @@ class _Inspection:
         except DiskError as error:
             self.report.refusal = self.report.refusal or str(error)
 
-    def _journal_file(self, number: int, is_last: bool) -> None:
+    def _check_journal_file(self, number: int, is_last: bool) -> None:
         name = journal_name(number)
         data = self._read(name)
         if data is None:
@@ -311,47 +302,47 @@ class _Inspection:
         file = FileReport(name, number, len(data))
         self.report.files.append(file)
         if not data:
-            self._note(name, 0, "empty: a start was cut short")
+            self._note(name, 0, "empty: a startup was interrupted")
             return
         problems = self.report.problems
-        header = self._header(name, data, JOURNAL_MAGIC, problems)
+        header = self._read_header(name, data, JOURNAL_MAGIC, problems)
         crc: int | None = None
         if header is not None:
             crc = header.crc
             if header.number != number:
-                what = f"the header says that this is {journal_name(header.number)}"
-                problems.append(Problem(name, MAGIC_BYTES + 4, what))
+                description = f"the header says that this is {journal_name(header.number)}"
+                problems.append(Problem(name, MAGIC_BYTES + 4, description))
         else:
             crc = guess_header_crc(data, JOURNAL_MAGIC, number)
             if crc is not None:
-                what = "the file header is damaged; the blocks behind it are not"
-                problems.append(Problem(name, 0, what))
+                description = "the file header is damaged; the blocks after it are readable"
+                problems.append(Problem(name, 0, description))
             else:
-                self._tail(name, 0, "the file header is damaged or incomplete", data, is_last)
+                self._check_tail(name, 0, "the file header is damaged or incomplete", data, is_last)
         if crc is not None:
             counter = _Counter()
             reader = BlockReader(data, crc)
-            self._blocks(file, data, reader, counter, problems)
+            self._check_blocks(file, data, reader, counter, problems)
             if reader.tail >= 0:
-                self._tail(name, reader.tail, reader.tail_what, data, is_last)
+                self._check_tail(name, reader.tail, reader.tail_what, data, is_last)
         if not self.report.refusal:
             try:
                 self._recovery.add_file(number, data, is_last)
             except DiskError as error:
                 self.report.refusal = str(error)
 
-    def _header(
+    def _read_header(
         self, name: str, data: bytes, magic: bytes, found: list[Problem]
     ) -> FileHeader | None:
-        """The header, also of a newer format, which is a problem of its own."""
+        """Decode a file header. An unsupported version is reported as a problem, not raised."""
         try:
             return read_file_header(name, data, magic)
         except DiskError as error:
             found.append(Problem(name, MAGIC_BYTES, str(error)))
-        # What is known of that format can still be checked.
+        # Continue anyway, to check as much of the file as this version understands.
         return FileHeader(read_i64_be(data, MAGIC_BYTES + 4), header_crc(data))
 
-    def _blocks(
+    def _check_blocks(
         self,
         file: FileReport,
         data: bytes,
@@ -367,10 +358,10 @@ class _Inspection:
                 noted += 1
             sequence: int = reader.sequence
             if is_journal:
-                self._follow(file, sequence, reader.start - BLOCK_HEADER_BYTES)
+                self._check_sequence(file, sequence, reader.start - BLOCK_HEADER_BYTES)
             elif sequence != file.last_sequence + 1:
-                what = f"blocks {file.last_sequence + 1} to {sequence - 1} are missing"
-                found.append(Problem(file.name, reader.start - BLOCK_HEADER_BYTES, what))
+                description = f"blocks {file.last_sequence + 1} to {sequence - 1} are missing"
+                found.append(Problem(file.name, reader.start - BLOCK_HEADER_BYTES, description))
             if file.blocks == 0:
                 file.first_sequence = sequence
             file.blocks += 1
@@ -382,49 +373,53 @@ class _Inspection:
         file.records = counter.records
         file.messages = counter.messages
 
-    def _follow(self, file: FileReport, sequence: int, offset: i64) -> None:
-        """Blocks are counted without gaps; the first file may begin before the snapshot's end."""
-        what = ""
-        if self._sequence == NOT_KNOWN:
-            if NOT_KNOWN < self._snapshot_sequence < sequence - 1:
-                what = (
+    def _check_sequence(self, file: FileReport, sequence: int, offset: i64) -> None:
+        """Check that block sequence numbers have no gaps. They may overlap with the snapshot."""
+        description = ""
+        if self._sequence == UNKNOWN:
+            if UNKNOWN < self._snapshot_sequence < sequence - 1:
+                description = (
                     f"blocks up to {sequence - 1} are missing: the definitions cover those up to"
                     f" {self._snapshot_sequence} only"
                 )
         elif sequence <= self._sequence:
-            what = f"block {sequence} comes after block {self._sequence}"
+            description = f"block {sequence} comes after block {self._sequence}"
         elif sequence > self._sequence + 1:
-            what = f"blocks {self._sequence + 1} to {sequence - 1} are missing before this one"
-        if what:
-            self.report.problems.append(Problem(file.name, offset, what))
+            description = (
+                f"blocks {self._sequence + 1} to {sequence - 1} are missing before this one"
+            )
+        if description:
+            self.report.problems.append(Problem(file.name, offset, description))
         self._sequence = max(self._sequence, sequence)
 
-    def _tail(self, name: str, offset: i64, what: str, data: bytes, is_last: bool) -> None:
-        """Bytes behind the last sound block: a crash tears the end of the last file only."""
+    def _check_tail(
+        self, name: str, offset: i64, description: str, data: bytes, is_last: bool
+    ) -> None:
+        """Classify the bytes after the last intact block. A crash can tear only the last file."""
         if not is_last:
-            self.report.problems.append(Problem(name, offset, what))
+            self.report.problems.append(Problem(name, offset, description))
             return
         if data.count(0, offset) == len(data) - offset:
-            self._note(name, offset, f"room for more blocks: {len(data) - offset} bytes")
+            self._note(name, offset, f"unused padding: {len(data) - offset} bytes")
             return
-        what = f"{what}; the next start cuts off the last {len(data) - offset} bytes"
-        cut_short = len(data) - offset < BLOCK_HEADER_BYTES or "incomplete" in what
+        description = f"{description}; the next start cuts off the last {len(data) - offset} bytes"
+        cut_short = len(data) - offset < BLOCK_HEADER_BYTES or "incomplete" in description
         if offset == 0:
             cut_short = len(data) < FILE_HEADER_BYTES
         end = data[max(offset, len(data) - SECTOR_BYTES) :]
         if cut_short or not end.strip(b"\0"):
-            self._note(name, offset, f"torn by a crash: {what}")
+            self._note(name, offset, f"torn by a crash: {description}")
         else:
-            self.report.problems.append(Problem(name, offset, what))
+            self.report.problems.append(Problem(name, offset, description))
 
     # Segments.
 
-    def _segments(self, journal_is_damaged: bool) -> None:
-        named: dict[str, Segment] = {}
+    def _check_segments(self, journal_is_damaged: bool) -> None:
+        referenced: dict[str, Segment] = {}
         recovered = self.report.recovered
         if recovered is not None:
             for segments in recovered.segments.values():
-                named.update({segment.name: segment for segment in segments})
+                referenced.update({segment.name: segment for segment in segments})
         try:
             names = self._disk.list_names(SEGMENTS_FOLDER)
         except DiskError as error:
@@ -432,20 +427,20 @@ class _Inspection:
             return
         for short_name in names:
             name = f"{SEGMENTS_FOLDER}/{short_name}"
-            segment = named.pop(name, None)
+            segment = referenced.pop(name, None)
             if segment is not None:
-                self._named_segment(segment)
+                self._check_referenced_segment(segment)
             elif name.endswith(SEGMENT_SUFFIX):
-                self._stray_segment(name, journal_is_damaged)
+                self._check_unreferenced_segment(name, journal_is_damaged)
             elif name.endswith(DAMAGED_SUFFIX):
-                self._note(name, 0, "damaged, and kept aside")
+                self._note(name, 0, "damaged file, kept for inspection")
             else:
                 self.report.others.append(name)
-        for name, segment in named.items():
+        for name, segment in referenced.items():
             self._problem(name, 0, f"missing, with {segment.live()} messages")
 
-    def _named_segment(self, segment: Segment) -> None:
-        """A segment that the journal counts on."""
+    def _check_referenced_segment(self, segment: Segment) -> None:
+        """Check a segment that the journal references."""
         name = segment.name
         data = self._read(name)
         if data is None:
@@ -470,29 +465,31 @@ class _Inspection:
             data[FILE_HEADER_BYTES:], FILE_HEADER_BYTES, len(data), segment.crc, False
         )
         damaged = False
-        for offset, what in self._segment_blocks(reader, segment, report):
+        for offset, description in self._check_segment_blocks(reader, segment, report):
             if offset < segment.size:
                 damaged = True
-                self._problem(name, offset, what)
+                self._problem(name, offset, description)
             else:
-                self._note(name, offset, f"{what}, behind what counts")
+                self._note(name, offset, f"{description}, beyond the valid part")
         if report.readable != report.live and not damaged and len(data) >= segment.size:
-            what = f"{report.live} messages count, and {report.readable} can be read"
-            self._problem(name, FILE_HEADER_BYTES, what)
+            description = f"expected {report.live} messages, but {report.readable} can be read"
+            self._problem(name, FILE_HEADER_BYTES, description)
 
-    def _stray_segment(self, name: str, journal_is_damaged: bool) -> None:
-        """A segment that nothing names. If the journal is sound, it was not promised to anybody."""
+    def _check_unreferenced_segment(self, name: str, journal_is_damaged: bool) -> None:
+        """Check an unreferenced segment. If the journal is intact, it holds no confirmed data."""
         data = self._read(name)
         if data is None:
             return
         report = SegmentReport(name, len(data))
         self.report.segments.append(report)
         found = self.report.problems if journal_is_damaged else self.report.notes
-        what = (
-            "the next start keeps it aside" if journal_is_damaged else "the next start removes it"
+        description = (
+            "the next start renames it to *.damaged"
+            if journal_is_damaged
+            else "the next start removes it"
         )
-        self._note(name, 0, f"the journal does not name it: {what}")
-        header = self._header(name, data, SEGMENT_MAGIC, found)
+        self._note(name, 0, f"the journal does not reference it: {description}")
+        header = self._read_header(name, data, SEGMENT_MAGIC, found)
         if header is None:
             found.append(Problem(name, 0, "the file header is damaged or incomplete"))
             return
@@ -500,13 +497,13 @@ class _Inspection:
         reader = SegmentReader(
             data[FILE_HEADER_BYTES:], FILE_HEADER_BYTES, len(data), header.crc, False
         )
-        for offset, what in self._segment_blocks(reader, None, report):
-            found.append(Problem(name, offset, what))
+        for offset, description in self._check_segment_blocks(reader, None, report):
+            found.append(Problem(name, offset, description))
 
-    def _segment_blocks(
+    def _check_segment_blocks(
         self, reader: SegmentReader, segment: Segment | None, report: SegmentReport
     ) -> list[tuple[int, str]]:
-        """Read all blocks, count what counts, and say what is wrong."""
+        """Read all blocks, count the live messages, and return the problems found."""
         found: list[tuple[int, str]] = []
         index: i64 = -1
         while reader.next_block():
@@ -516,21 +513,25 @@ class _Inspection:
                 while reader.next_record() is not None:
                     records += 1
                     if reader.index <= index:
-                        found.append((end, f"in the block before: index {reader.index} twice"))
+                        found.append(
+                            (end, f"in the preceding block: repeated index {reader.index}")
+                        )
                     index = reader.index
                     if segment is None or _is_live(segment, reader):
                         report.readable += 1
             except (AssertionError, IndexError, ValueError):
-                found.append((end, "in the block before: a record that cannot be read"))
+                found.append((end, "in the preceding block: a record cannot be read"))
             else:
                 if records != reader.count:
-                    what = f"in the block before: {records} records instead of {reader.count}"
-                    found.append((end, what))
+                    description = (
+                        f"in the preceding block: {records} records instead of {reader.count}"
+                    )
+                    found.append((end, description))
         return [*reader.problems, *found]
 
-    # The rest.
+    # Other checks and helpers.
 
-    def _lock_file(self) -> None:
+    def _check_lock_file(self) -> None:
         data = self._read(LOCK_NAME)
         if data is not None and not (data.strip().isdigit() or not data):
             self._note(LOCK_NAME, 0, "does not hold a process id; nothing depends on it")
@@ -551,11 +552,11 @@ class _Inspection:
             self._problem(name, 0, str(error))
             return None
 
-    def _problem(self, name: str, offset: int, what: str) -> None:
-        self.report.problems.append(Problem(name, offset, what))
+    def _problem(self, name: str, offset: int, description: str) -> None:
+        self.report.problems.append(Problem(name, offset, description))
 
-    def _note(self, name: str, offset: int, what: str) -> None:
-        self.report.notes.append(Problem(name, offset, what))
+    def _note(self, name: str, offset: int, description: str) -> None:
+        self.report.notes.append(Problem(name, offset, description))
 
 
 def _is_live(segment: Segment, reader: SegmentReader) -> bool:
@@ -567,21 +568,23 @@ def _is_live(segment: Segment, reader: SegmentReader) -> bool:
 
 
 def inspect_folder(disk: Disk) -> FolderReport:
-    """Read all of a folder. Raises DiskError only if the folder itself cannot be listed."""
+    """Inspect a data directory. Raise DiskError only if the directory cannot be listed."""
     inspection = _Inspection(disk)
     inspection.run()
     return inspection.report
 
 
 def stored_messages(disk: Disk, recovered: Recovered, queue_id: int) -> Iterator[StoredMessage]:
-    """The messages of a queue in index order, those that can be read. What is wrong with its
-    segments is added to the problems."""
+    """Yield a queue's readable messages in index order.
+
+    Damage in its segments is appended to `recovered.problems`.
+    """
     entries = recovered.messages.get(queue_id, [])
     redelivered = recovered.redelivered.get(queue_id)
-    counts = recovered.deliveries.get(queue_id, {})
+    is_current = recovered.deliveries.get(queue_id, {})
     at = 0
     for segment in recovered.segments.get(queue_id, []):
-        data = _counted_bytes(disk, segment, recovered.problems)
+        data = _read_valid_part(disk, segment, recovered.problems)
         end = FILE_HEADER_BYTES + len(data)
         reader = SegmentReader(data, FILE_HEADER_BYTES, end, segment.crc, False)
         while reader.next_block():
@@ -592,25 +595,25 @@ def stored_messages(disk: Disk, recovered: Recovered, queue_id: int) -> Iterator
                 if not _is_live(segment, reader):
                     continue
                 while at < len(entries) and entries[at].index < reader.index:
-                    yield _in_journal(entries[at])
+                    yield _stored_from_entry(entries[at])
                     at += 1
                 yield StoredMessage(
                     reader.index,
                     segment.name,
                     message,
                     reader.expires_at,
-                    max(reader.deliveries, counts.get(reader.index, 0)),
+                    max(reader.deliveries, is_current.get(reader.index, 0)),
                     reader.flags & REDELIVERED != 0
                     or (redelivered is not None and redelivered.contains(reader.index)),
                 )
-        for offset, what in reader.problems:
-            recovered.problems.append(Problem(segment.name, offset, what))
+        for offset, description in reader.problems:
+            recovered.problems.append(Problem(segment.name, offset, description))
     for entry in entries[at:]:
-        yield _in_journal(entry)
+        yield _stored_from_entry(entry)
 
 
-def _counted_bytes(disk: Disk, segment: Segment, problems: list[Problem]) -> bytes:
-    """The bytes behind the header that count and are there."""
+def _read_valid_part(disk: Disk, segment: Segment, problems: list[Problem]) -> bytes:
+    """Read the valid part of a segment, without its header, as far as the file contains it."""
     try:
         data = disk.read(segment.name)
     except DiskError as error:
@@ -621,7 +624,7 @@ def _counted_bytes(disk: Disk, segment: Segment, problems: list[Problem]) -> byt
     return data[FILE_HEADER_BYTES : segment.size]
 
 
-def _in_journal(entry: Entry) -> StoredMessage:
+def _stored_from_entry(entry: Entry) -> StoredMessage:
     return StoredMessage(
         entry.index,
         journal_name(entry.file),

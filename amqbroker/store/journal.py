@@ -1,32 +1,32 @@
-"""The node's write-ahead log: what must be durable gathers here and leaves in batches.
+"""The node's write-ahead log, which collects durable changes and emits them in batches.
 
-Queues append entries and settle them, the vhosts put definitions; nothing is encoded until
-`take_batch`. While the edge writes one batch the next one gathers, so that however many queues and
-connections there are, one sync serves all that came meanwhile. Each append answers with the
-position of its batch; it is durable as soon as `synced_position` has reached it.
+Queues append and settle entries, and vhosts store definitions. Nothing is encoded until
+`take_batch`. While the I/O layer writes one batch, the next accumulates, so a single sync serves
+all queues and connections (group commit). Each append returns the position of its batch, and is
+durable once `synced_position` reaches that position.
 
-States of an entry here:
+States of an entry:
 
     VOLATILE --append--> PENDING --take_batch--> WRITTEN --settle--> SETTLED, written as a range
                             |
                             +--settle, stored--> SETTLED, never written at all
 
-An entry that is WRITTEN and whose place others take (`replaces`) is REPLACED until those are on
-disk (replacing.py). A batch with a transaction is `whole`: a crash leaves all of it, or nothing.
+A WRITTEN entry that is superseded by new entries stays REPLACED until they are on disk (see
+replacing.py). A batch that contains a transaction is atomic.
 
-What waits long does not stay: entries move to segments of their queue (`QueueLog.stored`,
-backlog.py), or, if they are few, are written once more (`rewrite`), so that old files can go.
+Compaction lets old files be deleted. Long-lived entries move to their queue's segments (see
+backlog.py) or, if there are few, are rewritten to the current file (see rewriting.py).
 
 Invariants:
-- One batch at a time is with the edge: after `take_batch` gave one, `synced`, `refused` or `failed`
-  comes before the next.
-- A batch that was `refused`, as the disk is full, is put back as if it had not been taken. While it
-  waits for room, only what makes room is written: what is settled or deleted.
-- Once `failed`, nothing is written, synced or confirmed again: the disk may have dropped what it
-  was given.
-- Journal files go oldest first, and only when no entry in them lives, since later files hold the
-  settled ranges of earlier ones. Before a file goes, a snapshot has the definitions that it held.
-- A queue id and an index are never given twice.
+- At most one batch is in flight. After `take_batch` returns a batch, the caller must report
+  success, a full disk or a failure before taking another.
+- A batch that a full disk refuses is rolled back. Until space is available, only relief batches are
+  written. These contain the settlements and deletions that free space.
+- After a failure, nothing is written, synced or confirmed again, because the disk may have dropped
+  data.
+- Journal files are deleted oldest first, because later files hold the settled ranges of earlier
+  ones. A file is deleted only when it has no live entries and a snapshot covers its definitions.
+- Queue ids and indexes are never reused.
 """
 
 from __future__ import annotations
@@ -58,26 +58,26 @@ from amqbroker.store.segment_outbox import SegmentOutbox
 from amqbroker.store.segments import segment_name
 from amqbroker.store.snapshot import encode_snapshot
 
-# A file is small enough to be read at once, and large enough that most messages die before their
-# file is full.
+# Small enough to read a file into memory at once, and large enough that most messages are settled
+# before their file is full.
 JOURNAL_FILE_BYTES: Final = 64 * 1024 * 1024
-# Settled ranges are not waited for: a write this late loses no promise, and spares a write for each
-# ack.
+# No client waits for settled ranges to be written. Delaying them breaks no guarantee and avoids one
+# write per acknowledgement.
 SETTLE_DELAY_S: Final = 0.05
-# So many ranges are written at once, whatever the time. A range costs about 100 bytes of memory.
+# This many pending ranges trigger a write without delay. Each uses about 100 bytes of memory.
 WAITING_RANGES_MAX: Final = 10_000
-# The position of a batch that only makes room.
+# The position of a relief batch, which only frees disk space.
 RELIEF: Final = -1
 
-# What the next batch has, after the disk was full or not.
-ALL: Final = 0  # all that waits
-TRY_ALL: Final = 1  # the same, as there may be room again
-RELIEVE: Final = 2  # only records that make room
-NOTHING: Final = 3  # there was no room for these either: `retry` must come first
+# Write modes, which determine the contents of the next batch.
+WRITE_ALL: Final = 0  # normal operation: write everything pending
+RETRY_ALL: Final = 1  # the disk was full but may have space now: try to write everything
+RELIEF_ONLY: Final = 2  # the disk is full: write only records that free space
+WRITE_NOTHING: Final = 3  # even a relief batch was refused: write nothing until `retry`
 
 
 class Journal:
-    """The one journal of a node. Without arguments: a new one in an empty folder."""
+    """A node's journal. The default arguments create a new one for an empty data directory."""
 
     def __init__(
         self,
@@ -87,7 +87,7 @@ class Journal:
         file_bytes_max: i64 = JOURNAL_FILE_BYTES,
         settle_delay_s: float = SETTLE_DELAY_S,
     ) -> None:
-        """Continue from `recovered`; file `file_number` holds a header with `seed` only."""
+        """Resume from `recovered`. File `file_number` must hold just a header with `seed`."""
         recovered = recovered or Recovered()
         self.position: i64 = 1
         self.synced_position: i64 = 0
@@ -97,61 +97,61 @@ class Journal:
         self.next_queue_id: i64 = recovered.next_queue_id
         self.seed = seed
         self.file_bytes_max: i64 = file_bytes_max
-        # Settled ranges that nobody waits for are written this much later.
+        # Delay before settled ranges are written, unless another batch includes them sooner.
         self.settle_delay_s = settle_delay_s
-        # What waits for the next batch.
+        # Entries waiting for the next batch.
         self.appended: list[Entry] = []
-        # Entries that moved to segments: those in `appended`, and what all are of `pending_bytes`.
-        self._moved: i64 = 0
+        # Pending entries that moved to segments: their count in `appended`, and their total size.
+        self._moved_entries: i64 = 0
         self.moved_bytes: i64 = 0
-        self._defined: list[tuple[bytes, bytes | None]] = []
-        # The positions of the last changes of definitions, by key, the oldest first (`forget`).
+        self._pending_definitions: list[tuple[bytes, bytes | None]] = []
+        # Position of the latest change to each definition, oldest first, until it is committed.
         self.changed: dict[bytes, int] = {}
-        self.can_wait = False  # definitions may be written as late as settled ranges
-        self._defined_are_due = False
-        # While somebody `shares` them: all definitions that change, and whether no disk has them.
+        self.can_wait = False  # if set, definitions are delayed like settled ranges
+        self._definitions_are_due = False
+        # The controller collects definition changes for replication: (key, value, is transient).
         self.shares = False
         self.shared: list[tuple[bytes, bytes | None, bool]] = []
-        self.awaits_turn = False  # others must have what they get in this turn
-        # In a cluster: the numbers of the publishes that wait for the next batch.
+        self.awaits_turn = False  # other nodes must receive this turn's output before it commits
+        # In a cluster, the publish numbers waiting for the next batch.
         self.numbers = PendingNumbers()
         self.dirty: list[QueueLog] = []
-        self.ranges: i64 = 0  # settled ranges of all logs
-        self.counted: list[QueueLog] = []  # logs with new counts of deliveries
-        self.replaces = False  # others take the places of those that are settled now
-        self.replaced: list[Entry] = []  # these were, and no batch says so yet
-        self._holds: i64 = 0  # transactions that are being carried out
-        self._is_whole = False  # a crash leaves all of the next batch, or nothing
-        self._settle_deadline = -1.0  # -1: not known, `due` has not been asked since
+        self.ranges: i64 = 0  # number of unwritten settled ranges in all logs
+        self.counted: list[QueueLog] = []  # logs with new delivery counts
+        self.replaces = False  # while set, settled entries become REPLACED
+        self.replaced: list[Entry] = []  # REPLACED entries that no batch has recorded yet
+        self._holds: i64 = 0  # number of transactions being applied
+        self._is_atomic = False  # whether the next batch must be atomic
+        self._settle_deadline = -1.0  # -1 until `due` first sees the pending ranges
         self._settles_are_due = False
-        self._stops = False
+        self._is_stopping = False
         self._redelivered: list[Entry] = []
         self._rewrites: list[Entry] = []
         self.old_files = OldFiles()
         self.segments = SegmentOutbox(seed)
-        # The batch that is with the edge; 0 for none.
-        self._in_flight: i64 = 0
-        self._taken: InFlightBatch | None = None
-        self._next: i64 = ALL
-        self._starts_again = False  # the file that was begun is not there
-        # Settled ranges that a batch took, and those that wait for a segment to be there.
-        self._held: list[tuple[i64, list[tuple[int, int]]]] = []
-        self._returned: list[tuple[i64, list[tuple[int, int]]]] = []
-        # What the files hold.
+        # Position of the batch in flight, or 0 if there is none.
+        self._in_flight_position: i64 = 0
+        self._in_flight_batch: InFlightBatch | None = None
+        self._mode: i64 = WRITE_ALL
+        self._must_create_file = False  # a refused batch failed to create the current file
+        # Postponed settled ranges: those waiting for a segment write, and those ready to retry.
+        self._deferred_ranges: list[tuple[i64, list[tuple[int, int]]]] = []
+        self._ready_ranges: list[tuple[i64, list[tuple[int, int]]]] = []
+        # The state that the files on disk represent.
         self.definitions: dict[bytes, bytes] = dict(recovered.definitions)
         self.logs: dict[int, QueueLog] = {}
         self.queue_states: dict[int, QueueState] = {}
         self._writer = BlockWriter(recovered.sequence)
         self._files: list[JournalFile] = []
         self.files_by_number: dict[int, JournalFile] = {}
-        self._covered: i64 = file_number  # the snapshot on disk covers the files before this one
+        self._first_uncovered_file: i64 = file_number  # the snapshot covers all earlier files
         self._recover(recovered)
         self._file = self._add_file(file_number)
         self._file_bytes: i64 = FILE_HEADER_BYTES
         self._file_crc = header_crc(file_header(JOURNAL_MAGIC, file_number, seed))
 
     def open_queue(self, queue_id: i64) -> QueueLog:
-        """The log of a durable queue, new or recovered."""
+        """Open the log of a durable queue, restoring its recovered state if there is any."""
         assert queue_id not in self.logs, f"queue {queue_id} is open"
         state = self.queue_states.pop(queue_id, None)
         if state is None:
@@ -166,7 +166,10 @@ class Journal:
         return log
 
     def drop_unclaimed(self) -> int:
-        """After a start, all queues are open: forget what no queue claims, and say how much."""
+        """Discard the recovered messages of queues that were not opened, and return their number.
+
+        Call this at startup, after opening all queues.
+        """
         dropped = 0
         for state in self.queue_states.values():
             for number, count in state.live.items():
@@ -179,36 +182,38 @@ class Journal:
         return dropped
 
     def moved(self, count: i64) -> None:
-        """Forget waiting entries that are in segments, as soon as there are enough of them. `count`
-        more are."""
-        self._moved += count
-        if self._moved * 2 >= len(self.appended):
+        """Record that `count` pending entries moved to segments.
+
+        They are removed from `appended` once they make up half of it, which amortizes the cost.
+        """
+        self._moved_entries += count
+        if self._moved_entries * 2 >= len(self.appended):
             self.appended = [entry for entry in self.appended if entry.state == PENDING]
-            self._moved = 0
+            self._moved_entries = 0
 
     def let_go(self) -> None:
-        """Nobody will write this journal any more: it forgets what it was to write."""
+        """Discard the pending entries of a journal that will not be written again."""
         self.appended = []
         self.replaced = []
         self._redelivered = []
         self._rewrites = []
-        self._taken = None
+        self._in_flight_batch = None
 
     def define(self, key: bytes, value: bytes, durable: bool = True) -> i64:
-        """Make or replace a definition; the position to wait for."""
+        """Create or replace a definition, and return the position to wait for."""
         return self._define(key, value, durable)
 
     def undefine(self, key: bytes, durable: bool = True) -> i64:
-        """Take a definition back; the position to wait for."""
+        """Delete a definition, and return the position to wait for."""
         return self._define(key, None, durable)
 
     def note_changed(self, key: bytes) -> None:
-        """Let all who ask for this definition wait for this turn."""
+        """Make requests that use this definition wait until the current position is committed."""
         self.changed.pop(key, None)
         self.changed[key] = int(self.position)
 
     def forget(self, reached: i64) -> None:
-        """Forget when definitions were changed that hold for good now."""
+        """Stop tracking the definition changes that are committed, up to position `reached`."""
         while self.changed:
             key = next(iter(self.changed))
             if self.changed[key] > reached:
@@ -216,44 +221,44 @@ class Journal:
             del self.changed[key]
 
     def hold(self) -> None:
-        """A transaction begins: no batch is taken until it is over."""
+        """Prevent batches from being taken while a transaction is applied."""
         self._holds += 1
 
     def is_held(self) -> bool:
-        """Whether any is under way."""
+        """Return whether a transaction is being applied."""
         return self._holds > 0
 
     def go_on(self, *, is_whole: bool) -> None:
-        """End a hold. If the next batch `is_whole`, a crash leaves all of it or nothing."""
+        """End a `hold`, optionally making the next batch atomic."""
         self._holds -= 1
-        self._is_whole = self._is_whole or is_whole
+        self._is_atomic = self._is_atomic or is_whole
 
     def be_whole(self) -> None:
-        """A crash leaves all of the next batch, or nothing."""
-        self._is_whole = True
+        """Make the next batch atomic: after a crash, either all or none of it is recovered."""
+        self._is_atomic = True
 
     def replaced_in(self, queue_id: i64) -> list[tuple[int, int]]:
-        """Indexes in segments of a queue that are settled, and that no batch on disk names."""
-        taken = [] if self._taken is None else self._taken.replaced
+        """Return a queue's REPLACED ranges in segments whose settlement is not yet on disk."""
+        taken = [] if self._in_flight_batch is None else self._in_flight_batch.replaced
         entries = replacing.in_segments(taken + self.replaced)
         return replacing.ranges_of(entries).get(queue_id, [])
 
     def stop(self, redelivered: list[Entry]) -> i64:
-        """The next batch is the last one, and makes this a clean stop; the position to wait for.
+        """Make the next batch the last of a clean shutdown, and return the position to wait for.
 
-        `redelivered` are the entries in the journal whose flag is set: after the next start it is
-        set on them only.
+        Of the entries in the journal, only those in `redelivered` will have the redelivered flag
+        after the restart.
         """
-        self._stops = True
+        self._is_stopping = True
         self._redelivered = redelivered
         self.retry(tries_all=True)
         return self.position
 
     def due(self, now: float) -> bool:
-        """Should `take_batch` be called now? Not while the batch before is with the edge."""
+        """Return whether `take_batch` should be called now. False while a write is in flight."""
         if self.broken:
             return False
-        if (self.ranges or self._defined) and not self._settles_are_due:
+        if (self.ranges or self._pending_definitions) and not self._settles_are_due:
             if self._settle_deadline < 0:
                 self._settle_deadline = now + self.settle_delay_s
             self._settles_are_due = (
@@ -261,92 +266,100 @@ class Journal:
             )
         if not self.is_idle():
             return False
-        if self._next == NOTHING:
+        if self._mode == WRITE_NOTHING:
             return False
-        if self._next == RELIEVE:
+        if self._mode == RELIEF_ONLY:
             return (
-                bool(self._defined or self._returned)
+                bool(self._pending_definitions or self._ready_ranges)
                 or self._settles_are_due
                 or self.segments.can_unlink()
             )
         return (
             bool(self.appended or self._rewrites)
-            or self._defined_are_due
+            or self._definitions_are_due
             or self._settles_are_due
-            or self._stops
-            or self._next == TRY_ALL
+            or self._is_stopping
+            or self._mode == RETRY_ALL
             or self.segments.has_work()
         )
 
     def is_idle(self) -> bool:
-        """Whether `take_batch` may be called."""
-        return self._in_flight == 0 and self._holds == 0 and not self.broken
+        """Return whether `take_batch` may be called."""
+        return self._in_flight_position == 0 and self._holds == 0 and not self.broken
 
     def is_full(self) -> bool:
-        """Whether something waits for room on the disk."""
-        return self._next != ALL
+        """Return whether pending data is waiting for free disk space."""
+        return self._mode != WRITE_ALL
 
-    def crowded_file(self, held_bytes: i64) -> int:
-        """A file that is to be emptied whatever that takes; else 0."""
+    def crowded_file(self, resident_bytes: i64) -> int:
+        """Return the number of a file to compact because there are too many files, or 0."""
         if self._rewrites or self.is_full():
             return 0
-        return self.old_files.crowded(self._files, self.file_bytes_max, held_bytes)
+        return self.old_files.crowded(self._files, self.file_bytes_max, resident_bytes)
 
     def sparse_file(self) -> int:
-        """A file that is to be emptied if what lives in it is small, too; else 0."""
+        """Return the number of a file with few live entries, to compact if they are small, or 0."""
         if self._rewrites or self.is_full():
             return 0
         return self.old_files.sparse(self._files, self.file_bytes_max)
 
     def rewrite(self, entries: list[Entry]) -> None:
-        """Write these once more, so that the file that they are in can go."""
+        """Schedule entries to be rewritten to the current file, so their old file can be
+        deleted.
+        """
         self._rewrites = entries
 
     def deadline(self) -> float | None:
-        """When `due` turns true by time alone, as far as the last `due` could know."""
-        waits = bool(self.ranges or self._defined)
+        """Return the time at which delayed records become due, as computed by the last `due`."""
+        waits = bool(self.ranges or self._pending_definitions)
         if not self.is_idle() or not waits or self._settle_deadline < 0:
             return None
-        if self._next == NOTHING:
+        if self._mode == WRITE_NOTHING:
             return None
         return self._settle_deadline
 
     def take_batch(self) -> Batch | None:
-        """All that waits, encoded; None if nothing is left to write: then it all counts as synced.
+        """Encode the pending changes as a batch.
 
-        Settled ranges go along with what is written anyway; alone they go when they are due, or
-        nothing else waited. While the disk is full only what makes room is taken.
+        Return None if nothing needs writing. The pending position then counts as synced, unless the
+        journal is broken or in relief mode.
+
+        Settled ranges are included if the batch needs a sync anyway, if their delay has passed, or
+        if nothing else was pending. While the disk is full, the batch contains only records that
+        free space.
         """
-        assert self._in_flight == 0, f"batch {self._in_flight} is being written"
+        assert self._in_flight_position == 0, f"batch {self._in_flight_position} is being written"
         if self.broken:
             return None
-        relieves = self._next >= RELIEVE
+        is_relief = self._mode >= RELIEF_ONLY
         if self.is_full():
-            # To the journal, what a segment will never hold is settled.
+            # These segment writes were cancelled, so record their messages as settled instead.
             for part in self.segments.prune():
-                self._returned.append((part.queue_id, [(part.added_from, part.last)]))
-        starts_file = self._starts_again or self._file_bytes >= self.file_bytes_max
+                self._ready_ranges.append((part.queue_id, [(part.added_from, part.last)]))
+        starts_file = self._must_create_file or self._file_bytes >= self.file_bytes_max
         number = self._file.number
         header = b""
         crc = self._file_crc
         if starts_file:
-            if not self._starts_again:
+            if not self._must_create_file:
                 number += 1
             header = file_header(JOURNAL_MAGIC, number, self.seed)
             crc = header_crc(header)
         writer = self._writer
         writer.begin(crc)
         outbox = self.segments
-        taken = InFlightBatch(relieves, writer.sequence, self._covered, self._file_bytes)
-        waited = bool(self.appended or self._defined or self.moved_bytes)
-        encode = self._encode_relief if relieves else self._encode_all
-        sync = encode(number, waited, taken)
+        taken = InFlightBatch(
+            is_relief, writer.sequence, self._first_uncovered_file, self._file_bytes
+        )
+        had_pending = bool(self.appended or self._pending_definitions or self.moved_bytes)
+        encode = self._encode_relief if is_relief else self._encode_all
+        sync = encode(number, had_pending, taken)
         starts_file = starts_file and not writer.is_empty()
-        if writer.is_empty() and not (outbox.can_unlink() if relieves else outbox.has_work()):
-            if relieves:
+        if writer.is_empty() and not (outbox.can_unlink() if is_relief else outbox.has_work()):
+            if is_relief:
                 return None
-            if waited or self.is_full():
-                self._next = ALL
+            if had_pending or self.is_full():
+                self._mode = WRITE_ALL
                 self.synced_position = self.position
                 self.position += 1
                 self.pending_bytes = 0
@@ -355,16 +368,16 @@ class Journal:
         chunks = writer.take()
         if starts_file:
             chunks.insert(0, header)
-            if not self._starts_again:
+            if not self._must_create_file:
                 self._file = self._add_file(number)
-            self._starts_again = False
+            self._must_create_file = False
             self._file_crc = crc
             self._file_bytes = FILE_HEADER_BYTES
         self._file_bytes += writer.chunk_bytes
-        if not relieves:
+        if not is_relief:
             self._count_appended()
         rewriting.count(taken, self.logs)
-        return self._make_batch(taken, chunks, sync, starts_file, waited)
+        return self._make_batch(taken, chunks, sync, starts_file, had_pending)
 
     def _make_batch(
         self,
@@ -375,48 +388,51 @@ class Journal:
         is_awaited: bool,
     ) -> Batch:
         outbox = self.segments
-        # While segments wait for room, entries may be on disk in old journal files only. And if
-        # nothing is written, the file before one that was refused is still the last one.
-        keeps_files = self._starts_again or (taken.relieves and outbox.has_awaiting())
-        number = self._file.number - (1 if self._starts_again else 0)
+        # While segment writes wait for space, old journal files may hold the only copy of their
+        # entries. And if a new file could not be created, its predecessor is still the last file on
+        # disk.
+        keeps_files = self._must_create_file or (taken.relieves and outbox.has_awaiting())
+        number = self._file.number - (1 if self._must_create_file else 0)
         deletable = [] if keeps_files else self._take_deletable(taken)
         snapshot: bytes | None = None
-        if deletable and deletable[-1] >= self._covered:
+        if deletable and deletable[-1] >= self._first_uncovered_file:
             snapshot = encode_snapshot(self, self._writer.sequence, taken.replaced)
-            self._covered = self._file.number
+            self._first_uncovered_file = self._file.number
         batch = Batch(number, chunks, starts_file, snapshot, deletable)
         if taken.relieves:
             outbox.hand_over_idle(batch)
-            self._in_flight = RELIEF
+            self._in_flight_position = RELIEF
         else:
             outbox.hand_over(batch, is_awaited)
             taken.pending_bytes = self.pending_bytes
             taken.moved_bytes = self.moved_bytes
             self.moved_bytes = 0
-            self._moved = 0
-            self._in_flight = self.position
+            self._moved_entries = 0
+            self._in_flight_position = self.position
             self.position += 1
-        batch.position = self._in_flight
+        batch.position = self._in_flight_position
         batch.sequence = self._writer.sequence
         batch.is_last = taken.stops
-        # A snapshot says which blocks it covers: those must be on disk before it is. What is
-        # settled in a segment must be as well, before the segment is gone.
+        # The blocks that a snapshot covers must be durable before the snapshot is. Likewise, the
+        # settlement of a segment's messages must be durable before the segment is deleted.
         batch.sync = sync or starts_file or snapshot is not None
         batch.sync = batch.sync or bool(batch.unlinks or batch.cuts or batch.set_aside)
         taken.batch = batch
-        self._taken = taken
+        self._in_flight_batch = taken
         return batch
 
     def synced(self, position: i64) -> None:
-        """The edge wrote the batch, and synced it if it was told to."""
-        assert position == self._in_flight, f"batch {position} synced, {self._in_flight} taken"
-        self._in_flight = 0
-        taken = self._taken
-        self._taken = None
+        """Record that the batch in flight was written, and synced if it required that."""
+        assert position == self._in_flight_position, (
+            f"batch {position} synced, {self._in_flight_position} taken"
+        )
+        self._in_flight_position = 0
+        taken = self._in_flight_batch
+        self._in_flight_batch = None
         assert taken is not None, position
         if taken.relieves:
             return
-        self._next = ALL
+        self._mode = WRITE_ALL
         self.segments.refused = {}
         self.synced_position = position
         self.pending_bytes -= taken.pending_bytes
@@ -424,86 +440,88 @@ class Journal:
         for write in taken.batch.segments:
             write.landed()
         replacing.forget(taken.replaced, self.logs)
-        self._pass_idle()
+        self._skip_idle_positions()
 
     def await_turn(self) -> None:
-        """Cover nothing of this turn before the next one, though nothing may be written for it."""
+        """Delay the commit of this turn's changes until the turn ends, even if none is written."""
         self.awaits_turn = True
 
     def pass_turn(self) -> None:
-        """Other nodes got something of this turn: what comes has another position."""
+        """Advance the position after this turn's changes were sent to other nodes."""
         self.position += 1
         self.awaits_turn = False
-        self._pass_idle()
+        self._skip_idle_positions()
 
     def covers(self) -> i64:
-        """The position after which all that is here by now is on disk and with other nodes."""
-        is_due = self._defined_are_due or self.awaits_turn or self.is_full()
+        """Return the position at which all changes so far are durable and replicated."""
+        is_due = self._definitions_are_due or self.awaits_turn or self.is_full()
         if self.appended or is_due or self.shared or self.moved_bytes:
             return self.position
-        return self._in_flight if self._in_flight > 0 else self.synced_position
+        return self._in_flight_position if self._in_flight_position > 0 else self.synced_position
 
-    def _pass_idle(self) -> None:
-        """Positions at which nothing was written need no batch."""
+    def _skip_idle_positions(self) -> None:
+        """Advance `synced_position` over positions that had nothing to write."""
         if self.covers() == self.synced_position and not self.broken:
             self.synced_position = self.position - 1
 
     def refused(self, reason: str) -> None:
-        """The disk has no room for the batch, and nothing of it is there: all of it waits again.
+        """Roll back the batch in flight, which the full disk refused and which left no trace.
 
-        A stop does not wait for room.
+        During shutdown the journal fails instead of waiting for space.
         """
-        taken = self._taken
+        taken = self._in_flight_batch
         assert taken is not None
         assert taken.batch is not None
         if taken.stops:
             self.failed(reason)
             return
-        self._taken = None
-        self._in_flight = 0
+        self._in_flight_batch = None
+        self._in_flight_position = 0
         self.moved_bytes += taken.moved_bytes
-        self._next = NOTHING if taken.relieves else RELIEVE
+        self._mode = WRITE_NOTHING if taken.relieves else RELIEF_ONLY
         self._files[:0] = taken.files
         for file in taken.files:
             self.files_by_number[file.number] = file
-        self._put_back(taken)
+        self._roll_back(taken)
         self.segments.take_back(taken.batch)
-        self._covered = taken.covered
+        self._first_uncovered_file = taken.covered
         self._writer.sequence = taken.sequence
         self._file_bytes = taken.file_bytes
         if taken.batch.starts_file:
-            self._starts_again = True
+            self._must_create_file = True
             self._file_bytes = FILE_HEADER_BYTES
 
     def retry(self, *, tries_all: bool) -> None:
-        """There may be room now: for what makes more room, or for all that waits."""
+        """Retry writing to a full disk: everything if `tries_all`, otherwise a relief batch."""
         if self.is_full():
-            self._next = TRY_ALL if tries_all else RELIEVE
+            self._mode = RETRY_ALL if tries_all else RELIEF_ONLY
 
     def encoded_bytes(self) -> i64:
-        """About what the batch that is being written takes besides its messages and segments."""
-        taken = self._taken
+        """Estimate the memory used by the encoded copy of the batch in flight, without segments."""
+        taken = self._in_flight_batch
         return 0 if taken is None else taken.pending_bytes - taken.moved_bytes
 
     def wanted_bytes(self) -> int:
-        """About how much room is needed for all that waits."""
+        """Estimate the disk space needed to write all pending data."""
         return self.pending_bytes - self.moved_bytes + self.segments.waiting_bytes()
 
     def failed(self, reason: str) -> None:
-        """The edge could not write or sync the batch: the journal is broken for good. What was on
-        its way to segments is read from memory."""
-        taken = self._taken
+        """Mark the journal as permanently broken after a failed write or sync.
+
+        Segment data that was not written stays readable from memory.
+        """
+        taken = self._in_flight_batch
         if taken is not None and taken.batch is not None:
             self.segments.take_back(taken.batch)
         else:
             self.segments.keep_here()
         self.broken = True
         self.failure = reason
-        self._in_flight = 0
-        self._next = ALL
+        self._in_flight_position = 0
+        self._mode = WRITE_ALL
         self.pending_bytes = 0
-        self._defined = []
-        self._defined_are_due = False
+        self._pending_definitions = []
+        self._definitions_are_due = False
         self.let_go()
 
     def _define(self, key: bytes, value: bytes | None, durable: bool) -> i64:
@@ -518,8 +536,8 @@ class Journal:
         else:
             self.definitions[key] = value
             self.pending_bytes += len(value)
-        self._defined.append((key, value))
-        self._defined_are_due = self._defined_are_due or not self.can_wait
+        self._pending_definitions.append((key, value))
+        self._definitions_are_due = self._definitions_are_due or not self.can_wait
         self.pending_bytes += len(key) + ENTRY_OVERHEAD_BYTES
         return self.position
 
@@ -528,7 +546,7 @@ class Journal:
             if found.blocks:
                 self._add_file(found.number)
                 if found.last_sequence > recovered.snapshot_sequence:
-                    self._covered = min(self._covered, found.number)
+                    self._first_uncovered_file = min(self._first_uncovered_file, found.number)
         for queue_id in recovered.next_index:
             state = QueueState(recovered, queue_id)
             self.queue_states[queue_id] = state
@@ -541,41 +559,40 @@ class Journal:
         self.files_by_number[number] = file
         return file
 
-    def _encode_all(self, number: i64, waited: bool, taken: InFlightBatch) -> bool:
-        """All records of a batch; True if it must be synced."""
+    def _encode_all(self, number: i64, had_pending: bool, taken: InFlightBatch) -> bool:
+        """Encode all pending records. Return whether the batch must be synced."""
         self._encode_definitions(taken)
-        if self._is_whole:
+        if self._is_atomic:
             self._writer.be_whole()
             taken.is_whole = True
-            self._is_whole = False
+            self._is_atomic = False
         self._encode_appended(number, taken)
         rewriting.encode(self._writer, self._rewrites, number, taken)
         self._encode_segments(taken)
-        sync = not self._writer.is_empty() or self._stops or taken.is_whole
-        if sync or not waited or self._settles_are_due:
-            self._returned = self._held + self._returned
-            self._held = []
+        sync = not self._writer.is_empty() or self._is_stopping or taken.is_whole
+        if sync or not had_pending or self._settles_are_due:
+            self._ready_ranges = self._deferred_ranges + self._ready_ranges
+            self._deferred_ranges = []
             replacing.encode(self._writer, self.replaced, self.logs)
             taken.replaced = self.replaced
             self.replaced = []
             self._encode_settled(taken, {})
             self._encode_segments(taken)
-        if self._stops:
+        if self._is_stopping:
             taken.stops = True
             encoding.encode_stop(self._writer, self._redelivered, self.logs.values())
-            self._stops = False
+            self._is_stopping = False
             self._redelivered = []
         return sync
 
-    def _encode_relief(self, number: i64, waited: bool, taken: InFlightBatch) -> bool:
-        """Encode the records that make room, as far as they do not depend on others that wait for
-        room."""
+    def _encode_relief(self, number: i64, had_pending: bool, taken: InFlightBatch) -> bool:
+        """Encode the records that free space, except those that depend on unwritten data."""
         self._encode_definitions(taken)
         rewriting.encode_kept(self._writer, self.replaced, number, taken)
         outbox = self.segments
         awaiting = outbox.awaiting()
         kept: list[SegmentPart] = []
-        # Of each queue, the first index that the journal must not know to be settled yet.
+        # For each queue, the first index whose settlement must not be recorded yet.
         limits: dict[int, int] = {}
         for part in outbox.parts:
             if segment_name(part.queue_id, part.number) in awaiting:
@@ -597,13 +614,13 @@ class Journal:
         self.segments.parts = []
 
     def _encode_definitions(self, taken: InFlightBatch) -> None:
-        encoding.encode_definitions(self._writer, self._defined)
-        taken.defined = self._defined
-        self._defined = []
-        self._defined_are_due = False
+        encoding.encode_definitions(self._writer, self._pending_definitions)
+        taken.defined = self._pending_definitions
+        self._pending_definitions = []
+        self._definitions_are_due = False
 
     def _encode_appended(self, number: i64, taken: InFlightBatch) -> None:
-        """Entries of one message that follow each other share its bytes."""
+        """Encode the pending entries. Consecutive entries of one message share a single copy."""
         writer = self._writer
         message = None
         for entry in self.appended:
@@ -621,28 +638,28 @@ class Journal:
         taken.numbers = self.numbers.encode_all(writer)
 
     def _encode_settled(self, taken: InFlightBatch, limits: dict[int, int]) -> None:
-        """Ranges of a queue that has a limit wait from there on."""
+        """Encode delivery counts and settled ranges, deferring indexes from a queue's limit on."""
         writer = self._writer
         for log in self.counted:
             counts = log.counts.take()
             writer.ranges(DELIVERIES, log.queue_id, counts)
             taken.counts.append((log, counts))
         self.counted = []
-        ranges_of = self._returned
-        self._returned = []
+        ranges_of = self._ready_ranges
+        self._ready_ranges = []
         for log in self.dirty:
             ranges = log.take_ranges()
             if ranges:
                 ranges_of.append((log.queue_id, ranges))
         for queue_id, ranges in ranges_of:
-            # A queue that was deleted meanwhile has nothing left to be settled.
+            # The queue was deleted in the meantime, so its ranges are obsolete.
             if queue_id not in self.logs:
                 continue
             limit = limits.get(queue_id)
             if limit is not None:
                 ranges, late = split(ranges, limit)
                 if late:
-                    self._held.append((queue_id, late))
+                    self._deferred_ranges.append((queue_id, late))
             if ranges:
                 writer.ranges(SETTLED_RANGES, queue_id, ranges)
                 taken.ranges.append((queue_id, ranges))
@@ -659,25 +676,25 @@ class Journal:
                 still_dirty.append(log)
         self.dirty = still_dirty
 
-    def _put_back(self, taken: InFlightBatch) -> None:
-        """Let all records of a batch wait again, before those that came since."""
+    def _roll_back(self, taken: InFlightBatch) -> None:
+        """Make the records of a refused batch pending again, ahead of any newer ones."""
         number = self._file.number
-        self._defined = taken.defined + self._defined
-        self._returned = taken.ranges + self._returned
+        self._pending_definitions = taken.defined + self._pending_definitions
+        self._ready_ranges = taken.ranges + self._ready_ranges
         for log, counts in taken.counts:
             if log.queue_id in self.logs and log.counts.put_back(counts):
                 self.counted.append(log)
         waiting: list[Entry] = []
         for entry in taken.appended:
-            its_log = self.logs.get(entry.queue_id)
-            if entry.state == WRITTEN and entry.file != IN_SEGMENT and its_log is not None:
+            entry_log = self.logs.get(entry.queue_id)
+            if entry.state == WRITTEN and entry.file != IN_SEGMENT and entry_log is not None:
                 entry.state = PENDING
-                its_log.put_back(number)
+                entry_log.put_back(number)
                 waiting.append(entry)
         self.appended = waiting + self.appended
         self._rewrites = rewriting.put_back(taken, self.logs, number) + self._rewrites
         self.replaced = taken.replaced + self.replaced
-        self._is_whole = self._is_whole or taken.is_whole
+        self._is_atomic = self._is_atomic or taken.is_whole
         if taken.numbers is not None:
             self.numbers.put_back(taken.numbers)
         self.segments.parts = taken.parts + self.segments.parts

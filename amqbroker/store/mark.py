@@ -1,9 +1,11 @@
-"""The mark: which journal files are the first one and the last one, and a block that is there.
+"""The mark (`journal.last`), which records the journal files and the block that must exist.
 
-A first or a last file that goes by itself leaves a folder that looks whole, and damage at the end
-looks like a write that a crash tore; the mark knows better. It is two file headers (records.py) and
-nothing else: magic "AMQBLAST", the number of the last journal file, in the second header that of
-the first one, and in the place of the seeds the sequence of the block.
+Without it, recovery could not notice that the first or last journal file is missing, and would
+mistake damage at the end of the journal for a torn write.
+
+The file consists of two file headers (see records.py) with the magic "AMQBLAST". The first holds
+the number of the last journal file, and the second the number of the oldest. The seed field of both
+holds the block's sequence number.
 """
 
 from __future__ import annotations
@@ -23,9 +25,10 @@ SEQUENCE_OFFSET: Final = FILE_HEADER_BYTES - 4 - SEED_BYTES
 
 @final
 class Mark:
-    """Journal file `number` is there, and so are the blocks up to `sequence`.
+    """A record that journal file `number` and all blocks up to `sequence` were synced.
 
-    Journal file `oldest` is there, if no mark says otherwise since; 0 says nothing.
+    `oldest` is the first journal file that must exist until a newer mark is written, or 0 if
+    unknown.
     """
 
     def __init__(self, number: i64, sequence: i64, oldest: i64) -> None:
@@ -34,7 +37,6 @@ class Mark:
         self.oldest: i64 = oldest
 
     def encode(self) -> bytes:
-        """The bytes of the file."""
         writer = BytesWriter()
         write_i64_be(writer, self.sequence)
         sequence = writer.getvalue()
@@ -43,13 +45,16 @@ class Mark:
 
 
 def read_mark(data: bytes) -> Mark | None:
-    """The mark in a file, None if it is damaged. Raises DiskError if its format is another."""
+    """Decode a mark, or return None if it is damaged.
+
+    Raise DiskError if its format version is unsupported.
+    """
     last = read_file_header(MARK_NAME, data, MARK_MAGIC)
     if last is None:
         return None
     sequence = read_i64_be(data, SEQUENCE_OFFSET)
     if len(data) == FILE_HEADER_BYTES:
-        return Mark(last.number, sequence, 0)  # as it was at first
+        return Mark(last.number, sequence, 0)  # older format with a single header
     oldest = read_file_header(MARK_NAME, data[FILE_HEADER_BYTES:], MARK_MAGIC)
     if oldest is None or len(data) != 2 * FILE_HEADER_BYTES:
         return None

@@ -1,5 +1,4 @@
-"""The interface of an object that hears of all changes in the log of one line, because other nodes
-have copies."""
+"""The interface through which replication follows the changes to a line's log."""
 
 from __future__ import annotations
 
@@ -9,26 +8,26 @@ from amqbroker.message import Entry
 
 
 class LogObserver:
-    """Follows one `QueueLog`, which calls these methods and no others."""
+    """An observer of one `QueueLog`."""
 
     __slots__ = ()
 
     def appended(self, entry: Entry) -> None:
-        """This entry will be in the next batch."""
+        """Handle an entry that was added to the next batch."""
         raise NotImplementedError
 
     def settled(self, first: i64, last: i64) -> None:
-        """Entries with these indexes are done with, so far as there were any."""
+        """Handle a settled range, which may include indexes that have no entry."""
         raise NotImplementedError
 
     def moved(self, entry: Entry) -> None:
-        """This entry goes from the journal to a segment."""
+        """Handle an entry that moves from the journal to a segment."""
         raise NotImplementedError
 
     def returned(self, entry: Entry) -> None:
-        """This entry was delivered and came back."""
+        """Handle an entry that was requeued after a delivery."""
         raise NotImplementedError
 
     def has_any(self, first: i64, last: i64) -> bool:
-        """Whether any of these indexes is of a message in the journal."""
+        """Return whether the journal holds a message with an index from `first` to `last`."""
         raise NotImplementedError

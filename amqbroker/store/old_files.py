@@ -1,6 +1,7 @@
-"""Chooses the journal file that is to be emptied, so that it can go.
+"""The policy that selects a journal file for compaction.
 
-Files go oldest first, and a start reads them all: what waits long must not keep those of others.
+Files are deleted oldest first and recovery reads all of them, so a few long-lived messages must not
+be allowed to pin every later file.
 """
 
 from __future__ import annotations
@@ -12,48 +13,53 @@ from mypy_extensions import i64
 from amqbroker.message import MESSAGE_OVERHEAD_BYTES
 from amqbroker.store.in_flight import JournalFile
 
-# With more files than this, and those of what is in memory, the oldest one is to be emptied.
+# The oldest file is compacted when there are more files than this, plus an allowance for the
+# messages held in memory.
 FILES_MAX: Final = 4
-# Before that, if no more than this part of a file lives in it.
+# It is compacted earlier if its live entries fill at most 1/16 of it.
 SPARSE_SHARE: Final = 16
 
 
 @final
 class OldFiles:
-    """Names the oldest file, once for each reason. `files` are all of them, the oldest first.
+    """The compaction policy. It selects the oldest file at most once for each reason.
 
-    Of each file one part in `share` may be written once more.
+    The `files` arguments list all journal files, oldest first. At most 1/`share` of a file may be
+    rewritten.
     """
 
     def __init__(self) -> None:
         self.share: i64 = SPARSE_SHARE
-        self._crowded: i64 = 0
-        self._sparse: i64 = 0
+        self._last_crowded: i64 = 0
+        self._last_sparse: i64 = 0
 
     def sparse_bytes(self, file_bytes_max: i64) -> i64:
-        """The size of that part in bytes, as it counts in memory."""
+        """Return the largest total size, measured in memory, that may be rewritten from a file."""
         return file_bytes_max // self.share
 
-    def crowded(self, files: list[JournalFile], file_bytes_max: i64, held_bytes: i64) -> i64:
-        """The oldest file, if there are too many and it has entries; else 0.
+    def crowded(self, files: list[JournalFile], file_bytes_max: i64, resident_bytes: i64) -> i64:
+        """Return the oldest file's number if it has live entries and there are too many files.
 
-        `held_bytes` is what the messages take that may live in the journal. They are allowed twice
-        their place: were their own files too many, they would be written anew without end.
+        Otherwise return 0. `resident_bytes` is the size of the in-memory messages that may be live
+        in the journal. The limit allows for twice that size. Without this allowance, their own
+        files could exceed the limit and they would be rewritten forever.
         """
         oldest = files[0]
-        files_max = FILES_MAX + 2 * held_bytes // file_bytes_max
-        if len(files) <= files_max or oldest.live == 0 or oldest.number == self._crowded:
+        files_max = FILES_MAX + 2 * resident_bytes // file_bytes_max
+        if len(files) <= files_max or oldest.live == 0 or oldest.number == self._last_crowded:
             return 0
-        self._crowded = oldest.number
-        return self._crowded
+        self._last_crowded = oldest.number
+        return self._last_crowded
 
     def sparse(self, files: list[JournalFile], file_bytes_max: i64) -> i64:
-        """The oldest file, if hardly any entries live in it and another one was begun; else 0. They
-        may still be large."""
+        """Return the oldest file's number if it is no longer current and has few live entries.
+
+        Otherwise return 0. Only the number of entries is checked, so they may still be large.
+        """
         oldest = files[0]
-        if len(files) < 2 or oldest.live == 0 or oldest.number == self._sparse:
+        if len(files) < 2 or oldest.live == 0 or oldest.number == self._last_sparse:
             return 0
         if oldest.live * MESSAGE_OVERHEAD_BYTES > self.sparse_bytes(file_bytes_max):
             return 0
-        self._sparse = oldest.number
-        return self._sparse
+        self._last_sparse = oldest.number
+        return self._last_sparse

@@ -1,6 +1,6 @@
-"""A file of the data folder that is open for writing.
+"""A file in the data directory that is open for writing.
 
-Each batch of the journal passes here more than once, so this module is compiled.
+This module is compiled because every journal batch calls into it several times.
 """
 
 from __future__ import annotations
@@ -15,13 +15,14 @@ from typing import Final, final
 
 from amqbroker.errors import DiskError, DiskFullError
 
-# writev takes so many chunks at once on every system we know.
+# Maximum number of buffers per writev call (IOV_MAX) on all supported systems.
 CHUNKS_PER_WRITE_MAX: Final = 1024
-# A write that fails so can be tried again; a sync that fails cannot.
-NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
-# How often a file that is written to is looked for: it costs 3 µs, which many small batches feel.
-LOOK_S: Final = 1.0
-# A file system without F_FULLFSYNC, such as a network share, answers with one of these.
+# A write that fails with one of these errors can be retried. A failed sync never can.
+NO_SPACE_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT)
+# Interval between checks that the open file has not been deleted. A check takes 3 µs, which is
+# noticeable with many small batches.
+LINK_CHECK_INTERVAL_S: Final = 1.0
+# Errors from file systems that lack F_FULLFSYNC, such as network shares.
 NOT_SUPPORTED: Final = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
 
 
@@ -40,20 +41,23 @@ def sync_all(descriptor: int) -> None:
 
 
 def sync_data(descriptor: int) -> None:
-    """Make the content of a file durable. Its timestamps are skipped where the system can."""
+    """Make a file's content durable, skipping its timestamps where the system allows."""
     getattr(os, "fdatasync", sync_all)(descriptor)
 
 
 @final
 class OsErrors:
-    """`with` this, an error of the system is a DiskError that names the file. Each batch passes it
-    more than once: a generator would take as long as the write itself."""
+    """A context manager that converts OSError into a DiskError naming the file.
 
-    __slots__ = ("_doing", "_is_write", "_path")
+    It is a class because every batch enters it several times, and a generator-based context manager
+    would take as long as the write itself.
+    """
 
-    def __init__(self, path: Path, doing: str, *, is_write: bool = False) -> None:
+    __slots__ = ("_action", "_is_write", "_path")
+
+    def __init__(self, path: Path, action: str, *, is_write: bool = False) -> None:
         self._path = path
-        self._doing = doing
+        self._action = action
         self._is_write = is_write
 
     def __enter__(self) -> None:
@@ -67,23 +71,22 @@ class OsErrors:
     ) -> None:
         if isinstance(error, OSError):
             reason = os.strerror(error.errno) if error.errno else str(error)
-            is_full = self._is_write and error.errno in NO_ROOM
+            is_full = self._is_write and error.errno in NO_SPACE_ERRNOS
             failure = DiskFullError if is_full else DiskError
-            raise failure(f"cannot {self._doing} {self._path}: {reason}") from error
+            raise failure(f"cannot {self._action} {self._path}: {reason}") from error
 
 
 @final
 class OpenFile:
-    """A file that is open for writing at its end, or for replacing its first bytes."""
+    """A file that is open for appending or, if `is_fixed`, for overwriting from offset 0."""
 
     def __init__(self, descriptor: int, path: Path, *, is_fixed: bool = False) -> None:
         self._descriptor = descriptor
         self._path = path
         self._is_fixed = is_fixed
-        self._look_at = time.monotonic() + LOOK_S
+        self._next_link_check = time.monotonic() + LINK_CHECK_INTERVAL_S
 
     def write(self, chunks: list[bytes]) -> None:
-        """Write all chunks."""
         with OsErrors(self._path, "write to", is_write=True):
             if self._is_fixed:
                 os.pwrite(self._descriptor, b"".join(chunks), 0)
@@ -91,12 +94,14 @@ class OpenFile:
             for start in range(0, len(chunks), CHUNKS_PER_WRITE_MAX):
                 _write_all(self._descriptor, chunks[start : start + CHUNKS_PER_WRITE_MAX])
 
-    def write_with_room(self, chunks: list[bytes], room: int) -> int:
-        """Write all chunks, and so many zeros behind them, which the next writes replace; how many
-        the disk had room for."""
+    def write_with_room(self, chunks: list[bytes], padding: int) -> int:
+        """Write all chunks, followed by up to `padding` zero bytes for later writes to overwrite.
+
+        Return the number of zeros that fit on the disk.
+        """
         with OsErrors(self._path, "write to", is_write=True):
             data = b"".join(chunks)
-            written = os.write(self._descriptor, data + bytes(room))
+            written = os.write(self._descriptor, data + bytes(padding))
             if written < len(data):
                 _write_all(self._descriptor, [data[written:]])
                 return 0
@@ -104,30 +109,32 @@ class OpenFile:
             return written - len(data)
 
     def cut(self) -> None:
-        """Cut off the room that is left behind what was written."""
-        with OsErrors(self._path, "cut"):
+        """Truncate the unused padding."""
+        with OsErrors(self._path, "truncate"):
             os.ftruncate(self._descriptor, os.lseek(self._descriptor, 0, os.SEEK_CUR))
 
     def sync(self) -> None:
-        """Return once all that was written is on the disk. Now and then look whether the file has a
-        name at all: what goes on in one that somebody removed is lost with the process."""
+        """Block until all written data is durable.
+
+        Periodically check that the file has not been deleted, since data written to an unlinked
+        file is lost when the process exits.
+        """
         with OsErrors(self._path, "sync"):
             sync_data(self._descriptor)
             now = time.monotonic()
-            if now < self._look_at:
+            if now < self._next_link_check:
                 return
-            self._look_at = now + LOOK_S
+            self._next_link_check = now + LINK_CHECK_INTERVAL_S
             if os.fstat(self._descriptor).st_nlink > 0:
                 return
-        # Some file systems do not count links.
+        # Some file systems do not maintain link counts, so check the path as well.
         if not os.path.lexists(self._path):
-            raise DiskError(f"somebody has removed {self._path}")
+            raise DiskError(f"{self._path} was deleted while in use")
 
     def close(self) -> None:
-        """Give the file back."""
         if self._descriptor >= 0:
             descriptor, self._descriptor = self._descriptor, -1
-            # Some file systems tell only now that a write went wrong.
+            # Some file systems report write errors only on close.
             with OsErrors(self._path, "close"):
                 os.close(descriptor)
 
@@ -137,7 +144,7 @@ def _write_all(descriptor: int, chunks: list[bytes]) -> None:
     rest = sum(map(len, chunks)) - written
     if rest == 0:
         return
-    # A full disk or a size limit cut the write short: the next call says which.
+    # Short write, caused by a full disk or a size limit. The next call raises the specific error.
     view = memoryview(b"".join(chunks))[written:]
     while view:
         view = view[os.write(descriptor, view) :]

@@ -1,7 +1,7 @@
-"""The log of one line: entries that are to be written, and ranges that are settled.
+"""A line's view of the journal: its pending entries and settled ranges.
 
-Nothing is encoded here; the journal asks for all of it when a batch is taken. See journal.py for
-the states of an entry.
+Nothing is encoded here. The journal collects these changes when it builds a batch. See journal.py
+for the states of an entry.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ if TYPE_CHECKING:
     from amqbroker.store.observer import LogObserver
     from amqbroker.store.segment import Segment
 
-# What an entry costs in the queue to the disk besides its bytes.
+# Bytes added to the pending size for each entry, on top of its header and body.
 ENTRY_OVERHEAD_BYTES: Final = 64
 
-NONE: Final = -2  # no index, no file; its successor is none either
+UNSET: Final = -2  # no index or file; -2 so that adding 1 does not give a valid index
 
 
 class QueueLog:
-    """The log of one line in the journal."""
+    """The journal state of one line."""
 
     __slots__ = (
         "_appended",
@@ -51,26 +51,28 @@ class QueueLog:
         self, journal: Journal, queue_id: i64, next_index: i64, live: dict[int, int]
     ) -> None:
         self.queue_id: i64 = queue_id
-        self.next_index: i64 = next_index  # what the queue's next entry must at least have
+        self.next_index: i64 = next_index  # lowest index that the next entry may have
         self.backlog = Backlog(queue_id, journal.segments)
         self.counts = DeliveryCounts({})
         self.journal = journal
-        self.live = live  # entries of this queue that live, by journal file
-        self._appended: i64 = 0  # entries that wait for the next batch
-        # Settled indexes that wait for the next batch: `_ranges`, then `_first` to `_last`.
+        self.live = live  # number of live entries, by journal file
+        self._appended: i64 = 0  # number of entries waiting for the next batch
+        # Settled indexes waiting for the next batch: `_ranges`, plus the open range from `_first`
+        # to `_last`.
         self._ranges: list[tuple[int, int]] = []
-        self._first: i64 = NONE
-        self._last: i64 = NONE
-        # Settled entries of journal file `_file` that are not yet taken off its count.
-        self._file: i64 = NONE
+        self._first: i64 = UNSET
+        self._last: i64 = UNSET
+        # Number of entries settled in journal file `_file` but not yet subtracted from its live
+        # count.
+        self._file: i64 = UNSET
         self._file_settled: i64 = 0
         self.is_dirty = False
         self._is_closed = False
-        # None where no other node has the messages as well.
+        # Set only if the queue is replicated to other nodes.
         self.witness: LogObserver | None = None
 
     def append(self, entry: Entry) -> i64:
-        """Write this entry with the next batch; the position to wait for."""
+        """Add an entry to the next batch, and return the position to wait for."""
         journal = self.journal
         if journal.broken:
             return journal.position
@@ -88,14 +90,16 @@ class QueueLog:
         return journal.position
 
     def settle(self, entry: Entry) -> None:
-        """This entry is done with, and if it was written, its message is let go of. One that was
-        never appended is no concern of the journal."""
+        """Record that an entry has left the queue, and release its message if it was written.
+
+        An entry that was never appended leaves no record in the journal.
+        """
         state = entry.state
         if state == WRITTEN and self.journal.replaces:
             self._replace(entry)
         elif state == WRITTEN:
             entry.state = SETTLED
-            # The batch that wrote it may keep the entry for longer.
+            # The batch in flight may still reference the entry, so release the message now.
             entry.message = LET_GO
             if entry.index == self._last + 1:
                 self._last += 1
@@ -118,7 +122,7 @@ class QueueLog:
             journal.ranges += 1
 
     def returned(self, entry: Entry) -> None:
-        """This entry was delivered and came back: a start shall know how often."""
+        """Persist the delivery count of an entry that was requeued."""
         if self.witness is not None:
             self.witness.returned(entry)
         journal = self.journal
@@ -129,7 +133,7 @@ class QueueLog:
             journal.ranges += 1
 
     def settle_ranges(self, ranges: list[tuple[int, int]]) -> None:
-        """Settle messages that are all in segments."""
+        """Settle ranges of messages that are all in segments."""
         if self._is_closed or self.journal.broken:
             return
         for first, last in ranges:
@@ -139,13 +143,13 @@ class QueueLog:
                 self.witness.settled(first, last)
 
     def learn_holes(self, segment: Segment, data: bytes) -> None:
-        """Write down which indexes of this segment have no message, as `data` shows."""
+        """Find the indexes without a message in a segment's `data`, and record them as settled."""
         holes = segment.learn_holes(data)
         self.journal.segments.parts.append(segment.part(segment.last + 1))
         self.settle_ranges(holes)
 
     def stored(self, entries: list[Entry]) -> None:
-        """Forget entries that are in the next batch as part of a segment."""
+        """Remove entries from the journal's accounts, as the next batch moves them to a segment."""
         journal = self.journal
         moved: i64 = 0
         for entry in entries:
@@ -167,18 +171,18 @@ class QueueLog:
         self._appended -= moved
         if moved > 0:
             journal.moved(moved)
-        self._settle_count()
+        self._flush_settled_count()
 
     def close(self) -> None:
-        """The queue is deleted: none of its entries lives. Later settles of them do nothing."""
+        """Close the log of a deleted queue and drop its entries. Later settlements are ignored."""
         journal = self.journal
-        self._settle_count()
+        self._flush_settled_count()
         for number, count in self.live.items():
             journal.files_by_number[number].live -= count
         self.live = {}
         self._ranges = []
-        self._first = NONE
-        self._last = NONE
+        self._first = UNSET
+        self._last = UNSET
         self._is_closed = True
         self.counts = DeliveryCounts({})
         self.backlog.close()
@@ -191,7 +195,7 @@ class QueueLog:
     def _begin_range(self, index: i64) -> None:
         if self._is_closed or self.journal.broken:
             return
-        if self._last != NONE:
+        if self._last != UNSET:
             self._ranges.append((self._first, self._last))
         self._first = index
         self._last = index
@@ -200,18 +204,18 @@ class QueueLog:
             self._make_dirty()
 
     def _begin_file(self, number: i64) -> None:
-        self._settle_count()
+        self._flush_settled_count()
         self._file = number
 
-    def _settle_count(self) -> None:
-        """Take what was settled in `_file` off the counts."""
+    def _flush_settled_count(self) -> None:
+        """Subtract the accumulated settlements in `_file` from the live counts."""
         if self._file_settled and not self._is_closed and self._file != IN_SEGMENT:
             self.leave(self._file, self._file_settled)
-        self._file = NONE
+        self._file = UNSET
         self._file_settled = 0
 
     def leave(self, number: i64, count: i64) -> None:
-        """Take entries off the count of those that live in this journal file."""
+        """Subtract `count` entries from the live count of journal file `number`."""
         live = self.live[number] - count
         if live:
             self.live[number] = live
@@ -220,46 +224,46 @@ class QueueLog:
         self.journal.files_by_number[number].live -= count
 
     def look_ahead(self) -> None:
-        """Let segments know what is settled, though no batch says it yet."""
+        """Apply pending settlements to the backlog before a batch records them."""
         ranges = self.journal.replaced_in(self.queue_id)
-        if self._last != NONE:
+        if self._last != UNSET:
             ranges = [*self._ranges, (int(self._first), int(self._last)), *ranges]
         if ranges:
             self.backlog.settle(merged(ranges))
 
     def take_ranges(self) -> list[tuple[int, int]]:
-        if self._last == NONE:
+        if self._last == UNSET:
             return []
         ranges = self._ranges
         ranges.append((self._first, self._last))
         self._ranges = []
-        self._first = NONE
-        self._last = NONE
-        self._settle_count()
+        self._first = UNSET
+        self._last = UNSET
+        self._flush_settled_count()
         if len(ranges) > 1:
             ranges = merged(ranges)
         self.backlog.settle(ranges)
         return ranges
 
     def move(self, old: int, number: int) -> None:
-        """One entry is in another journal file now."""
+        """Move one live entry from journal file `old` to file `number`."""
         self.leave(old, 1)
         self.live[number] = self.live.get(number, 0) + 1
         self.journal.files_by_number[number].live += 1
 
     def has_ranges(self) -> bool:
-        """Whether settled indexes wait for a batch."""
-        return self._last != NONE
+        """Return whether settled ranges are waiting for a batch."""
+        return self._last != UNSET
 
     def put_back(self, number: i64) -> None:
-        """One entry of those that were taken is not in this journal file, and waits again."""
+        """Make one entry pending again after its write to journal file `number` was refused."""
         self._appended += 1
         self.leave(number, 1)
         if not self.is_dirty:
             self._make_dirty()
 
     def take_appended(self, number: i64) -> i64:
-        """The entries that waited are in this journal file now; how many live there."""
+        """Count the pending entries as live in journal file `number`, and return how many."""
         count = self._appended
         self._appended = 0
         if count == 0 or self._is_closed:

@@ -1,10 +1,10 @@
-"""A set of indexes, kept as ranges that touch neither each other.
+"""Sets of message indexes, stored as inclusive ranges.
 
-What is settled in a queue is mostly one range that grows at its end; acks out of order make more of
-them for a while.
+The settled indexes of a queue usually form a single range that grows at its end. Out-of-order
+acknowledgements create additional ranges until the gaps are filled.
 
-Invariants: `_firsts` and `_lasts` have one length and are sorted; between two ranges at least one
-index is missing; `total` is how many indexes are in the set.
+Invariants of `Ranges`: `_firsts` and `_lasts` are sorted and equally long, ranges neither overlap
+nor touch, and `total` is the number of indexes in the set.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from mypy_extensions import i64
 
 @final
 class Ranges:
-    """Indexes in order, first and last of each range included."""
+    """A set of integers, stored as sorted inclusive ranges."""
 
     __slots__ = ("_firsts", "_lasts", "total")
 
@@ -27,7 +27,7 @@ class Ranges:
         self.total: i64 = 0
 
     def add(self, first: i64, last: i64) -> i64:
-        """Put these indexes in; how many were not there before."""
+        """Add a range and return the number of indexes that were not yet in the set."""
         before = self.total
         firsts = self._firsts
         lasts = self._lasts
@@ -43,34 +43,33 @@ class Ranges:
         return self.total - before
 
     def contains(self, index: i64) -> bool:
-        """Whether this index is in the set."""
-        place = bisect_right(self._firsts, index) - 1
-        return place >= 0 and self._lasts[place] >= index
+        position = bisect_right(self._firsts, index) - 1
+        return position >= 0 and self._lasts[position] >= index
 
     def covers(self, first: i64, last: i64) -> bool:
-        """Whether all of these indexes are in the set."""
-        place = bisect_right(self._firsts, first) - 1
-        return place >= 0 and self._lasts[place] >= last
+        """Return whether every index from `first` to `last` is in the set."""
+        position = bisect_right(self._firsts, first) - 1
+        return position >= 0 and self._lasts[position] >= last
 
     def touches(self, first: i64, last: i64) -> bool:
-        """Whether any of these indexes is in the set."""
-        place = bisect_left(self._lasts, first)
-        return place < len(self._firsts) and self._firsts[place] <= last
+        """Return whether any index from `first` to `last` is in the set."""
+        position = bisect_left(self._lasts, first)
+        return position < len(self._firsts) and self._firsts[position] <= last
 
     def items(self) -> list[tuple[int, int]]:
-        """All ranges, in order."""
+        """Return the ranges as sorted (first, last) pairs."""
         return list(zip(self._firsts, self._lasts, strict=True))
 
     def first(self) -> i64:
-        """The smallest index; there is one."""
+        """Return the smallest index. The set must not be empty."""
         return self._firsts[0]
 
     def take_until(self, last: i64) -> i64:
-        """Take out every index up to this one; how many there were."""
+        """Remove all indexes up to and including `last`, and return how many were removed."""
         before = self.total
         done = bisect_right(self._lasts, last)
-        for place in range(done):
-            self.total -= self._lasts[place] - self._firsts[place] + 1
+        for position in range(done):
+            self.total -= self._lasts[position] - self._firsts[position] + 1
         del self._firsts[:done]
         del self._lasts[:done]
         if self._firsts and self._firsts[0] <= last:
@@ -79,7 +78,7 @@ class Ranges:
         return before - self.total
 
     def cut(self, last: i64) -> None:
-        """Take out every index behind this one."""
+        """Remove all indexes greater than `last`."""
         while self._firsts and self._firsts[-1] > last:
             self.total -= self._lasts.pop() - self._firsts.pop() + 1
         if self._lasts and self._lasts[-1] > last:
@@ -87,23 +86,23 @@ class Ranges:
             self._lasts[-1] = last
 
     def without(self, other: Ranges) -> list[tuple[int, int]]:
-        """The ranges of what is in this set and not in the other one, which is a part of it."""
+        """Return the ranges that remain after removing `other`, which must be a subset."""
         found: list[tuple[int, int]] = []
-        place = 0
+        position = 0
         cuts = other.items()
         for first, last in self.items():
             start = first
-            while place < len(cuts) and cuts[place][0] <= last:
-                if cuts[place][0] > start:
-                    found.append((start, cuts[place][0] - 1))
-                start = cuts[place][1] + 1
-                place += 1
+            while position < len(cuts) and cuts[position][0] <= last:
+                if cuts[position][0] > start:
+                    found.append((start, cuts[position][0] - 1))
+                start = cuts[position][1] + 1
+                position += 1
             if start <= last:
                 found.append((start, last))
         return found
 
     def items_from(self, first: i64) -> list[tuple[int, int]]:
-        """The ranges from this index on."""
+        """Return the ranges, clipped to the indexes from `first` onward."""
         return [
             (max(low, int(first)), high)
             for low, high in zip(self._firsts, self._lasts, strict=True)
@@ -111,22 +110,22 @@ class Ranges:
         ]
 
     def _merge(self, first: i64, last: i64) -> None:
-        """Join the new range with all that it touches."""
+        """Insert a range, merging it with any overlapping or adjacent ranges."""
         start = bisect_left(self._lasts, first - 1)
         end = bisect_right(self._firsts, last + 1)
         merged_first: int = first
         merged_last: int = last
-        for place in range(start, end):
-            merged_first = min(merged_first, self._firsts[place])
-            merged_last = max(merged_last, self._lasts[place])
-            self.total -= self._lasts[place] - self._firsts[place] + 1
+        for position in range(start, end):
+            merged_first = min(merged_first, self._firsts[position])
+            merged_last = max(merged_last, self._lasts[position])
+            self.total -= self._lasts[position] - self._firsts[position] + 1
         self._firsts[start:end] = [merged_first]
         self._lasts[start:end] = [merged_last]
         self.total += merged_last - merged_first + 1
 
 
 def merged(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
-    """Ranges in order, those that touch or overlap joined."""
+    """Sort a non-empty list in place, and return its overlapping or adjacent ranges merged."""
     ranges.sort()
     result: list[tuple[int, int]] = []
     first, last = ranges[0]
@@ -144,7 +143,7 @@ def merged(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
 def split(
     ranges: list[tuple[int, int]], at: int
 ) -> tuple[list[tuple[int, int]], list[tuple[int, int]]]:
-    """The indexes before this one, and the others; ranges are in order."""
+    """Split sorted ranges into the indexes below `at` and the rest."""
     before: list[tuple[int, int]] = []
     others: list[tuple[int, int]] = []
     for first, last in ranges:
@@ -161,14 +160,14 @@ def split(
 def difference(
     ranges: list[tuple[int, int]], others: list[tuple[int, int]]
 ) -> list[tuple[int, int]]:
-    """The indexes in `ranges` that are not in `others`. Both are in order."""
+    """Return the indexes in `ranges` that are not in `others`. Both lists must be sorted."""
     found: list[tuple[int, int]] = []
-    place = 0
+    position = 0
     for first, last in ranges:
         start = first
-        while place < len(others) and others[place][1] < start:
-            place += 1
-        at = place
+        while position < len(others) and others[position][1] < start:
+            position += 1
+        at = position
         while at < len(others) and others[at][0] <= last:
             if others[at][0] > start:
                 found.append((start, others[at][0] - 1))

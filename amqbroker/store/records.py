@@ -1,11 +1,11 @@
-"""The bytes of the data folder: file headers, blocks, records; encode and decode.
+"""Encoding and decoding of file headers, blocks and records.
 
-docs/internals/formats/journal.md draws them. Journal files and the snapshot `definitions` have
-one layout.
+Journal files and the `definitions` snapshot share one layout, which is specified in
+docs/internals/formats/journal.md.
 
-Invariants: records never span blocks, and SAME is in the block of its MESSAGE, so a block is served
-whole or not at all. Nothing is ever read from a block whose CRCs do not match. A change of any of
-this is a new FORMAT_VERSION.
+Records never span blocks, and a SAME record is in the same block as its MESSAGE, so each block can
+be used or discarded as a whole. No data is read from a block with a CRC mismatch. Changing any of
+these rules requires a new FORMAT_VERSION.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ NEXT_QUEUE: Final = 9
 END: Final = 10
 SEGMENT: Final = 11
 DELIVERIES: Final = 12
-# Only in clusters.
+# Publish numbers, written only by cluster nodes.
 NUMBERS: Final = 13
 
 MESSAGE_FIXED_BYTES: Final = 37
@@ -61,42 +61,44 @@ DEFINE_FIXED_BYTES: Final = 9
 UNDEFINE_FIXED_BYTES: Final = 5
 NEXT_QUEUE_BYTES: Final = 9
 
-# A block is closed at this: copy and CRC stay in the processor's cache, its 24 bytes do not count.
+# Size at which a block is closed. It is small enough for copying and checksumming to stay in the
+# CPU cache, and large enough that the 24-byte header is negligible.
 BLOCK_BYTES: Final = 256 * 1024
-# A block that must be whole is closed at this: its length has 31 bits, and the last body some.
+# Size at which an atomic block is closed. The 31-bit length field must leave space for one more
+# body.
 WHOLE_BLOCK_BYTES: Final = 1024 * 1024 * 1024
-# A body from this size on is handed to the disk as it is, not copied into the block.
+# Bodies of at least this size are written as separate chunks, to avoid copying them.
 LARGE_BODY_BYTES: Final = 64 * 1024
-# Ranges of one record, so that a record always fits a block.
+# Limit on ranges per record, so that a record always fits in a block.
 RANGES_PER_RECORD_MAX: Final = 8192
-# Deliveries are counted up to here.
+# Stored delivery counts saturate at this value.
 DELIVERIES_MAX: Final = 32_767
 
 JOURNAL_PREFIX: Final = "journal-"
-NUMBER_END: Final = 1 << 62  # a file with a number from here on is none of ours
+FILE_NUMBER_LIMIT: Final = 1 << 62  # exclusive upper bound of valid journal file numbers
 SNAPSHOT_NAME: Final = "definitions"
 SNAPSHOT_NEW_NAME: Final = "definitions.new"
 
 
 def journal_name(number: int) -> str:
-    """The name of a journal file; names sort as their numbers."""
+    """Return the name of a journal file. Zero padding makes the names sort numerically."""
     return f"{JOURNAL_PREFIX}{number:012d}"
 
 
 def journal_number(name: str) -> int | None:
-    """The number of a journal file, or None if the name is not one."""
+    """Return the number in a journal file's name, or None for any other name."""
     digits = name.removeprefix(JOURNAL_PREFIX)
     number = int(digits) if digits.isascii() and digits.isdigit() else 0
-    return number if 0 < number < NUMBER_END and journal_name(number) == name else None
+    return number if 0 < number < FILE_NUMBER_LIMIT and journal_name(number) == name else None
 
 
 def as_i32(crc: int) -> i32:
-    """A CRC as it is stored: the same 32 bits as a signed number."""
+    """Reinterpret a CRC as the signed 32-bit integer that is stored on disk."""
     return i32(crc - 0x1_0000_0000 if crc >= 0x8000_0000 else crc)
 
 
 def as_i16(deliveries: i64) -> i16:
-    """A count of deliveries as it is stored: at most 32,767."""
+    """Clamp a delivery count to the range of its 16-bit field."""
     if deliveries > DELIVERIES_MAX:
         return DELIVERIES_MAX
     return i16(deliveries)
@@ -104,13 +106,14 @@ def as_i16(deliveries: i64) -> i16:
 
 @final
 class SegmentPart:
-    """The part of a segment that counts: messages from index `first` to `last` in its first `size`
-    bytes.
+    """A SEGMENT record, which describes the valid part of a segment file.
 
-    `count` of them outlive a restart; 0 says that nothing counts any more. Those from `added_from`
-    on were in the journal until now. Their bodies have `body_bytes`. They expire not before
-    `expires_from`, which is 0 if none of them ever does, and not after `expires_until`, which is 0
-    if some of them never do.
+    The first `size` bytes hold the messages with indexes from `first` to `last`. `count` of them
+    are durable, with bodies totalling `body_bytes`. A count of 0 invalidates the whole segment. The
+    messages from index `added_from` onward move out of the journal with this record.
+
+    `expires_from` is the earliest expiry time, or 0 if no message expires. `expires_until` is the
+    latest, or 0 if some message never expires.
     """
 
     __slots__ = (
@@ -155,7 +158,7 @@ class SegmentPart:
 
 
 def file_header(magic: bytes, number: int, seed: bytes) -> bytes:
-    """The first bytes of a file."""
+    """Encode the header that starts a journal file, segment, snapshot or mark."""
     assert len(magic) == MAGIC_BYTES, magic
     assert len(seed) == SEED_BYTES, seed
     writer = BytesWriter()
@@ -168,57 +171,57 @@ def file_header(magic: bytes, number: int, seed: bytes) -> bytes:
 
 
 def header_crc(header: bytes) -> int:
-    """The start value of the block CRCs in a file with this header."""
+    """Return the CRC of a file header, which is the initial value of its block header CRCs."""
     return crc32(header[: FILE_HEADER_BYTES - 4])
 
 
 @final
 class BlockWriter:
-    """Gathers records and gives them back as blocks.
+    """An encoder that packs records into blocks.
 
-    `begin`, then any records, then `take`. The same writer serves all batches, because its buffer
-    stays warm.
+    Call `begin`, add records, then call `take`. One writer is reused for all batches so that its
+    buffer stays in the CPU cache.
     """
 
     def __init__(self, sequence: i64) -> None:
-        self._block_bytes: i64 = BLOCK_BYTES  # the open block is closed at this
-        self.sequence: i64 = sequence  # of the last closed block
-        self.chunk_bytes: i64 = 0  # of all blocks closed since `begin`
+        self._block_bytes: i64 = BLOCK_BYTES  # size at which the open block is closed
+        self.sequence: i64 = sequence  # sequence number of the last closed block
+        self.chunk_bytes: i64 = 0  # total size of the blocks closed since `begin`
         self._file_crc = 0
-        self._records = BytesWriter()  # of the open block, behind `_parts`
-        self._parts: list[bytes] = []  # of the open block
+        self._records = BytesWriter()  # data of the open block that follows `_parts`
+        self._parts: list[bytes] = []  # finished chunks of the open block
         self._part_bytes: i64 = 0
         self._blocks: list[bytes] = []
 
     def begin(self, file_crc: int) -> None:
         """Start a batch for the file whose header has this CRC."""
-        assert self.is_empty(), "records of the batch before were not taken"
+        assert self.is_empty(), "the previous batch's records were not taken"
         self._file_crc = file_crc
         self._block_bytes = BLOCK_BYTES
         self.chunk_bytes = 0
 
     def be_whole(self) -> None:
-        """All that comes until `take` is in one block: a crash leaves all of it, or nothing."""
+        """Put all records until `take` into one block, so that they survive a crash atomically."""
         self._block_bytes = WHOLE_BLOCK_BYTES
 
     def is_empty(self) -> bool:
-        """Has nothing been written since `begin`?"""
+        """Return whether no record has been added since `begin`."""
         return len(self._records) == 0 and not self._parts and not self._blocks
 
     def take(self) -> list[bytes]:
-        """All blocks since `begin`, as chunks to be written one after the other."""
+        """Return the blocks encoded since `begin`, as chunks to write in order."""
         self.end_block()
         blocks = self._blocks
         self._blocks = []
         return blocks
 
     def end_block(self) -> None:
-        """Begin another block with the next record."""
+        """Close the open block, so that the next record starts a new one."""
         if len(self._records) or self._parts:
             self._close_block()
 
     def message(self, entry: Entry) -> None:
-        """A message and the first queue that it is in."""
+        """Add a MESSAGE record, which holds a message and its entry in one queue."""
         if len(self._records) + self._part_bytes >= self._block_bytes:
             self._close_block()
         writer = self._records
@@ -244,7 +247,7 @@ class BlockWriter:
             self._part_bytes += len(body)
 
     def same(self, entry: Entry) -> None:
-        """One more queue for the message that was written last."""
+        """Add a SAME record, which puts the preceding message into another queue."""
         writer = self._records
         writer.append(SAME)
         write_i64_be(writer, entry.queue_id)
@@ -253,8 +256,11 @@ class BlockWriter:
         write_i16_be(writer, as_i16(entry.deliveries))
 
     def ranges(self, kind: int, queue_id: i64, ranges: list[tuple[int, int]]) -> None:
-        """Ranges (first index, last index) of one queue that were settled, or delivered before;
-        indexes with their deliveries; or publishers with their numbers."""
+        """Add records of integer pairs for one queue.
+
+        Depending on `kind`, a pair is (first index, last index), (index, delivery count) or
+        (source, publish number).
+        """
         for start in range(0, len(ranges), RANGES_PER_RECORD_MAX):
             part = ranges[start : start + RANGES_PER_RECORD_MAX]
             self._begin_record(kind)
@@ -266,7 +272,7 @@ class BlockWriter:
                 write_i64_be(writer, last)
 
     def define(self, key: bytes, value: bytes) -> None:
-        """A definition that is made or replaced."""
+        """Add a record that creates or replaces a definition."""
         self._begin_record(DEFINE)
         writer = self._records
         write_i32_be(writer, i32(len(key)))
@@ -275,32 +281,32 @@ class BlockWriter:
         writer.write(value)
 
     def undefine(self, key: bytes) -> None:
-        """A definition that is gone."""
+        """Add a record that deletes a definition."""
         self._begin_record(UNDEFINE)
         write_i32_be(self._records, i32(len(key)))
         self._records.write(key)
 
     def stopped(self) -> None:
-        """The node stops cleanly: nothing follows."""
+        """Add the final record of a clean shutdown."""
         self._begin_record(STOPPED)
 
     def next_index(self, queue_id: i64, index: i64) -> None:
-        """The index that the queue gives next."""
+        """Add a snapshot record with a queue's next unused index."""
         self._begin_record(NEXT_INDEX)
         write_i64_be(self._records, queue_id)
         write_i64_be(self._records, index)
 
     def next_queue(self, queue_id: i64) -> None:
-        """The queue id that is given next."""
+        """Add a snapshot record with the next unused queue id."""
         self._begin_record(NEXT_QUEUE)
         write_i64_be(self._records, queue_id)
 
     def end(self) -> None:
-        """The snapshot is complete."""
+        """Add the record that marks a snapshot as complete."""
         self._begin_record(END)
 
     def segment(self, part: SegmentPart) -> None:
-        """Write down the part of a segment that counts now."""
+        """Add a record that describes the valid part of a segment."""
         self._begin_record(SEGMENT)
         writer = self._records
         write_i64_be(writer, part.queue_id)
@@ -347,70 +353,70 @@ class BlockWriter:
 
 
 class RecordError(Exception):
-    """A record inside a sound block cannot be read: another program wrote it, or ours is wrong."""
+    """A malformed record in a block with valid CRCs, caused by a bug or by another program."""
 
-    def __init__(self, offset: int, what: str) -> None:
-        super().__init__(offset, what)
+    def __init__(self, offset: int, description: str) -> None:
+        super().__init__(offset, description)
         self.offset = offset
-        self.what = what
+        self.what = description
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class RecordVisitor:
-    """Is told what `read_records` finds, in order. A method does nothing unless overridden."""
+    """Callbacks that `read_records` invokes in record order. They do nothing by default."""
 
     def on_message(self, queue_id: i64, index: i64, record_at: i64, message_at: i64) -> None:
-        """A message in a queue. `read_message` and `read_entry` decode it from these offsets."""
+        """Handle a message. Pass the offsets to `read_entry` and `read_message` to decode it."""
 
     def on_settled(self, queue_id: i64, first: i64, last: i64) -> None:
-        """Take a range of indexes that are settled."""
+        """Handle a range of settled indexes."""
 
     def on_redelivered(self, queue_id: i64, first: i64, last: i64) -> None:
-        """Take a range of indexes that were delivered before."""
+        """Handle a range of indexes that had been delivered before the shutdown."""
 
     def on_deliveries(self, queue_id: i64, index: i64, deliveries: i64) -> None:
-        """This message of the queue came back so often."""
+        """Handle an updated delivery count."""
 
     def on_number(self, queue_id: i64, source: i64, number: i64) -> None:
-        """The queue has all that this process published to it, up to this number."""
+        """Handle the number of the last publish that a queue has stored from `source`."""
 
     def on_define(self, key: bytes, value: bytes) -> None:
-        """A definition is made or replaced."""
+        """Handle a new or replaced definition."""
 
     def on_undefine(self, key: bytes) -> None:
-        """A definition is gone."""
+        """Handle a deleted definition."""
 
     def on_stopped(self) -> None:
-        """The node stopped cleanly."""
+        """Handle the record of a clean shutdown."""
 
     def on_next_index(self, queue_id: i64, index: i64) -> None:
-        """Snapshot: the queue gives this index next."""
+        """Handle a queue's next unused index, found only in snapshots."""
 
     def on_next_queue(self, queue_id: i64) -> None:
-        """Snapshot: this queue id is free, and so are all above it."""
+        """Handle the next unused queue id, found only in snapshots."""
 
     def on_end(self) -> None:
-        """Snapshot: it is complete."""
+        """Handle the end of a snapshot."""
 
     def on_segment(self, part: SegmentPart) -> None:
-        """Take the part of a segment that counts."""
+        """Handle a record that describes the valid part of a segment."""
 
 
 def read_records(data: bytes, start: i64, end: i64, visitor: RecordVisitor) -> None:
-    """Tell the visitor of every record of a block. Raises RecordError where one cannot be read."""
+    """Pass each record of a block to the visitor. Raise RecordError if one is malformed."""
     offset = start
     message_at: i64 = -1
     while offset < end:
         kind: i64 = data[offset]
         if kind == MESSAGE:
-            _need(offset, MESSAGE_FIXED_BYTES, end)
+            _check_size(offset, MESSAGE_FIXED_BYTES, end)
             size = (
                 MESSAGE_FIXED_BYTES
                 + i64(read_i16_be(data, offset + 27))
                 + i64(read_i32_be(data, offset + 29))
                 + i64(read_i32_be(data, offset + 33))
             )
-            _need(offset, size, end)
+            _check_size(offset, size, end)
             if size < MESSAGE_FIXED_BYTES:
                 raise RecordError(offset, f"a message of {size} bytes")
             message_at = offset
@@ -419,7 +425,7 @@ def read_records(data: bytes, start: i64, end: i64, visitor: RecordVisitor) -> N
             )
             offset += size
         elif kind == SAME:
-            _need(offset, SAME_BYTES, end)
+            _check_size(offset, SAME_BYTES, end)
             if message_at < 0:
                 raise RecordError(offset, "a SAME record without a message before it")
             visitor.on_message(
@@ -429,45 +435,48 @@ def read_records(data: bytes, start: i64, end: i64, visitor: RecordVisitor) -> N
         elif kind in (SETTLED_RANGES, REDELIVERED_RANGES, DELIVERIES, NUMBERS):
             offset = _read_ranges(data, offset, end, visitor)
         else:
-            offset = _read_rare(data, offset, end, visitor)
+            offset = _read_other_record(data, offset, end, visitor)
 
 
-def read_message(data: bytes, offset: i64, like: Message | None = None) -> Message:
-    """The message of a sound MESSAGE record. It shares address and header with `like` if they are
-    the same: those of messages that follow each other mostly are."""
+def read_message(data: bytes, offset: i64, previous: Message | None = None) -> Message:
+    """Decode the message of a valid MESSAGE record.
+
+    Consecutive messages usually have the same address and header. To save memory, the result shares
+    these objects with `previous` when they are equal.
+    """
     address_at = offset + MESSAGE_FIXED_BYTES
     header_at = address_at + i64(read_i16_be(data, offset + 27))
     body_at = header_at + i64(read_i32_be(data, offset + 29))
     body_end = body_at + i64(read_i32_be(data, offset + 33))
     address = data[address_at:header_at]
     header = data[header_at:body_at]
-    if like is not None:
-        if address == like.address:
-            address = like.address
-        if header == like.header:
-            header = like.header
+    if previous is not None:
+        if address == previous.address:
+            address = previous.address
+        if header == previous.header:
+            header = previous.header
     return Message(0, address, 0, header, data[body_at:body_end], True)
 
 
 def read_entry(data: bytes, offset: i64, message: Message) -> Entry:
-    """The entry of a sound MESSAGE or SAME record."""
+    """Decode the queue entry of a valid MESSAGE or SAME record."""
     entry = Entry(message, read_i64_be(data, offset + 1), read_i64_be(data, offset + 9))
     entry.expires_at = read_i64_be(data, offset + 17)
     entry.deliveries = i64(read_i16_be(data, offset + 25))
     return entry
 
 
-def _need(offset: i64, size: i64, end: i64) -> None:
+def _check_size(offset: i64, size: i64, end: i64) -> None:
     if size < 0 or size > end - offset:
         raise RecordError(offset, f"a record of {size} bytes where {end - offset} are left")
 
 
 def _read_ranges(data: bytes, offset: i64, end: i64, visitor: RecordVisitor) -> i64:
-    _need(offset, RANGES_FIXED_BYTES, end)
+    _check_size(offset, RANGES_FIXED_BYTES, end)
     queue_id = read_i64_be(data, offset + 1)
     count = i64(read_i32_be(data, offset + 9))
     next_offset = offset + RANGES_FIXED_BYTES + count * RANGE_BYTES
-    _need(offset, next_offset - offset, end)
+    _check_size(offset, next_offset - offset, end)
     kind: i64 = data[offset]
     at = offset + RANGES_FIXED_BYTES
     while at < next_offset:
@@ -485,31 +494,31 @@ def _read_ranges(data: bytes, offset: i64, end: i64, visitor: RecordVisitor) -> 
     return next_offset
 
 
-def _read_rare(data: bytes, offset: i64, end: i64, visitor: RecordVisitor) -> i64:
+def _read_other_record(data: bytes, offset: i64, end: i64, visitor: RecordVisitor) -> i64:
     kind: i64 = data[offset]
     if kind == DEFINE:
-        _need(offset, DEFINE_FIXED_BYTES, end)
+        _check_size(offset, DEFINE_FIXED_BYTES, end)
         key_end = offset + DEFINE_FIXED_BYTES + i64(read_i32_be(data, offset + 1))
         value_end = key_end + i64(read_i32_be(data, offset + 5))
-        _need(offset, value_end - offset, end)
+        _check_size(offset, value_end - offset, end)
         visitor.on_define(data[offset + DEFINE_FIXED_BYTES : key_end], data[key_end:value_end])
         return value_end
     if kind == UNDEFINE:
-        _need(offset, UNDEFINE_FIXED_BYTES, end)
+        _check_size(offset, UNDEFINE_FIXED_BYTES, end)
         key_end = offset + UNDEFINE_FIXED_BYTES + i64(read_i32_be(data, offset + 1))
-        _need(offset, key_end - offset, end)
+        _check_size(offset, key_end - offset, end)
         visitor.on_undefine(data[offset + UNDEFINE_FIXED_BYTES : key_end])
         return key_end
     if kind == NEXT_INDEX:
-        _need(offset, NEXT_INDEX_BYTES, end)
+        _check_size(offset, NEXT_INDEX_BYTES, end)
         visitor.on_next_index(read_i64_be(data, offset + 1), read_i64_be(data, offset + 9))
         return offset + NEXT_INDEX_BYTES
     if kind == SEGMENT:
-        _need(offset, SEGMENT_BYTES, end)
+        _check_size(offset, SEGMENT_BYTES, end)
         visitor.on_segment(_read_segment(data, offset))
         return offset + SEGMENT_BYTES
     if kind == NEXT_QUEUE:
-        _need(offset, NEXT_QUEUE_BYTES, end)
+        _check_size(offset, NEXT_QUEUE_BYTES, end)
         visitor.on_next_queue(read_i64_be(data, offset + 1))
         return offset + NEXT_QUEUE_BYTES
     if kind == STOPPED:
@@ -539,7 +548,7 @@ def _read_segment(data: bytes, offset: i64) -> SegmentPart:
 
 @final
 class FileHeader:
-    """A sound file header: `crc` is what the block CRCs go on from."""
+    """A validated file header. `crc` is the initial value of the block header CRCs."""
 
     def __init__(self, number: i64, crc: int) -> None:
         self.number: i64 = number
@@ -547,7 +556,10 @@ class FileHeader:
 
 
 def read_file_header(name: str, data: bytes, magic: bytes) -> FileHeader | None:
-    """The header of a file, None if it is damaged. Raises DiskError if its format is another."""
+    """Decode a file header, or return None if it is damaged.
+
+    Raise DiskError if its format version is unsupported.
+    """
     if len(data) < FILE_HEADER_BYTES or data[:MAGIC_BYTES] != magic:
         return None
     crc = header_crc(data)
@@ -563,6 +575,6 @@ def read_file_header(name: str, data: bytes, magic: bytes) -> FileHeader | None:
         raise DiskError(
             f"{name} has format version {version}, from before the first release; this program"
             f" reads version {FORMAT_VERSION}: drain the queues with the older program, and start"
-            " with an empty data folder"
+            " with an empty data directory"
         )
     return FileHeader(read_i64_be(data, MAGIC_BYTES + 4), crc)

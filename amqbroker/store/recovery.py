@@ -1,22 +1,22 @@
-"""Reads the snapshot and the journal files at a start, and makes the state of all queues from them.
+"""Recovery of all queues and definitions from the snapshot and the journal files.
 
-Files are given oldest first and each is read once. A message is there as long as no later record
-settled it; an index that a settled range names never comes back. Definitions are replayed from the
-block on that follows the snapshot.
+Each file is read once, oldest first. A message is recovered unless a later record settles it.
+Definitions are replayed from the first block that the snapshot does not cover.
 
-Nothing is decoded that is settled later in the same file, or that a segment has: what is left of a
-file becomes messages when the file is at its end. Segments are not opened at all: the snapshot and
-the SEGMENT records behind it say what counts of them (backlog.py).
+Messages are decoded only at the end of each file, so those that were settled or moved to a segment
+within the file cost almost nothing. Segments are not opened: the snapshot and later SEGMENT records
+describe their valid parts (see backlog.py).
 
-Damage is never served and never passed over in silence: each unreadable stretch becomes a `Problem`
-with file and offset, and what is sound after it is used. The bytes behind the last sound block of
-the last file are what a crash tears: they are the `torn_tail`, which the caller cuts off. Damaged
-definitions stop the start with a DiskError, since a node without them would drop the messages of
-queues that it no longer knows; so do files that do not belong together, or have another's name:
-what was settled would come back.
+Damaged data is never delivered and never skipped silently. Each unreadable region becomes a
+`Problem` with a file and offset, and intact blocks after it are still used. Bytes after the last
+intact block of the last file are the `torn_tail`, which the caller truncates.
 
-`redelivered`: after a crash every recovered entry carries it. After a clean stop (the last record
-is STOPPED) only those entries do that had been delivered before.
+Two conditions abort startup with a DiskError. With damaged definitions, the node would drop the
+messages of queues that it no longer knows. With renamed or mismatched journal files, settled
+messages would reappear.
+
+After a crash, every recovered entry is flagged as redelivered. After a clean shutdown, where the
+last record is STOPPED, only entries that had actually been delivered are.
 """
 
 from __future__ import annotations
@@ -55,12 +55,12 @@ NO_BLOCK: Final = -1
 
 @final
 class Problem:
-    """Bytes that could not be used: where they are, and why."""
+    """The location and description of unusable data."""
 
-    def __init__(self, file: str, offset: int, what: str) -> None:
+    def __init__(self, file: str, offset: int, description: str) -> None:
         self.file = file
         self.offset = offset
-        self.what = what
+        self.what = description
 
     def __str__(self) -> str:
         return f"{self.file}, offset {self.offset}: {self.what}"
@@ -68,8 +68,11 @@ class Problem:
 
 @final
 class RecoveredFile:
-    """A journal file that was found. `blocks` and `last_sequence` are of what is sound in it. The
-    mark proves that its first `marked_size` bytes were synced."""
+    """A journal file found during recovery.
+
+    `blocks` and `last_sequence` refer to its intact blocks. The mark proves that its first
+    `marked_size` bytes were synced.
+    """
 
     def __init__(self, number: int, size: int) -> None:
         self.number = number
@@ -81,16 +84,21 @@ class RecoveredFile:
 
 @final
 class Recovered:
-    """The state that the data folder holds.
+    """The state recovered from a data directory.
 
-    `messages` has the entries of each queue in index order, but for those in its `segments`; `live`
-    how many of them each journal file holds. `redelivered` says which messages in segments had been
-    delivered before, `deliveries` how often some of them came back since they were written there,
-    `next_segment` which number a new segment may have. `next_index` has every queue that is known
-    to have given an index. `sequence` is the last block's. `snapshot_sequence` is the last block
-    that the snapshot covers; of queues with ids below `snapshot_queue_id` it has all that are left.
-    `undone` are definitions behind it that are no more. Journal files `marked_oldest` (0: unknown)
-    and `marked_number` and block `marked_sequence` must be there, as the mark says.
+    By queue id:
+    - `messages`: the entries in the journal, in index order, excluding those in `segments`.
+    - `live`: the number of these entries in each journal file.
+    - `redelivered`: the messages in segments that had been delivered before.
+    - `deliveries`: the delivery counts that changed after a message was written to a segment.
+    - `next_index`, `next_segment`: the next unused index and segment number.
+
+    For the journal as a whole:
+    - `sequence` is the last block, and `snapshot_sequence` the last that the snapshot covers.
+    - The snapshot lists every surviving queue with an id below `snapshot_queue_id`.
+    - `undone` lists the definitions that were replaced or deleted after the snapshot.
+    - The mark requires files `marked_oldest` (0 if unknown) and `marked_number`, and block
+      `marked_sequence`, to exist.
     """
 
     def __init__(self) -> None:
@@ -102,7 +110,7 @@ class Recovered:
         self.redelivered: dict[int, Ranges] = {}
         self.deliveries: dict[int, dict[int, int]] = {}
         self.next_segment: dict[int, int] = {}
-        # By queue, the last publish of each process of a cluster.
+        # In a cluster, the last publish number by queue id and source.
         self.numbers: dict[int, dict[int, int]] = {}
         self.next_queue_id = 1
         self.files: list[RecoveredFile] = []
@@ -116,17 +124,17 @@ class Recovered:
         self.clean = False
         self.problems: list[Problem] = []
         self.torn_tail: Problem | None = None
-        # The tail is zeros: room for blocks that were never written.
+        # Whether the tail is only unused zero padding.
         self.tail_is_room = False
 
     def misses_blocks(self) -> bool:
-        """Whether the end of the journal was there once: then no crash tore it."""
+        """Return whether synced blocks are missing from the end, which a crash cannot explain."""
         return self.marked_sequence > self.sequence
 
 
 @final
 class QueueState:
-    """The state of one queue, from which the journal goes on."""
+    """The recovered state of one queue, kept until the journal opens its log."""
 
     __slots__ = ("deliveries", "live", "next_index", "next_segment", "redelivered", "segments")
 
@@ -142,8 +150,11 @@ class QueueState:
 
 @final
 class _Queue:
-    """One queue while the files are read. `entries` are of the files before; `fresh` is what the
-    file that is being read has, None if it has nothing of this queue."""
+    """The state of one queue during replay.
+
+    `entries` come from earlier files. `fresh` indexes the queue's messages in the current file, and
+    is None if there are none.
+    """
 
     __slots__ = (
         "deliveries",
@@ -165,7 +176,7 @@ class _Queue:
         self.deliveries: dict[int, int] = {}
 
     def journaled(self) -> list[Entry]:
-        """The entries in journal files that are in no segment, in index order."""
+        """Return the entries that are in the journal and in no segment, in index order."""
         entries = list(self.entries.values())
         last: i64 = -1
         for entry in entries:
@@ -174,38 +185,39 @@ class _Queue:
                 break
             last = entry.index
         if not self.segments.is_empty():
-            # The record that moved them there may be in a block that is damaged.
+            # The record that moved them to the segment may have been in a damaged block.
             return [entry for entry in entries if not self.segments.has(entry.index)]
         return entries
 
     def forget(self, first: i64, last: i64) -> None:
-        """Forget entries that are not in the journal any more."""
+        """Remove a range of entries that were settled or moved to a segment."""
         if self.fresh is not None:
             self.fresh.drop(first, last)
         self.entries = without(self.entries, first, last)
 
 
 class Recovery(RecordVisitor):
-    """Folds the snapshot and then the journal files, oldest first. `finish` gives the result."""
+    """A replay of the snapshot and then the journal files. `finish` returns the result."""
 
     def __init__(self) -> None:
         self._result = Recovered()
         self._queues: dict[int, _Queue] = {}
-        # Of `_queue_id`: most records name the queue that the one before named.
+        # Cache of the last queue looked up, since consecutive records usually share a queue.
         self._queue = _Queue()
         self._queue_id: i64 = NO_QUEUE
         self._file: i64 = 0
-        # Those with something `fresh`, and for SAME records where their messages are.
-        self._fresh: list[_Queue] = []
-        self._same: dict[int, int] = {}
-        # The last one that a journal file has.
+        # The queues with messages in the current file, and a map from the offset of each SAME
+        # record to the offset of its MESSAGE.
+        self._queues_in_file: list[_Queue] = []
+        self._message_offsets: dict[int, int] = {}
+        # Sequence number of the last journal block read.
         self._last_block: i64 = NO_BLOCK
-        # The snapshot does not cover the block that is being read.
-        self._is_news = True
+        # Whether the current block is newer than the snapshot.
+        self._is_after_snapshot = True
         self._snapshot_is_complete = False
 
     def add_snapshot(self, data: bytes) -> None:
-        """Read the definitions snapshot. Raises DiskError if it is damaged."""
+        """Load the definitions snapshot. Raise DiskError if it is damaged."""
         header = read_file_header(SNAPSHOT_NAME, data, SNAPSHOT_MAGIC)
         if header is None:
             raise _damaged_snapshot(0, "the file header is damaged")
@@ -225,23 +237,26 @@ class Recovery(RecordVisitor):
         self._result.sequence = header.number
 
     def add_mark(self, data: bytes) -> None:
-        """Read which journal file and block must be there. A damaged mark is a problem, and says
-        nothing; DiskError if its format is newer."""
+        """Load the mark, which lists the journal files and the block that must exist.
+
+        A damaged mark is reported and ignored. Raise DiskError if its format version is
+        unsupported.
+        """
         mark = read_mark(data)
         if mark is None:
-            what = "damaged: nobody knows whether the last journal files are missing"
-            self._note(MARK_NAME, 0, what)
+            description = "damaged, so missing journal files cannot be detected"
+            self._report(MARK_NAME, 0, description)
             return
         self._result.marked_number = mark.number
         self._result.marked_sequence = mark.sequence
         self._result.marked_oldest = mark.oldest
 
     def add_file(self, number: int, data: bytes, is_last: bool) -> None:
-        """Read a journal file. DiskError if its format is newer or definitions are missing."""
+        """Replay a journal file. Raise DiskError if it cannot be used safely."""
         name = journal_name(number)
         file = RecoveredFile(number, len(data))
         self._result.files.append(file)
-        # Even by an empty one: a broker may have served on a full disk.
+        # Even an empty file voids an earlier clean shutdown: the node may have run on a full disk.
         self._result.clean = False
         if not data:
             return
@@ -249,36 +264,36 @@ class Recovery(RecordVisitor):
         if header is not None:
             if header.number != number:
                 raise DiskError(
-                    f"{name} holds {journal_name(header.number)}, as its header says: it was copied"
-                    " or renamed. Give the journal files their names back"
+                    f"the header of {name} identifies it as {journal_name(header.number)}: it"
+                    " was copied or renamed. Restore the original file names"
                 )
             crc = header.crc
         else:
             guessed = guess_header_crc(data, JOURNAL_MAGIC, number)
             if guessed is None:
-                self._note_tail(
+                self._report_tail(
                     name, 0, "the file header is damaged or incomplete", len(data), is_last
                 )
                 return
-            self._note(name, 0, "the file header is damaged; the blocks behind it are not")
+            self._report(name, 0, "the file header is damaged; the blocks after it are readable")
             crc = guessed
         self._file = number
         reader = BlockReader(data, crc)
         damages_noted = 0
         while reader.next():
             while damages_noted < len(reader.damage):
-                self._note(name, *reader.damage[damages_noted])
+                self._report(name, *reader.damage[damages_noted])
                 damages_noted += 1
             self._add_block(name, data, reader, file)
-        self._decode_fresh(data)
+        self._decode_live_messages(data)
         if reader.tail >= 0:
-            self._note_tail(name, reader.tail, reader.tail_what, len(data), is_last)
+            self._report_tail(name, reader.tail, reader.tail_what, len(data), is_last)
             self._result.tail_is_room = reader.tail_is_room()
 
     def finish(self) -> Recovered:
-        """The state after the last file."""
+        """Return the recovered state. Call this after the last file."""
         result = self._result
-        self._look_at_the_end()
+        self._check_for_missing_files()
         for queue_id, queue in self._queues.items():
             result.next_index[queue_id] = queue.next_index
             result.next_queue_id = max(result.next_queue_id, queue_id + 1)
@@ -296,42 +311,46 @@ class Recovery(RecordVisitor):
         for entry in entries:
             entry.redelivered = not is_clean or queue.redelivered.contains(entry.index)
             if queue.deliveries:
-                # What is written once more has a newer count than a record before.
+                # A rewritten message may carry a newer count than an earlier DELIVERIES record.
                 entry.deliveries = max(entry.deliveries, queue.deliveries.get(entry.index, 0))
 
-    def _look_at_the_end(self) -> None:
-        """Files go oldest first: if any is left, the last one is, with what the snapshot covers and
-        what the mark names. The mark knows of those that went."""
+    def _check_for_missing_files(self) -> None:
+        """Report journal files or blocks that the snapshot or the mark proves to be missing.
+
+        Files are deleted oldest first, so the last file must always exist and must reach the blocks
+        that the snapshot and the mark reference. The mark also records the oldest file that was not
+        deleted.
+        """
         result = self._result
         covered = result.snapshot_sequence
         last = result.files[-1].number if result.files else 0
         name = MARK_NAME
-        what = ""
+        description = ""
         if covered and not last:
             name = SNAPSHOT_NAME
-            what = f"it covers blocks up to {covered}, and there is no journal file"
+            description = f"it covers blocks up to {covered}, but there is no journal file"
         elif NO_BLOCK < self._last_block < covered:
             name = SNAPSHOT_NAME
-            what = (
-                f"it covers blocks up to {covered}, and the journal files end with block"
+            description = (
+                f"it covers blocks up to {covered}, but the journal files end with block"
                 f" {self._last_block}"
             )
         elif result.marked_number > last:
-            what = f"{journal_name(result.marked_number)} was the last one, and it is missing"
+            description = f"{journal_name(result.marked_number)} was the newest file and is missing"
         elif result.misses_blocks():
-            what = (
-                f"there were blocks up to {result.marked_sequence}, and the journal files end with"
+            description = (
+                f"blocks up to {result.marked_sequence} were synced, but the journal files end with"
                 f" block {result.sequence}"
             )
         elif 0 < result.marked_oldest < (result.files[0].number if last else 0):
-            what = f"{journal_name(result.marked_oldest)} was the first one, and it is missing"
+            description = f"{journal_name(result.marked_oldest)} was the oldest file and is missing"
         torn = result.torn_tail
         if torn is not None:
             torn.what = ("" if result.misses_blocks() else "torn by a crash: ") + torn.what
-        if what:
-            # A clean stop that is found was not the last one.
+        if description:
+            # Data is missing, so any STOPPED record found may not be from the last shutdown.
             result.clean = False
-            self._note(name, 0, f"{what}: some are lost")
+            self._report(name, 0, f"{description}: data is lost")
 
     def _finish_segments(self, queue_id: int, queue: _Queue) -> None:
         segments = queue.segments.live()
@@ -348,7 +367,7 @@ class Recovery(RecordVisitor):
         }
 
     def on_message(self, queue_id: i64, index: i64, record_at: i64, message_at: i64) -> None:
-        """A message in a queue."""
+        """Index a message, unless it is already in a segment."""
         queue = self._queue_of(queue_id)
         if index >= queue.next_index:
             queue.next_index = index + 1
@@ -356,22 +375,22 @@ class Recovery(RecordVisitor):
             return
         if queue.fresh is None:
             queue.fresh = FileIndex()
-            self._fresh.append(queue)
+            self._queues_in_file.append(queue)
         queue.fresh.add(index, record_at)
         if record_at != message_at:
-            self._same[record_at] = message_at
+            self._message_offsets[record_at] = message_at
 
-    def _decode_fresh(self, data: bytes) -> None:
-        """The file is at its end: what is left of it becomes messages."""
+    def _decode_live_messages(self, data: bytes) -> None:
+        """Decode the messages that are still live at the end of the current file."""
         messages: dict[int, Message] = {}
         message: Message | None = None
-        for queue in self._fresh:
+        for queue in self._queues_in_file:
             assert queue.fresh is not None
             for record_at in queue.fresh.offsets():
-                if not self._same:
+                if not self._message_offsets:
                     message = read_message(data, record_at, message)
                 else:
-                    message_at = self._same.get(record_at, record_at)
+                    message_at = self._message_offsets.get(record_at, record_at)
                     known = messages.get(message_at)
                     message = read_message(data, message_at, message) if known is None else known
                     messages[message_at] = message
@@ -380,8 +399,8 @@ class Recovery(RecordVisitor):
                 entry.file = self._file
                 queue.entries[entry.index] = entry
             queue.fresh = None
-        self._fresh = []
-        self._same = {}
+        self._queues_in_file = []
+        self._message_offsets = {}
 
     def on_settled(self, queue_id: i64, first: i64, last: i64) -> None:
         """Remove settled entries."""
@@ -389,73 +408,66 @@ class Recovery(RecordVisitor):
         if last >= queue.next_index:
             queue.next_index = last + 1
         queue.forget(first, last)
-        if self._is_news and not queue.segments.is_empty():
+        if self._is_after_snapshot and not queue.segments.is_empty():
             queue.segments.settle(first, last)
 
     def on_segment(self, part: SegmentPart) -> None:
-        """Entries went from the journal into a segment, or less of a segment counts."""
+        """Apply a SEGMENT record, which moves entries into a segment or shrinks its valid part."""
         queue = self._queue_of(part.queue_id)
         if part.last >= queue.next_index:
             queue.next_index = part.last + 1
-        # Also of one that is gone: its records may be read once more at the next start.
+        # Never reuse the number of a deleted segment, since the next startup may replay its records
+        # again.
         if part.number >= queue.next_segment:
             queue.next_segment = part.number + 1
         if part.added_from <= part.last:
             queue.forget(part.added_from, part.last)
-        if self._is_news:
+        if self._is_after_snapshot:
             queue.segments.put(part)
 
     def on_redelivered(self, queue_id: i64, first: i64, last: i64) -> None:
-        """Note entries that had been delivered before."""
         queue = self._queue_of(queue_id)
-        # Of messages that do not outlive a restart nothing else is known.
+        # The range may include transient messages, whose indexes appear in no other record.
         if last >= queue.next_index:
             queue.next_index = last + 1
         queue.redelivered.add(first, last)
 
     def on_deliveries(self, queue_id: i64, index: i64, deliveries: i64) -> None:
-        """This message came back so often, if it is still there."""
         queue = self._queue_of(queue_id)
         if index >= queue.next_index:
             queue.next_index = index + 1
         queue.deliveries[index] = deliveries
 
     def on_number(self, queue_id: i64, source: i64, number: i64) -> None:
-        """The queue has all that this process published to it, up to this number."""
         self._result.numbers.setdefault(queue_id, {})[source] = int(number)
 
     def on_define(self, key: bytes, value: bytes) -> None:
-        """A definition is made or replaced."""
-        if self._is_news:
-            self._undo(key, value)
+        if self._is_after_snapshot:
+            self._record_superseded(key, value)
             self._result.definitions[key] = value
 
     def on_undefine(self, key: bytes) -> None:
-        """A definition is gone."""
-        if self._is_news:
-            self._undo(key, b"")
+        if self._is_after_snapshot:
+            self._record_superseded(key, b"")
             self._result.definitions.pop(key, None)
 
-    def _undo(self, key: bytes, value: bytes) -> None:
+    def _record_superseded(self, key: bytes, value: bytes) -> None:
         before = self._result.definitions.get(key, value)
         if before != value:
             self._result.undone.append((key, before))
 
     def on_stopped(self) -> None:
-        """A clean stop, unless a block or a file follows."""
+        """Record a clean shutdown. Any later block or file cancels this."""
         self._result.clean = True
 
     def on_next_index(self, queue_id: i64, index: i64) -> None:
-        """The snapshot knows this queue."""
         self._queue_of(queue_id).next_index = index
 
     def on_next_queue(self, queue_id: i64) -> None:
-        """The snapshot's free queue id."""
         self._result.next_queue_id = queue_id
         self._result.snapshot_queue_id = queue_id
 
     def on_end(self) -> None:
-        """The snapshot is complete."""
         self._snapshot_is_complete = True
 
     def _queue_of(self, queue_id: i64) -> _Queue:
@@ -476,24 +488,25 @@ class Recovery(RecordVisitor):
             if sequence > result.snapshot_sequence + 1:
                 begin = f"{name} begins with block {sequence}"
                 if reader.damage:
-                    offset, what = reader.damage[0]
-                    begin = f"{name}, offset {offset}: {what}. The first sound one is {sequence}"
+                    offset, description = reader.damage[0]
+                    begin = f"{name}, offset {offset}: {description}."
+                    begin += f" The first intact block is {sequence}"
                 raise DiskError(
                     f"{begin}, but the file '{SNAPSHOT_NAME}' covers"
                     f" blocks up to {result.snapshot_sequence} only: definitions are missing,"
-                    " restore the folder from a copy"
+                    " restore the data directory from a backup"
                 )
         elif sequence <= last:
             raise DiskError(
-                f"{name} has block {sequence}, but a file before it has block {last}:"
-                " they are not of one data folder, or not of one time. Restore all files of the"
-                " folder from one copy"
+                f"{name} has block {sequence}, but an earlier file has block {last}:"
+                " they come from different data directories or different backups. Restore the"
+                " whole directory from one backup"
             )
         else:
             last = result.snapshot_sequence if last == NO_BLOCK else last
             if sequence > last + 1:
-                what = f"blocks {last + 1} to {sequence - 1} are missing before this one"
-                self._note(name, reader.start - BLOCK_HEADER_BYTES, what)
+                description = f"blocks {last + 1} to {sequence - 1} are missing before this one"
+                self._report(name, reader.start - BLOCK_HEADER_BYTES, description)
         file.blocks += 1
         file.last_sequence = sequence
         if sequence <= result.marked_sequence and file.number == result.marked_number:
@@ -501,25 +514,27 @@ class Recovery(RecordVisitor):
         self._last_block = sequence
         result.sequence = max(result.sequence, sequence)
         result.clean = False
-        self._is_news = sequence > result.snapshot_sequence
+        self._is_after_snapshot = sequence > result.snapshot_sequence
         try:
             read_records(data, reader.start, reader.end, self)
         except RecordError as error:
-            self._note(name, error.offset, error.what)
+            self._report(name, error.offset, error.what)
 
-    def _note(self, name: str, offset: int, what: str) -> None:
-        self._result.problems.append(Problem(name, offset, what))
+    def _report(self, name: str, offset: int, description: str) -> None:
+        self._result.problems.append(Problem(name, offset, description))
 
-    def _note_tail(self, name: str, offset: int, what: str, size: int, is_last: bool) -> None:
+    def _report_tail(
+        self, name: str, offset: int, description: str, size: int, is_last: bool
+    ) -> None:
         if is_last:
-            what = f"{what}; the last {size - offset} bytes are cut off"
-            self._result.torn_tail = Problem(name, offset, what)
+            description = f"{description}; the last {size - offset} bytes are cut off"
+            self._result.torn_tail = Problem(name, offset, description)
         else:
-            self._note(name, offset, what)
+            self._report(name, offset, description)
 
 
 def live_by_file(entries: list[Entry]) -> dict[int, int]:
-    """How many of them each journal file has."""
+    """Count the entries in each journal file."""
     live: dict[int, int] = {}
     file: i64 = 0
     count: i64 = 0
@@ -534,15 +549,15 @@ def live_by_file(entries: list[Entry]) -> dict[int, int]:
     return live
 
 
-def _damaged_snapshot(offset: int, what: str) -> DiskError:
+def _damaged_snapshot(offset: int, description: str) -> DiskError:
     return DiskError(
-        f"{SNAPSHOT_NAME}, offset {offset}: {what}. Without its definitions the node would drop the"
-        " messages of its queues, so it does not start: restore the file from a copy"
+        f"{SNAPSHOT_NAME}, offset {offset}: {description}. Without its definitions the node would"
+        " drop the messages of its queues, so it does not start: restore the file from a backup"
     )
 
 
 def fold(snapshot: bytes | None, files: list[tuple[int, bytes]]) -> Recovered:
-    """The state that a snapshot, if there is one, and journal files, oldest first, add up to."""
+    """Recover the state from an optional snapshot and journal files, given oldest first."""
     recovery = Recovery()
     if snapshot is not None:
         recovery.add_snapshot(snapshot)

@@ -1,8 +1,10 @@
-"""Entries that are done with because others take their places: the input of a transaction, whose
-output was published, or the oldest message of a full queue, which a new one pushes out.
+"""Settlement of entries that are superseded by new ones.
 
-The batch that has the new ones says so, and none before it. Until it is there the old ones live in
-their files: a crash brings back either the one or the other.
+Examples are the message that a transaction acknowledges while it publishes a result, and the oldest
+message of a full queue, which a new message displaces.
+
+The settlement is recorded by the batch that contains the new entries, never earlier. Until that
+batch is durable, the old entries stay live in their files, so a crash cannot lose both.
 """
 
 from __future__ import annotations
@@ -12,26 +14,26 @@ from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.ranges import merged
 from amqbroker.store.records import SETTLED_RANGES, BlockWriter
 
-Indexes = dict[int, list[tuple[int, int]]]
+RangesByQueue = dict[int, list[tuple[int, int]]]
 
 
-def ranges_of(entries: list[Entry]) -> Indexes:
-    """The indexes of entries, by queue."""
-    found: Indexes = {}
+def ranges_of(entries: list[Entry]) -> RangesByQueue:
+    """Return the entries' indexes as merged ranges, by queue id."""
+    found: RangesByQueue = {}
     for entry in entries:
         found.setdefault(entry.queue_id, []).append((entry.index, entry.index))
     return {queue_id: merged(ranges) for queue_id, ranges in found.items()}
 
 
 def encode(writer: BlockWriter, entries: list[Entry], logs: dict[int, QueueLog]) -> None:
-    """Write down that these entries are settled, except those of deleted queues."""
+    """Encode the entries as settled ranges, skipping those of deleted queues."""
     for queue_id, ranges in ranges_of(entries).items():
         if queue_id in logs:
             writer.ranges(SETTLED_RANGES, queue_id, ranges)
 
 
 def forget(entries: list[Entry], logs: dict[int, QueueLog]) -> None:
-    """The batch that says so is on disk: their files and segments may go."""
+    """Release the entries' files and segments, now that their settlement is durable."""
     for entry in entries:
         log = logs.get(entry.queue_id)
         if log is not None and entry.file != IN_SEGMENT:
@@ -42,5 +44,5 @@ def forget(entries: list[Entry], logs: dict[int, QueueLog]) -> None:
 
 
 def in_segments(entries: list[Entry]) -> list[Entry]:
-    """The entries that are in segments of their queues."""
+    """Return the entries that are stored in segments."""
     return [entry for entry in entries if entry.file == IN_SEGMENT]

@@ -1,8 +1,8 @@
-"""Disk space that is set aside, because even the records that free space need some.
+"""Reserved disk space, needed because even the records that free space take some to write.
 
 There are two reserve files. The first is deleted as soon as the disk is full. Another program may
-take that space before consumers have emptied a file. So the last one is deleted only for a batch
-that deletes files, and that batch is written right afterwards.
+take that space before consumers have emptied a file. So the last reserve is deleted only
+immediately before writing a batch that deletes files.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ RESERVE_NAME: Final = "reserve"
 LAST_RESERVE_NAME: Final = "reserve.last"
 RESERVE_NAMES: Final = (RESERVE_NAME, LAST_RESERVE_NAME)
 RESERVE_BYTES: Final = 1024 * 1024
-# A reserve is made only if it is a small part of the free space.
+# A reserve is created only if it takes a small fraction of the free space.
 FREE_BYTES_MIN: Final = 8 * RESERVE_BYTES
-# The last reserve returns sooner, since the next deletion may need it.
+# The last reserve is recreated sooner, since the next deletion may need it.
 REFILL_FREE_BYTES_MIN: Final = 2 * RESERVE_BYTES
 
 
 @final
 class Reserve:
-    """One reserve file. After a release it returns when `refill_from_bytes` are free."""
+    """A reserve file. After a release, it is recreated once `refill_from_bytes` are free."""
 
     def __init__(self, disk: Disk, name: str, refill_from_bytes: int) -> None:
         self._disk = disk
@@ -36,7 +36,7 @@ class Reserve:
         self._exists = name in disk.list_names()
 
     def release(self) -> bool:
-        """Delete the file; False if there is none."""
+        """Delete the file. Return False if it does not exist."""
         if not self._exists:
             return False
         self._exists = False
@@ -55,7 +55,7 @@ class Reserve:
             file = disk.create(self._name)
             self._exists = True
             try:
-                # Zeros take no space on a file system that compresses.
+                # Write incompressible data, since zeros take no space on a compressing file system.
                 file.write([shake_128(self._name.encode()).digest(RESERVE_BYTES)])
                 file.sync()
             finally:

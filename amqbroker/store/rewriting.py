@@ -1,4 +1,4 @@
-"""Entries that are written to the journal once more, so that the old file with them can go."""
+"""Compaction by rewriting live entries to the current journal file, freeing their old one."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from amqbroker.store.in_flight import InFlightBatch, Rewritten
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.records import BlockWriter
 
-# What is written once more in one batch, and in one that makes room.
+# Limits on the data rewritten by a normal batch and by a relief batch.
 REWRITE_BYTES: Final = 4 * 1024 * 1024
 RELIEF_BYTES: Final = 256 * 1024
 
 
 def encode(writer: BlockWriter, entries: list[Entry], number: i64, taken: InFlightBatch) -> None:
-    """Write entries to journal file `number`, as many as one batch takes. They leave the list."""
+    """Rewrite entries to file `number`, up to the batch limit, and remove them from the list."""
     size: i64 = 0
     done = 0
     for entry in entries:
@@ -32,8 +32,11 @@ def encode(writer: BlockWriter, entries: list[Entry], number: i64, taken: InFlig
 def encode_kept(
     writer: BlockWriter, entries: list[Entry], number: i64, taken: InFlightBatch
 ) -> None:
-    """Entries that stay on disk for want of room keep the files behind them, too: a few of them are
-    cheaper once more."""
+    """Rewrite REPLACED entries in a relief batch, if their total size is small.
+
+    They must stay on disk until their replacements fit, and would otherwise pin their own file and
+    all later ones.
+    """
     kept = [entry for entry in entries if entry.file != IN_SEGMENT and entry.file != number]
     if sum([entry.message.cost for entry in kept]) <= RELIEF_BYTES:
         for entry in kept:
@@ -48,7 +51,7 @@ def _write(writer: BlockWriter, entry: Entry, number: i64, taken: InFlightBatch)
 
 
 def count(taken: InFlightBatch, logs: dict[int, QueueLog]) -> None:
-    """The batch is taken: these live in the new file."""
+    """Move the live counts of the batch's rewritten entries to their new file."""
     for each in taken.rewritten:
         log = logs.get(each.entry.queue_id)
         if log is not None:
@@ -56,8 +59,7 @@ def count(taken: InFlightBatch, logs: dict[int, QueueLog]) -> None:
 
 
 def put_back(taken: InFlightBatch, logs: dict[int, QueueLog], number: i64) -> list[Entry]:
-    """The batch is not there: these live in their old files, and not in file `number`. Those that
-    are to be written once more all the same."""
+    """Undo the rewrites of a refused batch, and return the entries that still need rewriting."""
     again: list[Entry] = []
     for each in taken.rewritten:
         entry = each.entry

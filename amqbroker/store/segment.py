@@ -1,6 +1,4 @@
-"""The state of one segment: how much of it counts, is settled, was read, and is to be read once
-more.
-"""
+"""The in-memory state of one segment: its valid, settled, read and evicted messages."""
 
 from __future__ import annotations
 
@@ -23,25 +21,29 @@ from amqbroker.store.segments import (
 
 @final
 class Segment:
-    """One segment. `count` messages of it outlive a restart, unless they are in `settled`.
+    """The state of one segment file.
 
-    `size` bytes count, of which `readable` are on disk; behind the first `kept_size` is nothing
-    that outlives a restart. `unread` messages were not read since the start, with bodies of
-    `unread_bytes`. `handed` of those that outlive a restart are in memory or were settled since
-    then; `settled_before` were settled when the segment was recovered. `body_bytes` have the
-    `count` bodies.
+    Contents:
+    - `count` is the number of durable messages, including the `settled` ones. Their bodies total
+      `body_bytes`.
+    - `size` is the valid length of the file, of which `readable` bytes have been written. No
+      durable message lies beyond `kept_size`.
+    - `expires_from` is the earliest expiry time, or 0 if no message expires. `expires_until` is the
+      latest, or 0 if some message never expires.
 
-    What was never read begins at index `read_to` and at `offset`; before that, only what is in
-    `again` is unread; `again_transient` has those of them that do not outlive a restart. `out`
-    transient messages are out for delivery and nowhere else.
-
-    Nothing in it expires before `expires_from`, which is 0 if none of it ever does; all of it has
-    expired at `expires_until`, which is 0 if some of it never does.
+    Read progress:
+    - `unread` messages, with bodies totalling `unread_bytes`, are ready and only on disk.
+    - `handed` durable messages were read, and are now in memory or settled. `settled_before` were
+      already settled at recovery.
+    - The part that was never read starts at index `read_to` and byte `offset`.
+    - Below that index, only the evicted messages in `again` are unread. `again_transient` is the
+      subset that is not durable.
+    - `out` transient messages are unacknowledged and exist only in this file.
     """
 
     __slots__ = (
-        "_mark_indexes",
-        "_mark_offsets",
+        "_seek_indexes",
+        "_seek_offsets",
         "again",
         "again_transient",
         "body_bytes",
@@ -99,18 +101,18 @@ class Segment:
         self.again = Ranges()
         self.again_transient = Ranges()
         self.out: i64 = 0
-        # Where pieces began that were read.
-        self._mark_indexes: list[int] = []
-        self._mark_offsets: list[int] = []
+        # Seek points: the index and offset at which each earlier read started.
+        self._seek_indexes: list[int] = []
+        self._seek_offsets: list[int] = []
         self.recovered = False
         self.is_damaged = False
 
     def live(self) -> i64:
-        """How many messages of it a crash would bring back."""
+        """Return the number of messages that would be recovered after a crash."""
         return self.count - self.settled.total
 
     def part(self, added_from: i64) -> SegmentPart:
-        """The record for the journal."""
+        """Build the SEGMENT record that describes the current state."""
         return SegmentPart(
             self.queue_id,
             self.number,
@@ -126,7 +128,7 @@ class Segment:
         )
 
     def update(self, part: SegmentPart) -> None:
-        """Update the record `part`, as the segment has grown since."""
+        """Update a pending SEGMENT record after the segment has grown."""
         part.last = self.last
         part.count = self.count
         part.size = min(self.kept_size, self.size)
@@ -135,7 +137,7 @@ class Segment:
         part.expires_until = self.expires_until
 
     def grow(self, writer: SegmentWriter, messages: i64) -> None:
-        """Note that messages were appended."""
+        """Account for the messages that `writer` has just encoded."""
         if self.messages == 0:
             self.expires_until = writer.expires_until
         elif writer.expires_until == 0:
@@ -154,8 +156,10 @@ class Segment:
         self.unread_bytes += writer.body_bytes
 
     def punch(self, holes: list[tuple[int, int]]) -> None:
-        """Settle indexes between the messages of a new segment that have no message. They count as
-        settled messages of it, so that it does no harm if the journal settles them again."""
+        """Record the holes of a new segment: the indexes in its range that have no message.
+
+        They are counted as settled messages, so it is harmless if the journal settles them again.
+        """
         messages = self.count
         for first, last in holes:
             self.settled.add(first, last)
@@ -164,12 +168,14 @@ class Segment:
         self.body_bytes = self.body_bytes * self.count // messages
 
     def knows_holes(self) -> bool:
-        """Whether all indexes between its messages count, those without a message as settled."""
+        """Return whether `count` covers every index in the range, with holes counted as settled."""
         return self.count == self.last - self.first + 1
 
     def learn_holes(self, data: bytes) -> list[tuple[int, int]]:
-        """Do the same for a segment whose messages nobody reads now; the indexes without a message.
-        `data` are the bytes behind the file header."""
+        """Find and record the holes of a segment that no consumer is reading, and return them.
+
+        `data` is the file's content after its header.
+        """
         holes = self._find_holes(data)
         for first, last in holes:
             self.settled.add(first, last)
@@ -180,8 +186,7 @@ class Segment:
         return holes
 
     def _find_holes(self, data: bytes) -> list[tuple[int, int]]:
-        """Find the indexes without a message that outlives a restart, or with one that cannot be
-        read."""
+        """Return the index ranges that have no readable durable message."""
         reader = SegmentReader(data, FILE_HEADER_BYTES, self.size, self.crc)
         holes: list[tuple[int, int]] = []
         expected = self.first
@@ -196,9 +201,9 @@ class Segment:
         return holes
 
     def hand_out(self, writer: SegmentWriter) -> None:
-        """Count a new segment as read: its messages are out for delivery."""
-        self._mark_indexes = writer.block_firsts
-        self._mark_offsets = [offset + FILE_HEADER_BYTES for offset in writer.block_offsets]
+        """Mark a new segment as fully read, because its messages are unacknowledged."""
+        self._seek_indexes = writer.block_firsts
+        self._seek_offsets = [offset + FILE_HEADER_BYTES for offset in writer.block_offsets]
         self.handed += writer.kept
         self.read_to = self.last + 1
         self.offset = self.size
@@ -206,7 +211,7 @@ class Segment:
         self.unread_bytes = 0
 
     def forget_reads(self) -> None:
-        """Nothing was read yet: what counts of it is as a start would find it."""
+        """Reset the read progress to the state that recovery would produce."""
         self.recovered = True
         self.settled_before = self.settled.total
         self.handed = 0
@@ -216,33 +221,37 @@ class Segment:
         self.again = Ranges()
         self.again_transient = Ranges()
         self.out = 0
-        self._mark_indexes = []
-        self._mark_offsets = []
+        self._seek_indexes = []
+        self._seek_offsets = []
         self.unread = self.live()
         self.unread_bytes = self.body_bytes * self.unread // max(self.count, 1)
 
     def hand_all(self) -> None:
-        """All of it counts as read, and nobody wants to read it now."""
+        """Mark every message as read, without loading any."""
         self.forget_reads()
         self.handed = self.unread
         self.read_to = self.last + 1
         self.offset = self.size
-        self._mark_indexes = [int(self.first)]
-        self._mark_offsets = [FILE_HEADER_BYTES]
+        self._seek_indexes = [int(self.first)]
+        self._seek_offsets = [FILE_HEADER_BYTES]
         self.unread = 0
         self.unread_bytes = 0
 
     def hand(self, indexes: list[int]) -> bool:
-        """Count messages as out for delivery, and all others as unread. False if nobody knows which
-        of the indexes in between have messages."""
+        """Mark the given messages as unacknowledged and all others as unread.
+
+        Return False, and change nothing, if the segment's holes are unknown.
+        """
         if self.last - self.first + 1 != self.count:
             return False
         self.hand_all()
-        taken = Ranges()
+        unacknowledged = Ranges()
         for index in indexes:
-            taken.add(index, index)
+            unacknowledged.add(index, index)
         whole: list[tuple[int, int]] = [(int(self.first), int(self.last))]
-        for first, last in difference(difference(whole, self.settled.items()), taken.items()):
+        for first, last in difference(
+            difference(whole, self.settled.items()), unacknowledged.items()
+        ):
             self.again.add(first, last)
         self.unread = self.again.total
         self.handed -= self.unread
@@ -250,64 +259,68 @@ class Segment:
         return True
 
     def has_unread(self, index: i64, flags: i64) -> bool:
-        """Whether its message with this index and these flags is ready and not in memory."""
+        """Return whether the record with this index and these flags is ready and only on disk."""
         if index < self.read_to:
             return self.again.contains(index)
         return not self.recovered or (flags & KEPT != 0 and not self.settled.contains(index))
 
     def was_read(self, index: i64) -> bool:
-        """Whether this index lies in what was read."""
+        """Return whether `index` lies in the part that has been read."""
         return self.first <= index < self.read_to
 
     def can_read_again(self) -> bool:
-        """Whether all that was read from it, or is out for delivery, is on disk."""
+        """Return whether the part that counts as read has been written and can be reread."""
         return self.offset <= self.readable
 
     def mark(self) -> None:
-        """A piece is read from where nothing was read before."""
-        self._mark_indexes.append(self.read_to)
-        self._mark_offsets.append(self.offset)
+        """Record the start of the never-read part as a seek point for later rereads."""
+        self._seek_indexes.append(self.read_to)
+        self._seek_offsets.append(self.offset)
 
     def offset_of(self, index: i64) -> i64:
-        """The offset at which to begin in order to read this index once more."""
-        return self._mark_offsets[bisect_right(self._mark_indexes, index) - 1]
+        """Return the offset of the last seek point at or before `index`."""
+        return self._seek_offsets[bisect_right(self._seek_indexes, index) - 1]
 
     def give_back(self, entry: Entry) -> bool:
-        """This entry, which is ready, is to be read once more; False if that cannot be."""
+        """Mark a ready entry to be reread. Return False if this segment has no copy of it."""
         index = entry.index
-        is_kept = entry.state == WRITTEN
+        is_durable = entry.state == WRITTEN
         if entry.file != IN_SEGMENT or not self.first <= index < self.read_to:
             return False
         self.again.add(index, index)
         self.unread += 1
         self.unread_bytes += entry.message.body_bytes()
-        if is_kept:
+        if is_durable:
             self.handed -= 1
         else:
             self.again_transient.add(index, index)
         return True
 
-    def take_again(self, last: i64, kept: i64) -> i64:
-        """Note that messages which were given back were read once more up to this index, and that
-        `kept` of them outlive a restart; the number that was to be read. Missing messages do not
-        count any more."""
+    def take_again(self, last: i64, durable: i64) -> i64:
+        """Account for rereading the evicted messages up to `last`, and return how many were due.
+
+        `durable` is the number of durable messages actually found. Any others were lost to damage
+        and are subtracted from `count`.
+        """
         wanted = self.again.take_until(last)
-        self.count -= wanted - self.again_transient.take_until(last) - kept
+        self.count -= wanted - self.again_transient.take_until(last) - durable
         return wanted
 
     def keep_again(self) -> list[tuple[int, int]]:
-        """Give up reading messages once more. The result has the indexes of those that outlive a
-        restart, which count until they are settled."""
-        kept = self.again.without(self.again_transient)
-        if kept:
+        """Cancel the reread of all evicted messages, and return the ranges of the durable ones.
+
+        Those remain live until the caller settles them.
+        """
+        durable = self.again.without(self.again_transient)
+        if durable:
             self.handed += self.again.total - self.again_transient.total
         self.unread -= self.again.total
         self.again = Ranges()
         self.again_transient = Ranges()
-        return kept
+        return durable
 
     def cut(self, last: i64, size: i64) -> None:
-        """Drop all unread messages behind this index and offset."""
+        """Drop all unread messages after index `last` and offset `size`."""
         settled_since = self.settled.total - self.settled_before
         self.settled.cut(last)
         self.settled_before = self.settled.total - settled_since
@@ -322,7 +335,7 @@ class Segment:
         self.unread_bytes = 0
 
     def forget(self) -> None:
-        """Nothing of it counts any more."""
+        """Invalidate all messages in the segment."""
         self.count = 0
         self.body_bytes = 0
         self.settled = Ranges()
@@ -331,13 +344,29 @@ class Segment:
         self.unread_bytes = 0
 
 
+def bisect_segments(segments: list[Segment], index: i64) -> i64:
+    """Return the list position of the first segment that ends at or after `index`.
+
+    The segments must be sorted and disjoint. Return their number if all end before `index`.
+    """
+    low: i64 = 0
+    high: i64 = len(segments)
+    while low < high:
+        middle = (low + high) // 2
+        if segments[middle].last < index:
+            low = middle + 1
+        else:
+            high = middle
+    return low
+
+
 def cut_short(segment: Segment) -> str:
-    """The text for a segment whose file ends too early."""
-    return f"the file ends here, and {segment.size} bytes of it count"
+    """Describe the problem of a segment file that is shorter than its valid part."""
+    return f"the file is truncated: expected {segment.size} bytes"
 
 
 def holes_between(entries: list[Entry]) -> list[tuple[int, int]]:
-    """The indexes between these entries that are none of theirs."""
+    """Return the index ranges that are missing between sorted entries."""
     holes: list[tuple[int, int]] = []
     if entries[-1].index - entries[0].index + 1 == len(entries):
         return holes

@@ -1,9 +1,8 @@
-"""The work that the backlogs of all queues leave for the journal's next batch: bytes for segments,
-records about them, and files that are to go.
+"""Pending segment operations for the next batch: writes, SEGMENT records and deletions.
 
-A disk takes time to let go of a large file, and somebody may wait for the batch that says so. So
-files go piece by piece, with this batch and those that follow. Nothing names them any more: after a
-crash a start removes what is left of them.
+Deleting a large file takes time, and a client may be waiting for the batch. Files are therefore
+deleted incrementally, over several batches. The journal no longer references them, so after a crash
+the next startup removes any remains.
 """
 
 from __future__ import annotations
@@ -17,21 +16,24 @@ from amqbroker.store.records import SegmentPart
 from amqbroker.store.segment import Segment
 from amqbroker.store.segments import segment_name
 
-# A segment is sealed when it has this much. It is the piece in which disk is given back.
+# Size at which a segment is sealed. This is also the granularity at which disk space is freed.
 SEGMENT_SIZE_MAX: Final = 16 * 1024 * 1024
 SEGMENT_MESSAGES_MAX: Final = 65_536
-# With a batch that somebody waits for so much goes, besides as much as it writes, of files that
-# were to go before; with another one so much of all of them. A disk takes 0.2 ms for a MiB.
-GOING_BYTES: Final = 512 * 1024
-GOING_IDLE_BYTES: Final = 16 * 1024 * 1024
-# What a file takes besides its bytes.
-GOING_FILE_BYTES: Final = 256 * 1024
+# Deletion budget per batch, in addition to the number of bytes that it writes to segments. Deleting
+# takes about 0.2 ms per MiB. A batch that a client is waiting for gets the smaller budget, and
+# deletes only files that were scheduled before the previous batch.
+DELETE_BUDGET_BYTES: Final = 512 * 1024
+IDLE_DELETE_BUDGET_BYTES: Final = 16 * 1024 * 1024
+# Fixed cost of deleting a file, charged against the budget in addition to its size.
+DELETE_OVERHEAD_BYTES: Final = 256 * 1024
 
 
 @final
 class SegmentWrite:
-    """Append these chunks to a segment, which is `offset` bytes long, 0: it is new, and `end` bytes
-    then. `part` is what the next batch says of it, None if there is nothing to be said."""
+    """A pending append that extends a segment from `offset` to `end`. Offset 0 creates the file.
+
+    `part` is the SEGMENT record for the same batch, or None if the data is all transient.
+    """
 
     def __init__(self, segment: Segment, offset: i64) -> None:
         self.segment = segment
@@ -43,52 +45,52 @@ class SegmentWrite:
         self.part: SegmentPart | None = None
 
     def landed(self) -> None:
-        """Make the written part readable, so far as it still counts."""
+        """Make the written data readable, up to the segment's current valid size."""
         segment = self.segment
         segment.readable = max(segment.readable, min(self.end, segment.size))
 
 
 @final
 class SegmentOutbox:
-    """The work that the backlogs of all queues leave for the next batch."""
+    """The segment operations of all queues that are waiting for the next batch."""
 
     def __init__(self, seed: bytes) -> None:
         self.seed = seed
         self.size_max: i64 = SEGMENT_SIZE_MAX
         self.messages_max: i64 = SEGMENT_MESSAGES_MAX
         self.writes: list[SegmentWrite] = []
-        # Those of them that can be added to, by name.
-        self._growing: dict[str, SegmentWrite] = {}
+        # The pending writes that can still be extended, by segment name.
+        self._open_writes: dict[str, SegmentWrite] = {}
         self.parts: list[SegmentPart] = []
-        # Files that are to go, in order, and what is left of them.
+        # Files to delete, in order, with their remaining sizes.
         self.unlinks: dict[str, int] = {}
-        # So many of them were to go before the last batch was taken.
-        self._named: i64 = 0
+        # Number of those files that were already scheduled when the last batch was taken.
+        self._older_unlinks: i64 = 0
         self.set_aside: list[str] = []
         # Segments of deleted queues that are still being read, by name.
         self._pinned: dict[str, Segment] = {}
-        # Segments that go since others take the places of their messages: they stay until those are
-        # on disk. And those of the last batch.
+        # Segments whose messages were superseded, and which must stay until the replacements are on
+        # disk. The second dictionary holds those of the last batch, for a rollback.
         self.replaced: dict[str, bool] = {}
         self._replaced_before: dict[str, bool] = {}
-        # What the disk refused for want of room, by segment: until it is there, it is read from
-        # here.
+        # Writes that the disk refused, by segment name. Reads are served from here until the data
+        # is written.
         self.refused: dict[str, list[SegmentWrite]] = {}
 
     def has_work(self) -> bool:
-        """Whether a batch is wanted for it."""
+        """Return whether any operation is pending."""
         return bool(self.writes or self.parts or self.unlinks or self.set_aside)
 
     def write(self, segment: Segment, offset: i64, chunks: list[bytes], added_from: i64) -> None:
-        """Append this to a segment, which was `offset` bytes long before; `added_from` is the first
-        index, or -1 if nothing of it outlives a restart.
+        """Schedule an append to a segment whose previous size was `offset`.
 
-        However often that is done between two batches, it is one write, synced once.
+        `added_from` is the first appended index, or -1 if all the messages are transient. Appends
+        to the same segment between two batches are combined into one write and one sync.
         """
-        write = self._growing.get(segment.name)
+        write = self._open_writes.get(segment.name)
         if write is None:
             write = SegmentWrite(segment, offset)
-            self._growing[segment.name] = write
+            self._open_writes[segment.name] = write
             self.writes.append(write)
         write.chunks.extend(chunks)
         write.end = segment.size
@@ -102,10 +104,10 @@ class SegmentOutbox:
             segment.update(write.part)
 
     def unlink(self, segment: Segment) -> None:
-        """This file is to go."""
+        """Schedule a segment for deletion."""
         if segment.name not in self._pinned:
             self.unlinks[segment.name] = segment.size
-        self._forget(segment)
+        self._invalidate(segment)
 
     def pin(self, segment: Segment) -> None:
         """Keep the file of a segment whose queue is about to be deleted, until `unpin`.
@@ -120,53 +122,55 @@ class SegmentOutbox:
             self.unlink(segment)
 
     def keep_aside(self, segment: Segment) -> None:
-        """This file is to get another name."""
+        """Schedule a damaged segment to be renamed instead of deleted."""
         self.set_aside.append(segment.name)
-        self._forget(segment)
+        self._invalidate(segment)
 
-    def _forget(self, segment: Segment) -> None:
-        """A start need not look for it, whatever it knows of what was settled."""
+    def _invalidate(self, segment: Segment) -> None:
+        """Record the segment as invalid, so that recovery does not look for its file."""
         if segment.count > 0:
             segment.forget()
             self.parts.append(segment.part(segment.last + 1))
 
     def waiting_bytes(self) -> int:
-        """How much is to be written."""
+        """Return the total size of the pending writes."""
         return sum(len(chunk) for write in self.writes for chunk in write.chunks)
 
     def hand_over(self, batch: Batch, is_awaited: bool) -> None:
-        """All is the batch's, but most of the files that go: that takes time."""
+        """Move the pending writes and renames into `batch`, and as many deletions as fit."""
         batch.segments = self.writes
         batch.set_aside = self.set_aside
         self.writes = []
-        self._growing = {}
+        self._open_writes = {}
         self.set_aside = []
         self._replaced_before = self.replaced
         self.replaced = {}
         if self.unlinks:
-            self._let_go(batch, is_awaited)
+            self._add_deletions(batch, is_awaited)
 
-    def _let_go(self, batch: Batch, is_awaited: bool) -> None:
-        left: i64 = GOING_BYTES if is_awaited else GOING_IDLE_BYTES
+    def _add_deletions(self, batch: Batch, is_awaited: bool) -> None:
+        left: i64 = DELETE_BUDGET_BYTES if is_awaited else IDLE_DELETE_BUDGET_BYTES
         for write in batch.segments:
             for chunk in write.chunks:
                 left += len(chunk)
-        count: i64 = self._named if is_awaited else len(self.unlinks)
+        count: i64 = self._older_unlinks if is_awaited else len(self.unlinks)
         for name, size in list(self.unlinks.items())[:count]:
             if size > left:
                 if left > 0:
-                    # It gets shorter, so that it is soon gone.
+                    # The file exceeds the budget, so truncate it now and finish in later batches.
                     self.unlinks[name] = size - left
                     batch.cuts.append((name, int(size - left)))
                 break
-            left -= size + GOING_FILE_BYTES
+            left -= size + DELETE_OVERHEAD_BYTES
             batch.unlinks.append(name)
         for name in batch.unlinks:
             del self.unlinks[name]
-        self._named = len(self.unlinks)
+        self._older_unlinks = len(self.unlinks)
 
     def take_back(self, batch: Batch) -> None:
-        """The batch was refused: its files come before those of since, and go at once."""
+        """Restore a refused batch's operations ahead of newer ones. Its deletions get size 0, so
+        that the next batch's budget covers them.
+        """
         self.writes = batch.segments + self.writes
         self.unlinks = {**dict.fromkeys(batch.unlinks, 0), **self.unlinks}
         self.set_aside = batch.set_aside + self.set_aside
@@ -174,23 +178,23 @@ class SegmentOutbox:
         self.keep_here()
 
     def keep_here(self) -> None:
-        """The disk takes nothing for now: what waits to be written is read from here."""
+        """Serve the pending writes from memory while the disk does not accept them."""
         self.refused = {}
         for write in self.writes:
-            # Every read would join them.
+            # Join the chunks once here instead of on every read.
             write.chunks = [b"".join(write.chunks)]
             self.refused.setdefault(write.name, []).append(write)
             write.landed()
 
     def read_length(self, name: str, offset: i64, length: i64) -> i64:
-        """How much of a piece can be read at once: it is on disk, or it is here."""
+        """Shorten a read so that it lies either entirely on disk or entirely in memory."""
         writes = self.refused.get(name)
         if writes is None or offset >= writes[0].offset:
             return length
         return min(length, writes[0].offset - offset)
 
     def read_refused(self, name: str, offset: i64, length: i64) -> bytes | None:
-        """A piece of what is here, if it is."""
+        """Read from the refused writes in memory. Return None if the range is on disk."""
         writes = self.refused.get(name)
         if writes is None or offset < writes[0].offset:
             return None
@@ -199,30 +203,32 @@ class SegmentOutbox:
         return b"".join(chunks)[start : start + length]
 
     def awaiting(self) -> dict[str, bool]:
-        """The segments that are not wholly on disk, or that others wait to replace."""
+        """Return the segments that have pending writes or are waiting for replacement messages."""
         return {**self.replaced, **{write.name: True for write in self.writes}}
 
     def has_awaiting(self) -> bool:
-        """Whether there are any."""
+        """Return whether any segment has pending writes or is waiting for replacement messages."""
         return bool(self.writes or self.replaced)
 
     def can_unlink(self) -> bool:
-        """Whether a file can go before anything is written."""
+        """Return whether a file can be removed without first writing any segment data."""
         return any(name not in self.replaced for name in [*self.unlinks, *self.set_aside])
 
     def hand_over_idle(self, batch: Batch) -> None:
-        """Files that can go before anything is written. Others are pruned first."""
+        """Move into a relief batch the removals that depend on no write. Call `prune` first."""
         awaiting = self.awaiting()
         batch.unlinks = [name for name in self.unlinks if name not in awaiting]
         batch.set_aside = [name for name in self.set_aside if name not in awaiting]
         self.unlinks = {name: left for name, left in self.unlinks.items() if name in awaiting}
         self.set_aside = [name for name in self.set_aside if name in awaiting]
-        self._named = 0
+        self._older_unlinks = 0
         self._replaced_before = {}
 
     def prune(self) -> list[SegmentPart]:
-        """Forget what waits to be written to segments that are to go; the parts that would have
-        named it, whose messages are all done with."""
+        """Cancel pending writes to segments that are about to be removed.
+
+        Return the SEGMENT records of the cancelled writes. All their messages have left the queue.
+        """
         doomed = dict.fromkeys([*self.unlinks, *self.set_aside], True)
         is_new: dict[str, bool] = {}
         for write in self.writes:
@@ -244,5 +250,5 @@ class SegmentOutbox:
         self.writes = [write for write in self.writes if write.name not in is_new]
         for name in is_new:
             self.refused.pop(name, None)
-            self._growing.pop(name, None)
+            self._open_writes.pop(name, None)
         return pruned

@@ -1,10 +1,10 @@
-"""The bytes of a segment: messages of one queue that wait on disk; encode and decode.
+"""Encoding and decoding of segment files, which hold the backlog of one queue.
 
-docs/internals/formats/segments.md draws them.
+The format is specified in docs/internals/formats/segments.md.
 
-Invariants: indexes only grow in a segment. A block is served whole or not at all. How much of a
-segment counts is not said by the segment, but by the journal (backlog.py): bytes behind that are of
-a write that was never promised.
+Indexes increase within a segment, and each block is used or discarded as a whole. The valid length
+of a segment is recorded in the journal, not in the file (see backlog.py). Any bytes beyond it
+belong to a write that was never confirmed.
 """
 
 from __future__ import annotations
@@ -31,73 +31,77 @@ SEGMENT_MARKER: Final = b"segb"
 SEGMENTS_FOLDER: Final = "queues"
 SEGMENT_SUFFIX: Final = ".seg"
 SEGMENT_BLOCK_HEADER_BYTES: Final = 36
-# Of a record, with the lengths of address and header, and without.
+# Size of a record's fixed fields, with and without the address and header lengths.
 RECORD_FIXED_BYTES: Final = 30
-LIKE_FIXED_BYTES: Final = 24
+SHORT_RECORD_FIXED_BYTES: Final = 24
 
 KEPT: Final = 1
 REDELIVERED: Final = 2
 PERSISTENT: Final = 4
 LIKE: Final = 8
 
-# Where deliveries and flags are among the eight bytes that a record has from 16 on.
+# Bit layout of the 64-bit field at offset 16 of a record: delivery count, flags and body length.
 DELIVERIES_SHIFT: Final = 48
 FLAGS_SHIFT: Final = 32
 FLAGS_MASK: Final = 0xFFFF
 BODY_MASK: Final = 0x7FFF_FFFF
 
-# What is lost with one damaged bit, and small enough that copy and CRC stay in the cache.
+# One flipped bit loses a whole block, so blocks are small. This also keeps copying and checksumming
+# in the CPU cache.
 SEGMENT_BLOCK_BYTES: Final = 32 * 1024
-# A body from this size on is handed to the disk as it is.
+# Bodies of at least this size are written as separate chunks, to avoid copying them.
 LARGE_BODY_BYTES: Final = 64 * 1024
 
 
 def segment_name(queue_id: int, number: int) -> str:
-    """The name of a segment in the data folder."""
+    """Return a segment's path relative to the data directory."""
     return f"{SEGMENTS_FOLDER}/{queue_id}-{number}{SEGMENT_SUFFIX}"
 
 
 def segment_header(queue_id: int, seed: bytes) -> bytes:
-    """The first bytes of a segment."""
     return file_header(SEGMENT_MAGIC, queue_id, seed)
 
 
 def segment_crc(queue_id: int, seed: bytes) -> int:
-    """The start value of the CRCs in a segment's block headers."""
+    """Return the initial value of the CRCs in a segment's block headers."""
     return header_crc(segment_header(queue_id, seed))
 
 
 @final
 class SegmentWriter:
-    """Turns entries into blocks: `begin`, `add` in index order, `take`. One serves all segments."""
+    """An encoder that packs entries into segment blocks. One instance serves all segments.
+
+    Call `begin`, then `add` in index order, then `take`.
+    """
 
     def __init__(self) -> None:
-        # The first index of each block since `begin`, and where it begins.
+        # First index and offset of each block since `begin`.
         self.block_firsts: list[int] = []
         self.block_offsets: list[int] = []
-        self.size: i64 = 0  # of all closed blocks since `begin`
-        self.kept: i64 = 0  # messages since `begin` that outlive a restart
-        # All bodies since `begin`, and those of messages that outlive a restart.
+        self.size: i64 = 0  # total size of the blocks closed since `begin`
+        self.kept: i64 = 0  # number of durable messages since `begin`
+        # Body sizes since `begin`, of all messages and of the durable ones.
         self.body_bytes: i64 = 0
         self.kept_body_bytes: i64 = 0
-        # The first deadline since `begin`, 0 for none; the last one, 0 if not all have one.
+        # Earliest expiry time since `begin` (0 if no message expires), and latest expiry time (0 if
+        # some message never expires).
         self.expires_from: i64 = 0
         self.expires_until: i64 = 0
         self._file_crc = 0
-        self._records = BytesWriter()  # of the open block, behind `_parts`
+        self._records = BytesWriter()  # data of the open block that follows `_parts`
         self._parts: list[bytes] = []
         self._part_bytes: i64 = 0
         self._count: i64 = 0
         self._first: i64 = 0
         self._last: i64 = 0
-        # Of the record before.
+        # Address and header of the previous record.
         self._address = b""
         self._header = b""
         self._blocks: list[bytes] = []
 
     def begin(self, file_crc: int) -> None:
-        """Start on what is appended to one segment."""
-        assert not self._blocks, "the entries before were not taken"
+        """Start encoding an append to the segment whose header has this CRC."""
+        assert not self._blocks, "the previous entries were not taken"
         self._file_crc = file_crc
         self.block_firsts = []
         self.block_offsets = []
@@ -109,7 +113,7 @@ class SegmentWriter:
         self.expires_until = -1
 
     def add(self, entry: Entry) -> None:
-        """One message. Its state says whether it outlives a restart."""
+        """Encode one entry. It is flagged as durable if its state is PENDING or WRITTEN."""
         writer = self._records
         message = entry.message
         address = message.address
@@ -166,7 +170,7 @@ class SegmentWriter:
             self.expires_until = expires_at
 
     def take(self) -> list[bytes]:
-        """All blocks since `begin`, as chunks to be written one after the other."""
+        """Return the blocks encoded since `begin`, as chunks to write in order."""
         if self._count:
             self._close_block()
         blocks = self._blocks
@@ -205,12 +209,14 @@ class SegmentWriter:
 
 @final
 class SegmentReader:
-    """Walks through a piece of a segment: while `next_block()`, while `next_record()`.
+    """A cursor over part of a segment. Loop over `next_block()`, and within it `next_record()`.
 
-    `data` was read at offset `base`; the segment counts up to `end`. When `next_block` is false,
-    the next piece is to be read from `offset` on and must have `wanted` bytes at least; `offset` is
-    `end` if there is none. Damage is noted in `problems` (offset, what) and stepped over to the
-    next sound block; `searching` says that this search goes on in the next piece.
+    `data` was read at file offset `base`, and the segment is valid up to `end`. When `next_block`
+    returns False, the next read must start at `offset` and cover at least `wanted` bytes. `offset`
+    equals `end` if nothing remains.
+
+    Damaged regions are skipped and listed in `problems` as (offset, description). `searching` is
+    set if the search for an intact block must continue in the next read.
     """
 
     def __init__(
@@ -220,62 +226,63 @@ class SegmentReader:
         self._base: i64 = base
         self._end: i64 = end
         self._file_crc = file_crc
-        self._at: i64 = 0  # of the next block in `data`
+        self._next_block_at: i64 = 0  # offset of the next block in `data`
         self._block_end: i64 = 0
         self._next_record: i64 = 0
-        # Of the record before. Most publishers say the same in each message: they share one object.
+        # Address and header of the previous record. Most publishers repeat them, so consecutive
+        # messages can share the objects.
         self._address = b""
         self._header = b""
         self.searching = searching
         self.problems: list[tuple[int, str]] = []
         self.offset: i64 = base
         self.wanted: i64 = 0
-        # Of the block.
+        # Header fields of the current block.
         self.count: i64 = 0
         self.first: i64 = -1
         self.last: i64 = -1
-        # Of the record that `next_record` decodes.
+        # Fields of the record that `next_record` last decoded.
         self.index: i64 = 0
         self.expires_at: i64 = 0
         self.flags: i64 = 0
         self.deliveries: i64 = 0
 
     def next_block(self) -> bool:
-        """Go to the next sound block."""
+        """Advance to the next intact block. Return False if `data` contains no more."""
         data = self._data
         size: i64 = len(data)
         while True:
-            at = self._at
+            at = self._next_block_at
             self.offset = self._base + at
             if self.offset >= self._end:
                 self.offset = self._end
                 return False
             if at + SEGMENT_BLOCK_HEADER_BYTES > size:
-                return self._stop(SEGMENT_BLOCK_HEADER_BYTES)
-            if not self._header_is_sound(at):
-                if not self._find(at):
+                return self._need_more(SEGMENT_BLOCK_HEADER_BYTES)
+            if not self._header_is_valid(at):
+                if not self._find_header(at):
                     return False
                 continue
             self.searching = False
             start = at + SEGMENT_BLOCK_HEADER_BYTES
             end = start + i64(read_i32_be(data, at + 4))
             if end > size:
-                return self._stop(end - at)
-            self._at = end
+                return self._need_more(end - at)
+            self._next_block_at = end
             self.offset = self._base + end
             self.count = i64(read_i32_be(data, at + 8))
             self.first = read_i64_be(data, at + 12)
             self.last = read_i64_be(data, at + 20)
             if read_i32_be(data, at + 28) != as_i32(crc32(memoryview(data)[start:end])):
-                what = f"a block of {self.count} messages is damaged"
-                self.problems.append((self._base + at, what))
+                description = f"a block of {self.count} messages is damaged"
+                self.problems.append((self._base + at, description))
                 continue
             self._next_record = start
             self._block_end = end
             return True
 
     def next_record(self) -> Message | None:
-        """The next message of the block, and its fields; None after the last."""
+        """Decode the next record of the block and return its message, or None after the last."""
         at = self._next_record
         if at >= self._block_end:
             return None
@@ -286,7 +293,7 @@ class SegmentReader:
         flags = rest >> FLAGS_SHIFT & FLAGS_MASK
         self.flags = flags
         self.deliveries = rest >> DELIVERIES_SHIFT
-        body_at = at + LIKE_FIXED_BYTES
+        body_at = at + SHORT_RECORD_FIXED_BYTES
         if flags & LIKE == 0:
             body_at = self._read_address(data, at)
         end = body_at + (rest & BODY_MASK)
@@ -297,15 +304,15 @@ class SegmentReader:
         )
 
     def _read_address(self, data: bytes, at: i64) -> i64:
-        """Address and header of the record there; where its body begins."""
-        header_at = at + RECORD_FIXED_BYTES + i64(read_i16_be(data, at + LIKE_FIXED_BYTES))
-        body_at = header_at + i64(read_i32_be(data, at + LIKE_FIXED_BYTES + 2))
+        """Decode the address and header of the record at `at`, and return its body's offset."""
+        header_at = at + RECORD_FIXED_BYTES + i64(read_i16_be(data, at + SHORT_RECORD_FIXED_BYTES))
+        body_at = header_at + i64(read_i32_be(data, at + SHORT_RECORD_FIXED_BYTES + 2))
         self._address = data[at + RECORD_FIXED_BYTES : header_at]
         self._header = data[header_at:body_at]
         return body_at
 
-    def _stop(self, wanted: i64) -> bool:
-        """The block goes on behind this piece; if nothing is there, it was cut."""
+    def _need_more(self, wanted: i64) -> bool:
+        """Handle a block that extends beyond `data`: request more, or report it as truncated."""
         if self.offset + wanted > self._end:
             if not self.searching:
                 self.problems.append((self.offset, "a block is incomplete"))
@@ -313,23 +320,23 @@ class SegmentReader:
         self.wanted = wanted
         return False
 
-    def _find(self, at: i64) -> bool:
-        """Step over bytes that are no block; False if none begins in this piece."""
+    def _find_header(self, at: i64) -> bool:
+        """Search for the next block header after damage. Return False if `data` contains none."""
         if not self.searching:
             self.problems.append((self._base + at, "the header of a block is damaged"))
             self.searching = True
         found: i64 = self._data.find(SEGMENT_MARKER, at + 1)
         while found >= 0:
-            if found + SEGMENT_BLOCK_HEADER_BYTES > len(self._data) or self._header_is_sound(found):
-                self._at = found
+            if found + SEGMENT_BLOCK_HEADER_BYTES > len(self._data) or self._header_is_valid(found):
+                self._next_block_at = found
                 return True
             found = self._data.find(SEGMENT_MARKER, found + 1)
-        self._at = max(at + 1, len(self._data) - len(SEGMENT_MARKER) + 1)
-        self.offset = min(self._base + self._at, self._end)
+        self._next_block_at = max(at + 1, len(self._data) - len(SEGMENT_MARKER) + 1)
+        self.offset = min(self._base + self._next_block_at, self._end)
         self.wanted = SEGMENT_BLOCK_HEADER_BYTES
         return False
 
-    def _header_is_sound(self, at: i64) -> bool:
+    def _header_is_valid(self, at: i64) -> bool:
         data = self._data
         if data[at : at + 4] != SEGMENT_MARKER:
             return False

@@ -1,4 +1,4 @@
-"""The definitions file: all that a start has to know of journal files that are gone."""
+"""The `definitions` snapshot, which preserves the state of deleted journal files."""
 
 from __future__ import annotations
 
@@ -22,8 +22,10 @@ if TYPE_CHECKING:
 
 
 def encode_snapshot(journal: Journal, sequence: i64, replaced: list[Entry]) -> bytes:
-    """The bytes of a definitions file that covers all blocks up to this one; these say that
-    `replaced` are settled."""
+    """Encode a snapshot that covers all blocks up to `sequence`.
+
+    `replaced` lists the superseded entries that the last of these blocks record as settled.
+    """
     header = file_header(SNAPSHOT_MAGIC, sequence, journal.seed)
     writer = BlockWriter(0)
     writer.begin(header_crc(header))

@@ -1,11 +1,12 @@
-"""Writes the journal's batches, one at a time.
+"""Scheduling of journal writes, one batch at a time.
 
-A thread writes them, so that a slow disk holds up only the clients that wait for it. The way to a
-thread and back costs more than the write of a small batch. While the disk is quick, small batches
-are therefore written on the event loop, as soon as the turn that made them has sent its outputs.
+Batches are normally written by a thread, so that a slow disk delays only the clients that wait for
+it. But the round trip to a thread costs more than a small write. While the disk is fast, small
+batches are therefore written directly on the event loop, right after their turn has sent its
+output.
 
-How long the disk takes is known exactly only there. What the thread measures has the waits for the
-interpreter in it, which are long if the event loop has much to do: its quickest write counts.
+Disk latency can be measured accurately only on the event loop. The thread's timings include waiting
+for the GIL, which takes long when the loop is busy, so only its fastest write is used.
 """
 
 from __future__ import annotations
@@ -24,32 +25,32 @@ from anyio import to_thread
 
 from amqbroker.store.batch import SMALL_BYTES, Batch
 
-# What is called once a batch is written, with the error that kept it from that.
+# Completion callback for a batch. It receives the error, or None on success.
 Done = Callable[[Exception | None], object]
 
-# The disk is quick while small batches take less than this on average.
-QUICK_S: Final = 0.0005
-# What the last write counts in that.
-WEIGHT: Final = 0.1
-# So many small batches the thread writes before the event loop tries.
+# The disk counts as fast while small batches average less than this.
+FAST_WRITE_S: Final = 0.0005
+# Weight of the latest write in the moving average.
+AVERAGE_WEIGHT: Final = 0.1
+# Number of small batches that the thread writes before direct writes are tried.
 TRIAL_WRITES: Final = 20
-# The mark of the journal's end may be so much older than that.
-MARK_S: Final = 0.1
+# Delay before the mark (see mark.py) is updated after a direct write.
+MARK_DELAY_S: Final = 0.1
 
 
 class Files(Protocol):
-    """The journal's files (directory.py)."""
+    """The journal's files, as implemented in directory.py."""
 
     def write(self, batch: Batch, marks: bool) -> None:
-        """Write a batch. Raises DiskError."""
+        """Write a batch, or raise DiskError."""
 
     def mark(self) -> None:
-        """Remember that the last synced block is there."""
+        """Update the mark to reference the last synced block."""
 
 
 @final
 class Task:
-    """A batch that is to be written."""
+    """A batch to write, with its completion callback."""
 
     __slots__ = ("batch", "done", "is_small", "loop")
 
@@ -62,13 +63,13 @@ class Task:
 
 @final
 class BetweenBatches:
-    """While it is entered, no batch is written."""
+    """An async context manager that waits for the current write and blocks further ones."""
 
-    def __init__(self, turn: Lock) -> None:
-        self._turn = turn
+    def __init__(self, write_lock: Lock) -> None:
+        self._write_lock = write_lock
 
     async def __aenter__(self) -> None:
-        await to_thread.run_sync(self._turn.acquire)
+        await to_thread.run_sync(self._write_lock.acquire)
 
     async def __aexit__(
         self,
@@ -76,51 +77,51 @@ class BetweenBatches:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._turn.release()
+        self._write_lock.release()
 
 
 @final
 class JournalWriter:
-    """Writes batches, and says when each is on disk."""
+    """A writer that runs each batch on the event loop or in a thread, and reports completion."""
 
     def __init__(self, files: Files) -> None:
         self._files = files
-        # Whether the event loop may write at all.
+        # Whether writes on the event loop are allowed.
         self.is_direct = True
-        self.quick_s = QUICK_S
-        self._is_quick = False
-        # On the event loop.
+        self.quick_s = FAST_WRITE_S
+        self._disk_is_fast = False
+        # Moving average of the duration of direct writes.
         self._average_s = 0.0
-        # Of the thread since the disk was quick.
+        # Statistics of the thread's small writes since the disk was last considered fast.
         self._trial_writes = 0
-        self._quickest_s = math.inf
-        # The batch that the event loop writes next.
-        self._direct: Task | None = None
+        self._fastest_s = math.inf
+        # The batch scheduled for a direct write on the event loop.
+        self._direct_task: Task | None = None
         self._is_mark_due = False
         self._tasks: SimpleQueue[Task | None] = SimpleQueue()
         self._thread: Thread | None = None
-        # Held while a batch is written.
-        self._turn = Lock()
+        # Held while a batch is being written.
+        self._write_lock = Lock()
 
     def write(self, batch: Batch, done: Done) -> None:
-        """Begin to write a batch.
+        """Start writing a batch.
 
-        `done` is called on the running event loop once the batch is written, and durable if it says
-        so, or with the DiskError that kept it from that.
+        `done` is called on the running event loop with None once the batch is written, and synced
+        if required, or with the error if the write failed.
         """
         task = Task(batch, asyncio.get_running_loop(), done)
-        if task.is_small and self.is_direct and self._is_quick:
-            self._direct = task
+        if task.is_small and self.is_direct and self._disk_is_fast:
+            self._direct_task = task
             task.loop.call_soon(self._write_directly)
         else:
-            self._hand_over(task)
+            self._submit_to_thread(task)
 
     def between_batches(self) -> BetweenBatches:
-        """`async with` this no batch is written."""
-        return BetweenBatches(self._turn)
+        """Return an async context manager inside which no batch is written."""
+        return BetweenBatches(self._write_lock)
 
     def close(self) -> None:
-        """Return once each batch that was begun is written."""
+        """Finish all submitted writes and stop the thread."""
         self._write_directly()
         if self._thread is not None:
             self._tasks.put(None)
@@ -128,32 +129,32 @@ class JournalWriter:
             self._thread = None
 
     def _write_directly(self) -> None:
-        task, self._direct = self._direct, None
+        task, self._direct_task = self._direct_task, None
         if task is None:
             return
-        if self._turn.acquire(blocking=False):
+        if self._write_lock.acquire(blocking=False):
             try:
-                began = time.monotonic()
+                started_at = time.monotonic()
                 failure = self._write(task.batch, marks=False)
-                self._judge_direct(time.monotonic() - began)
+                self._record_direct_write(time.monotonic() - started_at)
             finally:
-                self._turn.release()
+                self._write_lock.release()
             if not self._is_mark_due:
                 self._is_mark_due = True
-                task.loop.call_later(MARK_S, self._mark)
+                task.loop.call_later(MARK_DELAY_S, self._mark)
             task.done(failure)
         else:
-            self._hand_over(task)
+            self._submit_to_thread(task)
 
     def _mark(self) -> None:
-        """Mark what was written directly. Whatever is being written marks itself."""
+        """Update the mark after direct writes. If the thread is writing, it does so itself."""
         self._is_mark_due = False
-        if self._turn.acquire(blocking=False):
+        if self._write_lock.acquire(blocking=False):
             self._files.mark()
-            self._turn.release()
+            self._write_lock.release()
 
-    def _hand_over(self, task: Task) -> None:
-        """Let the thread write a batch."""
+    def _submit_to_thread(self, task: Task) -> None:
+        """Pass a batch to the writer thread, starting the thread if necessary."""
         self._tasks.put(task)
         if self._thread is None:
             self._thread = Thread(target=self._run, name="journal", daemon=True)
@@ -161,36 +162,36 @@ class JournalWriter:
 
     def _run(self) -> None:
         while (task := self._tasks.get()) is not None:
-            with self._turn:
-                began = time.monotonic()
+            with self._write_lock:
+                started_at = time.monotonic()
                 failure = self._write(task.batch, marks=True)
-                if task.is_small and not self._is_quick:
-                    self._judge_thread(time.monotonic() - began)
-            # A loop that was closed meanwhile wants to know nothing.
+                if task.is_small and not self._disk_is_fast:
+                    self._record_thread_write(time.monotonic() - started_at)
+            # The event loop may have been closed in the meantime.
             with suppress(RuntimeError):
                 task.loop.call_soon_threadsafe(task.done, failure)
 
     def _write(self, batch: Batch, marks: bool) -> Exception | None:
-        """Write a batch, and return what kept it from that."""
+        """Write a batch and return the exception, if any."""
         try:
             self._files.write(batch, marks)
         except Exception as error:
-            # A bug must not end the thread in silence: those who wait for the batch are told.
+            # Even a bug must reach the clients waiting for the batch, not silently kill the thread.
             return error
         return None
 
-    def _judge_direct(self, took_s: float) -> None:
-        """Learn from a write on the event loop whether the disk is still quick."""
-        self._average_s += WEIGHT * (took_s - self._average_s)
+    def _record_direct_write(self, duration_s: float) -> None:
+        """Record a direct write's duration, and fall back to the thread if the disk is slow."""
+        self._average_s += AVERAGE_WEIGHT * (duration_s - self._average_s)
         if self._average_s >= self.quick_s:
-            self._is_quick = False
+            self._disk_is_fast = False
             self._trial_writes = 0
-            self._quickest_s = math.inf
+            self._fastest_s = math.inf
 
-    def _judge_thread(self, took_s: float) -> None:
-        """Learn from a small write of the thread whether the disk is quick by now."""
+    def _record_thread_write(self, duration_s: float) -> None:
+        """Record a threaded write's duration, and switch to direct writes if the disk is fast."""
         self._trial_writes += 1
-        self._quickest_s = min(self._quickest_s, took_s)
-        if self._trial_writes >= TRIAL_WRITES and self._quickest_s < self.quick_s:
-            self._is_quick = True
-            self._average_s = self._quickest_s
+        self._fastest_s = min(self._fastest_s, duration_s)
+        if self._trial_writes >= TRIAL_WRITES and self._fastest_s < self.quick_s:
+            self._disk_is_fast = True
+            self._average_s = self._fastest_s

@@ -67,7 +67,7 @@ def test_a_backup_is_a_folder_to_start_on(running: Broker, tmp_path: Path) -> No
     assert result.stdout.startswith(f"{copy}: 2 files (0 hard links), ")
     again = invoke("backup", "--data-dir", running.config.data_dir, str(copy))
     assert again.exit_code == 70
-    expected = f"amqbroker: {copy} is there already: a backup overwrites nothing\n"
+    expected = f"amqbroker: {copy} already exists, and a backup never overwrites\n"
     assert again.stderr == expected
     verified = invoke("journal", "verify", "--data-dir", str(copy))
     assert verified.exit_code == 0

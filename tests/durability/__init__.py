@@ -1,18 +1,18 @@
-"""Kills a loaded broker at random moments and holds it to what it had promised.
+"""Kill a broker under load at random moments and check its durability guarantees.
 
     python -m tests.durability --rounds 100 --seed 1
 
-A round: several publishers and consumers load a broker, which is killed (SIGKILL) at a random
-moment, sometimes while it starts, and now and then stopped in good order; it is started again on
-the same data folder, and all queues are read. Then
+In each round, several publishers and consumers load the broker until it is killed with SIGKILL or,
+occasionally, shut down cleanly. Sometimes it is killed again during startup. It then restarts on
+the same data directory, and all queues are read to check that:
 
-- every confirmed or committed persistent message that nobody acked is there, whole, and once;
-- each publisher's messages are in the order of publishing;
-- nothing is there that was not published, that is transient, or that was gone already;
-- what was acked well before the end is gone, and what was delivered before says `redelivered`;
-- every durable queue, exchange and binding is there, and none that was deleted;
-- the start finds no damage.
+- every confirmed or committed persistent message that was not acked is present once, intact;
+- each publisher's messages are in publishing order;
+- no message is present that was never published, is transient, or was already removed;
+- messages acked well before the kill are gone, and delivered ones are flagged `redelivered`;
+- every durable queue, exchange and binding exists, unless it was deleted;
+- startup reports no damage.
 
-A message whose confirm, commit or ack was under way may be there or not. A killed process loses
-nothing that the operating system has taken: what a power failure does is tested in tests/store.
+A message whose confirm, commit or ack was in flight may or may not be present. Killing a process
+loses nothing that the kernel has accepted, so power failures are tested in tests/store instead.
 """

@@ -1,4 +1,4 @@
-"""`python -m tests.durability`: the exit code is 1 if a promise was broken."""
+"""Entry point of `python -m tests.durability`. Exits with 1 if a guarantee was violated."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .rounds import Report, Rounds
 
 
 def main() -> int:
-    """Run the rounds and print what came of them."""
+    """Run the rounds and print the results."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.durability",
         description=tests.durability.__doc__,
@@ -28,8 +28,8 @@ def main() -> int:
     print(f"seed {options.seed}", flush=True)
     started_at = time.monotonic()
     reports: list[Report] = []
-    with tempfile.TemporaryDirectory(prefix="amqbroker-durability-") as folder:
-        rounds = Rounds(Path(folder), options.seed)
+    with tempfile.TemporaryDirectory(prefix="amqbroker-durability-") as directory:
+        rounds = Rounds(Path(directory), options.seed)
         try:
             for report in rounds.run(options.rounds):
                 reports.append(report)
@@ -42,7 +42,7 @@ def main() -> int:
 
 
 def summary(reports: list[Report], seconds: float) -> str:
-    """All rounds in a few figures."""
+    """Summarize all rounds in one line."""
     confirmed = sorted(report.confirmed for report in reports)
     starts = sorted(report.start_s for report in reports)
     middle = len(reports) // 2

@@ -1,6 +1,6 @@
-"""A client that is quick, since a slow one would kill a broker that has nothing to do.
+"""A minimal blocking AMQP client with one channel.
 
-It blocks, has one channel, and reads only what these runs need.
+It must be fast, or the broker would usually be idle when it is killed.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ T = TypeVar("T", bound=base.Frame)
 
 
 class Lost(Exception):
-    """The broker ended the connection, or is gone."""
+    """The broker closed the connection or died."""
 
 
 class Confirm(NamedTuple):
-    """basic.ack or basic.nack from the broker."""
+    """A basic.ack or basic.nack from the broker."""
 
     tag: int
     multiple: bool
@@ -36,7 +36,7 @@ class Confirm(NamedTuple):
 
 
 class Delivery(NamedTuple):
-    """A message to a consumer."""
+    """A message delivered to a consumer."""
 
     tag: int
     redelivered: bool
@@ -47,7 +47,7 @@ Event = Confirm | Delivery | base.Frame
 
 
 class Client:
-    """One connection with one channel."""
+    """A connection with a single channel."""
 
     def __init__(self, port: int) -> None:
         try:
@@ -56,8 +56,8 @@ class Client:
             raise Lost(str(error)) from error
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._unread = b""
-        self._early: list[Event] = []
-        # A delivery whose body is not complete.
+        self._buffered_events: list[Event] = []
+        # State of the delivery whose body is being received.
         self._tag = 0
         self._redelivered = False
         self._missing = 0
@@ -81,38 +81,38 @@ class Client:
         self.call(commands.Channel.Open(), commands.Channel.OpenOk)
 
     def close(self) -> None:
-        """Drop the connection: what was delivered and not acked goes back."""
+        """Drop the connection, which requeues all unacknowledged messages."""
         self._socket.close()
 
     def send(self, data: bytes) -> None:
-        """Send bytes. Raises Lost."""
+        """Send bytes, or raise Lost."""
         try:
             self._socket.sendall(data)
         except OSError as error:
             raise Lost(str(error)) from error
 
-    def call(self, method: base.Frame, answer: type[T]) -> T:
-        """Send a method on the channel and wait for its answer. Raises Lost."""
+    def call(self, method: base.Frame, reply_type: type[T]) -> T:
+        """Send a method on the channel and return its reply, or raise Lost."""
         self.send(frame.marshal(method, CHANNEL))
-        return self.expect(answer)
+        return self.expect(reply_type)
 
     def expect(self, kind: type[T]) -> T:
-        """Wait for a method; whatever comes before it is kept for `receive`."""
+        """Wait for a method of this type. Other events are buffered for `receive`."""
         kept: list[Event] = []
         while True:
             events = self.receive()
             for position, event in enumerate(events):
                 if isinstance(event, kind):
-                    self._early = kept + events[position + 1 :]
+                    self._buffered_events = kept + events[position + 1 :]
                     return event
                 if isinstance(event, commands.Channel.Close):
                     raise Lost(str(event.reply_text))
                 kept.append(event)
 
     def receive(self) -> list[Event]:
-        """What has come, waiting for something to come. Raises Lost."""
-        if self._early:
-            events, self._early = self._early, []
+        """Block until data arrives and return the complete events, or raise Lost."""
+        if self._buffered_events:
+            events, self._buffered_events = self._buffered_events, []
             return events
         try:
             data = self._socket.recv(1 << 18)
@@ -164,7 +164,7 @@ class Client:
 
 
 def publish_frames(exchange: str, key: str, persistent: bool, body: bytes) -> bytes:
-    """A whole message as frames."""
+    """Encode the method, header and body frames of a publish."""
     arguments = struct.pack(">IH", 60 << 16 | 40, 0)
     arguments += _short(exchange) + _short(key) + b"\0"
     properties = struct.pack(">HB", 0x1000, 2 if persistent else 1)
@@ -178,12 +178,10 @@ def publish_frames(exchange: str, key: str, persistent: bool, body: bytes) -> by
 
 
 def ack_frame(tag: int, multiple: bool) -> bytes:
-    """basic.ack."""
     return _frame(METHOD, struct.pack(">IQB", BASIC_ACK, tag, multiple))
 
 
 def nack_frame(tag: int, multiple: bool, requeue: bool) -> bytes:
-    """basic.nack."""
     return _frame(METHOD, struct.pack(">IQB", BASIC_NACK, tag, multiple | requeue << 1))
 
 

@@ -1,8 +1,7 @@
-"""Clients that keep a broker busy until it dies: publishers, consumers, and a changer of
-definitions.
+"""Clients that load the broker until it dies by publishing, consuming and changing definitions.
 
-Each runs in a thread of its own until its connection is lost, and has then written down what it
-sent and what it heard; nobody reads that before the thread has ended.
+Each runs in its own thread until its connection is lost, and records what it sent and received. The
+records are read only after the thread has finished.
 """
 
 from __future__ import annotations
@@ -27,15 +26,15 @@ from .client import (
     nack_frame,
     publish_frames,
 )
-from .ledger import NUMBERS_A_PUBLISHER, make_body, read_body
+from .ledger import NUMBERS_PER_PUBLISHER, make_body, read_body
 
-# The key of a publisher's routes that means this exchange; all others are queues.
+# The route name that stands for the fanout exchange. All other route names are queues.
 FANOUT = "to-some"
 LARGE_BODY_BYTES = 200_000
 
 
 class Loader(threading.Thread):
-    """A thread that works until its connection is lost. `fault` is what the broker did wrong."""
+    """A client thread that runs until it is disconnected. `fault` describes any broker error."""
 
     def __init__(self, port: int, seed: int) -> None:
         super().__init__()
@@ -44,28 +43,28 @@ class Loader(threading.Thread):
         self.fault = ""
 
     def run(self) -> None:
-        """Work until the broker is gone, and hear what it had said before."""
+        """Generate load until the broker dies, then process the events that are still buffered."""
         with suppress(Lost):
             client = Client(self._port)
             try:
                 with suppress(Lost):
                     self.work(client)
                 while True:
-                    self.hear(client.receive())
+                    self.handle_events(client.receive())
             finally:
                 client.close()
 
     def work(self, client: Client) -> None:
-        """Raises Lost sooner or later."""
+        """Generate load until Lost is raised."""
         raise NotImplementedError
 
-    def hear(self, events: list[Event]) -> None:
-        """Write down what the broker said."""
+    def handle_events(self, events: list[Event]) -> None:
+        """Record events received from the broker."""
         raise NotImplementedError
 
 
 class Sent:
-    """A published message, the queues it went to, and the broker's word on it."""
+    """A published message, its target queues, and whether it was confirmed."""
 
     __slots__ = ("confirmed", "number", "persistent", "queues")
 
@@ -77,7 +76,7 @@ class Sent:
 
 
 class Publisher(Loader):
-    """Publishes bursts in confirm mode, with a bounded number of messages not confirmed."""
+    """A client that publishes bursts in confirm mode, with a limit on unconfirmed messages."""
 
     def __init__(
         self, port: int, seed: int, numbers: count[int], routes: Mapping[str, tuple[str, ...]]
@@ -86,17 +85,16 @@ class Publisher(Loader):
         self._numbers = numbers
         self._routes = routes
         self.sent: list[Sent] = []
-        # So many are confirmed from the start without a gap.
+        # Length of the prefix of `sent` that is fully confirmed.
         self._confirmed = 0
 
     def work(self, client: Client) -> None:
-        """Publish, and hear the confirms."""
         client.call(commands.Confirm.Select(), commands.Confirm.SelectOk)
         burst = self.random.choice((1, 5, 20, 100))
         while True:
             client.send(b"".join(self._next() for _ in range(self.random.randint(1, burst))))
             while self._confirmed < len(self.sent) - burst:
-                self.hear(client.receive())
+                self.handle_events(client.receive())
 
     def _next(self) -> bytes:
         random = self.random
@@ -113,8 +111,8 @@ class Publisher(Loader):
         exchange, key = (FANOUT, "") if route == FANOUT else ("", route)
         return publish_frames(exchange, key, persistent, make_body(number, size))
 
-    def hear(self, events: list[Event]) -> None:
-        """Write down the confirms."""
+    def handle_events(self, events: list[Event]) -> None:
+        """Record confirms."""
         for event in events:
             if not isinstance(event, Confirm):
                 continue
@@ -128,20 +126,19 @@ class Publisher(Loader):
 
 
 class Committer(Publisher):
-    """Publishes in transactions: commit-ok confirms what was published since the last one."""
+    """A transactional publisher. Each commit-ok confirms the messages since the previous one."""
 
     def work(self, client: Client) -> None:
-        """Publish and commit."""
         client.call(commands.Tx.Select(), commands.Tx.SelectOk)
         commit = frame.marshal(commands.Tx.Commit(), CHANNEL)
         while True:
             burst = self.random.randint(1, 30)
             client.send(b"".join(self._next() for _ in range(burst)) + commit)
             while self._confirmed < len(self.sent):
-                self.hear(client.receive())
+                self.handle_events(client.receive())
 
-    def hear(self, events: list[Event]) -> None:
-        """Write down the commits."""
+    def handle_events(self, events: list[Event]) -> None:
+        """Record commits."""
         for event in events:
             if isinstance(event, commands.Tx.CommitOk):
                 for sent in self.sent[self._confirmed :]:
@@ -150,9 +147,9 @@ class Committer(Publisher):
 
 
 class Consumer(Loader):
-    """Consumes one queue: acks most, gives some back, keeps some.
+    """A consumer that acks most messages, requeues some, and leaves some unacknowledged.
 
-    `known` are the messages that were in the queue before: they have been delivered once.
+    `known` holds the messages left from the previous round, which have all been delivered before.
     """
 
     def __init__(self, port: int, seed: int, queue: str, known: set[int]) -> None:
@@ -161,112 +158,113 @@ class Consumer(Loader):
         self._delivered_before = known
         self.delivered: set[int] = set()
         self.acks_sent: set[int] = set()
-        # Messages whose acks the broker is known to have had, and since when.
+        # Groups of messages whose acks the broker has certainly received, each with a timestamp.
         self.settled: list[tuple[float, list[int]]] = []
-        # Numbers of what is not settled, by delivery tag.
-        self._held: dict[int, int] = {}
-        # Acked since the last question that shows that the broker has read the acks, and before it.
+        # Numbers of the unacknowledged messages, by delivery tag.
+        self._unacked: dict[int, int] = {}
+        # A basic.qos round trip proves that the broker has read all earlier acks. These are the
+        # messages acked since the last such probe, and those that the pending probe covers.
         self._acked: list[int] = []
-        self._asked: list[int] | None = None
+        self._probed: list[int] | None = None
         self._last: dict[int, int] = {}
 
     def work(self, client: Client) -> None:
-        """Consume, and settle at random."""
+        """Consume messages and settle them at random."""
         prefetch = self.random.choice((1, 10, 200))
         qos = frame.marshal(commands.Basic.Qos(prefetch_count=prefetch), CHANNEL)
         client.send(qos)
         client.expect(commands.Basic.QosOk)
         client.send(frame.marshal(commands.Basic.Consume(queue=self._queue), CHANNEL))
         while True:
-            self.hear(client.receive())
-            answer = self._settle(len(self._held) >= prefetch)
-            if self._asked is None and self._acked:
-                self._asked, self._acked = self._acked, []
-                answer += qos
-            if answer:
-                client.send(answer)
+            self.handle_events(client.receive())
+            frames = self._settle(len(self._unacked) >= prefetch)
+            if self._probed is None and self._acked:
+                self._probed, self._acked = self._acked, []
+                frames += qos
+            if frames:
+                client.send(frames)
 
-    def hear(self, events: list[Event]) -> None:
-        """Take deliveries, and the answers to our questions."""
+    def handle_events(self, events: list[Event]) -> None:
+        """Record deliveries and the replies to basic.qos probes."""
         for event in events:
             if isinstance(event, Delivery):
                 try:
                     self._take(event, read_body(event.body))
                 except ValueError as error:
                     self.fault = str(error)
-            elif isinstance(event, commands.Basic.QosOk) and self._asked is not None:
-                self.settled.append((time.monotonic(), self._asked))
-                self._asked = None
+            elif isinstance(event, commands.Basic.QosOk) and self._probed is not None:
+                self.settled.append((time.monotonic(), self._probed))
+                self._probed = None
 
     def _take(self, delivery: Delivery, number: int) -> None:
-        if number in self.acks_sent or number in self._held.values():
+        if number in self.acks_sent or number in self._unacked.values():
             self.fault = f"message {number} was delivered twice"
         if not delivery.redelivered:
             if number in self.delivered or number in self._delivered_before:
                 self.fault = f"message {number} was delivered before and does not say redelivered"
-            publisher = number // NUMBERS_A_PUBLISHER
+            publisher = number // NUMBERS_PER_PUBLISHER
             if number < self._last.get(publisher, -1):
                 self.fault = f"message {number} came after {self._last[publisher]}"
             self._last[publisher] = number
         self.delivered.add(number)
-        self._held[delivery.tag] = number
+        self._unacked[delivery.tag] = number
 
     def _settle(self, is_full: bool) -> bytes:
-        """Frames that settle some of what is held."""
-        if not self._held:
+        """Return frames that settle some of the unacknowledged messages."""
+        if not self._unacked:
             return b""
         chance = self.random.random()
         if chance < 0.3 or is_full:
-            last = max(self._held)
-            self._ack(list(self._held))
+            last = max(self._unacked)
+            self._ack(list(self._unacked))
             return ack_frame(last, True)
-        some = [tag for tag in self._held if self.random.random() < 0.5]
+        some = [tag for tag in self._unacked if self.random.random() < 0.5]
         if chance < 0.7:
             self._ack(some)
             return b"".join(ack_frame(tag, False) for tag in some)
         if chance < 0.8:
             for tag in some[:5]:
-                del self._held[tag]
+                del self._unacked[tag]
             return b"".join(nack_frame(tag, False, True) for tag in some[:5])
         return b""
 
     def _ack(self, tags: list[int]) -> None:
-        numbers = [self._held.pop(tag) for tag in tags]
+        numbers = [self._unacked.pop(tag) for tag in tags]
         self.acks_sent.update(numbers)
         self._acked += numbers
 
 
 class Definer(Loader):
-    """Declares and deletes durable queues, each with an exchange of its own that it is bound to.
+    """A client that declares and deletes durable queues, each bound to its own exchange.
 
-    `there` and `gone` are the ones that the broker has answered for; others may be either.
+    `existing` and `deleted` hold only those whose state the broker has confirmed.
     """
 
-    def __init__(self, port: int, seed: int, numbers: count[int], there: set[int]) -> None:
+    def __init__(self, port: int, seed: int, numbers: count[int], existing: set[int]) -> None:
         super().__init__(port, seed)
         self._numbers = numbers
-        self.there = there
-        self.gone: set[int] = set()
+        self.existing = existing
+        self.deleted: set[int] = set()
 
     def work(self, client: Client) -> None:
-        """Keep a few."""
+        """Declare and delete at random, keeping about five queues or more."""
         while True:
-            if len(self.there) < 5 or self.random.random() < 0.5:
+            if len(self.existing) < 5 or self.random.random() < 0.5:
                 number = next(self._numbers)
                 declare(client, number)
-                self.there.add(number)
+                self.existing.add(number)
             else:
-                number = self.random.choice(sorted(self.there))
-                self.there.discard(number)
+                number = self.random.choice(sorted(self.existing))
+                self.existing.discard(number)
                 delete(client, number)
-                self.gone.add(number)
+                self.deleted.add(number)
 
-    def hear(self, events: list[Event]) -> None:
-        """What came too late says nothing."""
+    def handle_events(self, events: list[Event]) -> None:
+        """Ignore late replies, which prove nothing."""
 
 
 def name_of(number: int) -> str:
-    """What the queue and the exchange of this number are called."""
+    """Return the name shared by the queue and the exchange with this number."""
     return f"defined-{number}"
 
 
@@ -282,7 +280,6 @@ def declare(client: Client, number: int) -> None:
 
 
 def delete(client: Client, number: int) -> None:
-    """Delete the queue and the exchange."""
     name = name_of(number)
     client.call(commands.Queue.Delete(queue=name), commands.Queue.DeleteOk)
     client.call(commands.Exchange.Delete(exchange=name), commands.Exchange.DeleteOk)

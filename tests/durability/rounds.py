@@ -1,4 +1,4 @@
-"""The rounds: load, end, start, check. The broker of one check bears the load of the next round."""
+"""The test loop: load, kill, restart, check. The restarted broker serves the next round."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from pamqp import commands
 from tests.server.process import BrokerProcess
 
 from .client import Client, Delivery, Lost, ack_frame, publish_frames
-from .ledger import NUMBERS_A_PUBLISHER, Found, QueueLedger, read_body
+from .ledger import NUMBERS_PER_PUBLISHER, Found, QueueLedger, read_body
 from .load import FANOUT, Committer, Consumer, Definer, Loader, Publisher, delete, name_of
 
-# Two that are only filled and two that are consumed; the fanout exchange feeds half of each.
+# Two queues are only filled and two are also consumed. The fanout exchange feeds one of each pair.
 QUEUES = ("filled", "filled-by-fanout", "consumed", "consumed-by-fanout")
 CONSUMED = QUEUES[2:]
 ROUTES = {
@@ -31,19 +31,19 @@ PUBLISHERS = (Publisher, Publisher, Publisher, Committer)
 TRANSIENT_QUEUE = "transient"
 
 LOAD_S = (0.02, 0.5)
-# Acks are written within 50 ms; the rest is for a machine that has other work.
+# Acks are written within 50 ms. The rest is a margin for a busy machine.
 ACK_S = 0.2
-# While the broker recovers, and soon after.
+# Delay before killing a starting broker, chosen to hit recovery or the time just after it.
 START_KILL_S = (0.01, 0.2)
 CLEAN_STOP_CHANCE = 0.1
 START_KILL_CHANCE = 0.15
-# Small files make the journal roll, snapshot and delete all the time.
+# Small files force frequent file rotation, snapshots and deletions.
 JOURNAL_FILE_BYTES = (65_536, 65_536, 1_048_576, 67_108_864)
 BACKLOG_MAX = 2_000
 
 
 class Report(NamedTuple):
-    """One round."""
+    """The results of one round."""
 
     number: int
     ending: str
@@ -62,13 +62,16 @@ class Report(NamedTuple):
 
 
 class Rounds:
-    """All that goes on from round to round. Raises Lost if the broker does not serve a check."""
+    """A test run, with the state that carries over between rounds.
 
-    def __init__(self, folder: Path, seed: int) -> None:
-        self._folder = folder
+    Its methods raise Lost if the broker fails during a check.
+    """
+
+    def __init__(self, directory: Path, seed: int) -> None:
+        self._directory = directory
         self._random = Random(seed)
         self._ledgers = {name: QueueLedger(name) for name in QUEUES}
-        self._numbers = [count(each * NUMBERS_A_PUBLISHER) for each in range(len(PUBLISHERS))]
+        self._numbers = [count(each * NUMBERS_PER_PUBLISHER) for each in range(len(PUBLISHERS))]
         self._defined: set[int] = set()
         self._definition_numbers = count()
         self._broker = self._start()
@@ -84,17 +87,17 @@ class Rounds:
         client.close()
 
     def run(self, rounds: int) -> Iterator[Report]:
-        """Run this many."""
+        """Run the given number of rounds, yielding a report for each."""
         for number in range(1, rounds + 1):
             yield self._round(number)
 
     def end(self) -> None:
-        """End the broker."""
+        """Terminate the broker."""
         self._broker.end()
 
     def _start(self) -> BrokerProcess:
         broker = BrokerProcess(
-            self._folder,
+            self._directory,
             log={"level": "info"},
             store={"journal_file_size_bytes": self._random.choice(JOURNAL_FILE_BYTES)},
         )
@@ -126,12 +129,12 @@ class Rounds:
         self._broker.end()
         if random.random() < START_KILL_CHANCE:
             ending += ", killed while it started"
-            self._kill_a_start()
+            self._kill_during_startup()
         self._broker = self._start()
         problems += [line for line in self._broker.lines if " ERROR " in line]
         publishers = [loader for loader in loaders if isinstance(loader, Publisher)]
         consumers = [loader for loader in loaders if isinstance(loader, Consumer)]
-        self._enter(publishers, consumers)
+        self._update_ledgers(publishers, consumers)
         acks_until = ended_at if ending.startswith("stopped") else ended_at - ACK_S
         found = self._check_queues(acks_until, problems)
         self._check_definitions(loaders, problems)
@@ -146,8 +149,8 @@ class Rounds:
             problems,
         )
 
-    def _kill_a_start(self) -> None:
-        broker = BrokerProcess(self._folder, wait=False)
+    def _kill_during_startup(self) -> None:
+        broker = BrokerProcess(self._directory, wait=False)
         time.sleep(self._random.uniform(*START_KILL_S))
         broker.end()
 
@@ -164,8 +167,8 @@ class Rounds:
         loaders.append(Definer(port, seed, self._definition_numbers, self._defined))
         return loaders
 
-    def _enter(self, publishers: list[Publisher], consumers: list[Consumer]) -> None:
-        """Write what was sent and heard into the ledgers."""
+    def _update_ledgers(self, publishers: list[Publisher], consumers: list[Consumer]) -> None:
+        """Copy the clients' records into the ledgers."""
         for publisher in publishers:
             for sent in publisher.sent:
                 for queue in sent.queues:
@@ -186,7 +189,7 @@ class Rounds:
                 problems += ledger.check(found, acks_until)
                 ledger.keep(found)
                 total += len(found)
-                # All, half, or none of what was read is acked; the rest goes back with the close.
+                # Ack all, half or none of the messages. Closing the connection requeues the rest.
                 share = self._random.choice((0, 0.5, 1)) if len(found) < BACKLOG_MAX else 1
                 if acked := int(share * len(found)):
                     client.send(ack_frame(last_tag - len(found) + acked, True))
@@ -205,7 +208,7 @@ class Rounds:
         port = self._broker.port
         client = Client(port)
         client.call(commands.Confirm.Select(), commands.Confirm.SelectOk)
-        for number in sorted(definer.there):
+        for number in sorted(definer.existing):
             name = name_of(number)
             try:
                 client.send(publish_frames(name, "", False, b""))
@@ -220,7 +223,7 @@ class Rounds:
                 client.close()
                 client = Client(port)
         client.close()
-        gone = sorted(definer.gone)
+        gone = sorted(definer.deleted)
         for number in self._random.sample(gone, min(len(gone), 3)):
             if exists(port, commands.Queue.Declare(queue=name_of(number), passive=True)):
                 problems.append(f"queue {name_of(number)} was deleted and is back")
@@ -228,21 +231,21 @@ class Rounds:
                 problems.append(f"exchange {name_of(number)} was deleted and is back")
         if exists(port, commands.Queue.Declare(queue=TRANSIENT_QUEUE, passive=True)):
             problems.append("the queue that is not durable outlived the broker")
-        self._forget_definitions(definer.there)
+        self._forget_definitions(definer.existing)
 
-    def _forget_definitions(self, there: set[int]) -> None:
-        """Keep few of them, so that each round is as quick as the first."""
+    def _forget_definitions(self, existing: set[int]) -> None:
+        """Delete all but ten definitions, so that later rounds do not slow down."""
         client = Client(self._broker.port)
-        for number in sorted(there)[10:]:
+        for number in sorted(existing)[10:]:
             delete(client, number)
-            there.discard(number)
+            existing.discard(number)
         client.close()
 
 
 def read_queue(client: Client, queue: str) -> tuple[list[Found], int]:
-    """All that is ready in a queue, not acked, and the last delivery tag.
+    """Consume all ready messages without acking, and return them with the last delivery tag.
 
-    Raises ValueError for a changed body.
+    Raise ValueError if a body is corrupt.
     """
     ok = client.call(commands.Queue.Declare(queue=queue, passive=True), commands.Queue.DeclareOk)
     wanted = ok.message_count or 0
@@ -259,7 +262,7 @@ def read_queue(client: Client, queue: str) -> tuple[list[Found], int]:
 
 
 def exists(port: int, passive: commands.Queue.Declare | commands.Exchange.Declare) -> bool:
-    """Whether there is such a thing."""
+    """Return whether a passive declaration succeeds."""
     client = Client(port)
     try:
         if isinstance(passive, commands.Queue.Declare):

@@ -1,4 +1,4 @@
-"""Message groups when the broker is killed."""
+"""Message groups across a broker crash."""
 
 import signal
 

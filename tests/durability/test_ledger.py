@@ -1,12 +1,12 @@
-"""Proof that the ledger sees each broken promise, and none that was kept."""
+"""The ledger detects each kind of violation and reports no false positives."""
 
 from __future__ import annotations
 
 import pytest
 
-from .ledger import NUMBERS_A_PUBLISHER, Found, QueueLedger, make_body, read_body
+from .ledger import NUMBERS_PER_PUBLISHER, Found, QueueLedger, make_body, read_body
 
-OTHER = NUMBERS_A_PUBLISHER
+OTHER = NUMBERS_PER_PUBLISHER
 
 
 @pytest.fixture

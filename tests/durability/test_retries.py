@@ -1,4 +1,4 @@
-"""Messages that wait for their next attempt when the broker is killed."""
+"""Delayed retries across a broker crash."""
 
 import signal
 

@@ -1,4 +1,4 @@
-"""A few rounds of the durability run."""
+"""A short run of the durability test."""
 
 from __future__ import annotations
 

@@ -39,8 +39,8 @@ def test_a_data_folder_in_use_names_the_process(tmp_path: Path) -> None:
         assert second.failed
         assert second.wait() == 1
         assert second.lines[0] == (
-            f"amqbroker: the data folder {tmp_path} is in use by process {first.pid}: "
-            "stop that one, or name another folder with --data-dir"
+            f"amqbroker: the data directory {tmp_path} is in use by process {first.pid}: "
+            "stop that process, or choose another directory with --data-dir"
         )
         first.channel().peer.close()
 
@@ -75,7 +75,7 @@ def test_a_folder_that_is_a_file_is_refused(tmp_path: Path) -> None:
     path.write_bytes(b"")
     with broker_process(path) as process:
         assert process.wait() == 1
-        assert process.lines[0] == f"amqbroker: the data folder {path} is no folder"
+        assert process.lines[0] == f"amqbroker: the data directory {path} is not a directory"
 
 
 def test_what_a_broken_disk_did_not_take_can_be_looked_at(

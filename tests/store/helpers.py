@@ -1,4 +1,4 @@
-"""Messages, and a journal on a fake disk, for the tests of the store."""
+"""Test messages, and a journal on a fake disk, for the store's tests."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ SEED = b"\x01\x02\x03\x04\x05\x06\x07\x08"
 
 
 def make_message(body: bytes = b"body") -> Message:
-    """A persistent message to exchange "" with routing key "key"."""
+    """Return a persistent message for the default exchange with routing key "key"."""
     return Message(1, b"\x00\x03key", 0, b"header", body, True)
 
 
 def bodies(recovered: Recovered) -> dict[int, list[bytes]]:
-    """The bodies that were recovered, by queue."""
+    """Return the recovered message bodies, by queue id."""
     return {
         queue_id: [entry.message.body for entry in entries]
         for queue_id, entries in recovered.messages.items()
@@ -28,14 +28,14 @@ def bodies(recovered: Recovered) -> dict[int, list[bytes]]:
 
 
 def take(journal: Journal) -> Batch:
-    """The batch that must be there."""
+    """Take the next batch, asserting that there is one."""
     batch = journal.take_batch()
     assert batch is not None
     return batch
 
 
 def commit(journal: Journal, files: JournalFiles) -> Batch | None:
-    """Write all that waits, as the edge does."""
+    """Write all pending changes, as the I/O layer would."""
     batch = journal.take_batch()
     if batch is not None:
         files.write(batch)
@@ -44,7 +44,7 @@ def commit(journal: Journal, files: JournalFiles) -> Batch | None:
 
 
 async def write(writer: JournalWriter, batch: Batch) -> None:
-    """Return once the batch is written. Raises what kept it from that."""
+    """Write a batch and wait for it to complete, raising any write error."""
     done = anyio.Event()
     errors: list[Exception | None] = []
 
@@ -59,7 +59,7 @@ async def write(writer: JournalWriter, batch: Batch) -> None:
 
 
 class Store:
-    """An open folder on a fake disk, with queues that give their own indexes."""
+    """An open data directory on a fake disk, with queues that assign their own indexes."""
 
     def __init__(
         self,
@@ -72,7 +72,7 @@ class Store:
         self.logs = {queue_id: self.journal.open_queue(queue_id) for queue_id in queue_ids}
 
     def publish(self, body: bytes, *queue_ids: int) -> list[Entry]:
-        """Append a message to the queues."""
+        """Append a message to the given queues and return its entries."""
         message = make_message(body)
         entries = []
         for queue_id in queue_ids:
@@ -83,10 +83,9 @@ class Store:
         return entries
 
     def settle(self, *entries: Entry) -> None:
-        """Settle entries."""
         for entry in entries:
             self.logs[entry.queue_id].settle(entry)
 
     def commit(self) -> Batch | None:
-        """Write all that waits."""
+        """Write all pending changes."""
         return commit(self.journal, self.files)

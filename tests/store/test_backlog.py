@@ -1,4 +1,4 @@
-"""A queue's segments: what counts, what is read, what goes, and what a start finds of them."""
+"""A queue's segments: writing, reading, settling, deletion and recovery."""
 
 from __future__ import annotations
 
@@ -520,7 +520,7 @@ def test_a_file_that_ends_too_soon_is_reported() -> None:
     store.disk.put(name, store.disk.content(name)[:-10])
     assert bodies_of(store.read_all()) == [1, 2]
     assert store.lost == 1
-    assert store.problems[-1][1] == "the file ends here, before its time"
+    assert store.problems[-1][1] == "the file ends unexpectedly"
 
 
 def test_unnamed_segments_are_kept_aside_if_the_journal_is_damaged() -> None:

@@ -1,4 +1,4 @@
-"""Backups of a folder: links, copies of what grows, and nothing half done."""
+"""Online backups: hard links, copies of growing files, and cleanup after a failure."""
 
 from __future__ import annotations
 
@@ -218,17 +218,17 @@ def test_nothing_is_overwritten(folder: Folder, tmp_path: Path) -> None:
     for name in ("copy", "copy.partial"):
         there = tmp_path / name
         there.mkdir()
-        with pytest.raises(DiskError, match=f"{there} is there already"):
+        with pytest.raises(DiskError, match=f"{there} already exists"):
             folder.back_up(tmp_path / "copy")
         assert there.is_dir()
         there.rmdir()
     folder.back_up(tmp_path / "copy")
-    with pytest.raises(DiskError, match="is there already"):
+    with pytest.raises(DiskError, match="already exists"):
         folder.back_up(tmp_path / "copy")
 
 
 def test_a_copy_does_not_lie_in_what_it_copies(folder: Folder) -> None:
-    with pytest.raises(DiskError, match="lies in the data folder"):
+    with pytest.raises(DiskError, match="is inside the data directory"):
         folder.back_up(folder.path / "copy")
     with pytest.raises(DiskError, match="absolute path"):
         folder.back_up(Path("copy"))

@@ -1,4 +1,4 @@
-"""Blocks: only what this journal wrote, and only in its order, is one."""
+"""The block reader accepts only blocks that this journal wrote, in sequence."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The checksum on disk is the same whoever computes it: data moves between machines."""
+"""All CRC implementations agree, so data directories can move between machines."""
 
 from __future__ import annotations
 

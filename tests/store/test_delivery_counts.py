@@ -1,4 +1,4 @@
-"""Counts of deliveries through the journal, its snapshots and segments."""
+"""Delivery counts persist through the journal, snapshots and segments."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The data folder: what a start cuts, keeps and removes, and what a batch does to the disk."""
+"""The file operations that startup and journal batches perform on the data directory."""
 
 from __future__ import annotations
 
@@ -146,8 +146,8 @@ def test_a_last_file_that_is_gone_is_missed() -> None:
     store.commit()
     disk.delete(journal_name(2))
     expected = [
-        "journal.last, offset 0: journal-000000000002 was the last one, and it is missing: some "
-        "are lost"
+        "journal.last, offset 0: journal-000000000002 was the newest file and is missing: data "
+        "is lost"
     ]
     assert [str(problem) for problem in inspect_folder(disk).problems] == expected
     recovered = Store(disk).recovered
@@ -162,8 +162,8 @@ def test_all_files_that_are_gone_are_missed() -> None:
     disk = filled()
     disk.delete(journal_name(1))
     assert [str(problem) for problem in Store(disk).recovered.problems] == [
-        "journal.last, offset 0: journal-000000000001 was the last one, and it is missing: some "
-        "are lost"
+        "journal.last, offset 0: journal-000000000001 was the newest file and is missing: data "
+        "is lost"
     ]
 
 
@@ -189,8 +189,8 @@ def test_first_files_that_are_gone_are_missed(gone: int, stops: bool) -> None:
     for number in range(2, gone + 1):
         disk.delete(journal_name(number))
     expected = [
-        "journal.last, offset 0: journal-000000000002 was the first one, and it is missing: some "
-        "are lost"
+        "journal.last, offset 0: journal-000000000002 was the oldest file and is missing: data "
+        "is lost"
     ]
     assert [str(problem) for problem in inspect_folder(disk).problems] == expected
     assert [str(problem) for problem in Store(disk).recovered.problems] == expected
@@ -231,8 +231,8 @@ def test_a_last_file_that_was_cut_to_its_header_is_missed() -> None:
     store.commit()
     disk.put(journal_name(2), disk.content(journal_name(2))[:FILE_HEADER_BYTES])
     expected = [
-        "journal.last, offset 0: there were blocks up to 3, and the journal files end with block 2:"
-        " some are lost"
+        "journal.last, offset 0: blocks up to 3 were synced, but the journal files end with"
+        " block 2: data is lost"
     ]
     assert [str(problem) for problem in inspect_folder(disk).problems] == expected
     assert [str(problem) for problem in Store(disk).recovered.problems] == expected
@@ -284,8 +284,8 @@ def test_the_end_of_what_was_synced_is_missed_if_it_is_damaged() -> None:
     recovered = Store(disk).recovered
     assert bodies(recovered) == {1: [b"a", b"b", b"c"]}
     assert [str(problem) for problem in recovered.problems] == [
-        "journal.last, offset 0: there were blocks up to 4, and the journal files end with block 3:"
-        " some are lost"
+        "journal.last, offset 0: blocks up to 4 were synced, but the journal files end with"
+        " block 3: data is lost"
     ]
     torn = recovered.torn_tail
     assert torn is not None
@@ -360,9 +360,7 @@ def test_batches_may_share_a_mark() -> None:
 def test_a_mark_of_another_size_is_reported(size: int) -> None:
     disk = filled()
     disk.put(MARK_NAME, (disk.content(MARK_NAME) + b"?")[:size])
-    expected = [
-        "journal.last, offset 0: damaged: nobody knows whether the last journal files are missing"
-    ]
+    expected = ["journal.last, offset 0: damaged, so missing journal files cannot be detected"]
     assert [str(problem) for problem in inspect_folder(disk).problems] == expected
     assert [str(problem) for problem in Store(disk).recovered.problems] == expected
     assert Store(disk).recovered.problems == []
@@ -455,7 +453,7 @@ def test_a_failed_write_is_not_tried_again() -> None:
     with pytest.raises(DiskError, match="Input/output error"):
         store.files.write(batch)
     disk.fail_at_call = 0
-    with pytest.raises(DiskError, match="the journal failed before: cannot write to journal-"):
+    with pytest.raises(DiskError, match="the journal has already failed: cannot write to journal-"):
         store.files.write(batch)
     disk.crash(kept_bytes=1000)
     recovered = Store(disk).recovered
@@ -503,7 +501,7 @@ def test_a_segment_that_is_too_short_is_reported_at_the_start() -> None:
     size = len(disk.content(name))
     disk.put(name, disk.content(name)[:-1])
     assert [str(problem) for problem in Store(disk).recovered.problems] == [
-        f"queues/1-1.seg, offset {size - 1}: the file ends here, and {size} bytes of it count"
+        f"queues/1-1.seg, offset {size - 1}: the file is truncated: expected {size} bytes"
     ]
     assert name in disk.names()
 

@@ -1,4 +1,4 @@
-"""One contract, two disks: the real one, and the fake that the other tests trust."""
+"""The real disk and the fake disk used by other tests satisfy the same contract."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def test_a_deleted_file_is_gone(disk: Disk) -> None:
 def test_a_missing_file_is_named(disk: Disk) -> None:
     with pytest.raises(DiskError, match=r"cannot read .*a: No such file or directory"):
         disk.read("a")
-    with pytest.raises(DiskError, match=r"cannot cut .*a: No such file or directory"):
+    with pytest.raises(DiskError, match=r"cannot truncate .*a: No such file or directory"):
         disk.truncate("a", 0)
     with pytest.raises(DiskError, match=r"cannot rename .*a: No such file or directory"):
         disk.rename("a", "b")

@@ -1,7 +1,7 @@
-"""Every call to the system fails once, or from then on: DiskErrors only, nothing lost or left open.
+"""Each system call is made to fail, either once or permanently.
 
-What the system is asked for is that of a start, of batches with segments, snapshots and new files,
-and of a clean stop.
+The store must raise only DiskError, lose no data and leak no file descriptor. The scenario covers
+startup, batches with segments, snapshots and new files, and a clean shutdown.
 """
 
 from __future__ import annotations

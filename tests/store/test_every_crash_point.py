@@ -1,8 +1,8 @@
-"""A run of everything, stopped at its first disk call, its second, its third ... until one passes.
+"""A full workload is crashed at its first disk call, then its second, and so on to the end.
 
-After each stop the disk loses what was not synced, in several ways, and the folder is opened again.
-Whatever was confirmed must be there and in order; what was settled for good must not; of what was
-under way anything may be there, but nothing that was never written.
+After each crash, unsynced data is discarded in several ways and the directory is reopened.
+Confirmed messages must be recovered in order, and durably settled ones must not. Messages in flight
+may or may not be recovered, but nothing may appear that was never written.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """A sync fails, the broker restarts, and later the machine loses power.
 
-The page cache still has the bytes of the failed sync, but the disk does not. All that the restart
-recovers must survive the power cut: a deduplicating queue or a mirror confirms on its strength.
+The bytes of the failed sync are in the page cache but not on disk. Everything that the restart
+recovers must survive the power failure, because a deduplicating queue or a mirror sends confirms
+based on it.
 """
 
 from __future__ import annotations

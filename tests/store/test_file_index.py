@@ -1,4 +1,4 @@
-"""The places of a file's messages, compared with a dictionary by index."""
+"""The index of a journal file's messages, checked against a plain dictionary."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The edge: a real folder, its lock, real errors, and the writer's thread hop."""
+"""The store's I/O layer: a real directory, its lock, OS errors and the writer thread."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from amqbroker.store.files import (
     folder_user,
     open_data_folder,
 )
-from amqbroker.store.open_file import LOOK_S, OpenFile
+from amqbroker.store.open_file import LINK_CHECK_INTERVAL_S, OpenFile
 from amqbroker.store.records import JOURNAL_MAGIC, file_header, header_crc, journal_name
 from tests.store.helpers import SEED, bodies, make_message, take, write
 
@@ -107,7 +107,7 @@ def test_a_folder_in_use_names_the_process_that_has_it(tmp_path: Path) -> None:
         assert holder.stdin is not None
         assert holder.stdout is not None
         assert holder.stdout.readline() == b"locked\n"
-        text = f"the data folder {tmp_path} is in use by process {holder.pid}: stop that one"
+        text = f"the data directory {tmp_path} is in use by process {holder.pid}: stop that process"
         with pytest.raises(DiskError, match=text):
             open_data_folder(tmp_path)
         holder.stdin.close()
@@ -123,7 +123,9 @@ def test_a_removed_lock_file_lets_nobody_in(tmp_path: Path) -> None:
         assert holder.stdout.readline() == b"locked\n"
         (tmp_path / "lock").unlink()
         assert folder_user(tmp_path) == "unknown"
-        with pytest.raises(DiskError, match=r"in use by a process whose file .*/lock was removed"):
+        with pytest.raises(
+            DiskError, match=r"in use by a process whose lock file .*/lock was removed"
+        ):
             open_data_folder(tmp_path)
         holder.stdin.close()
         holder.wait()
@@ -162,7 +164,7 @@ def test_a_folder_that_cannot_be_written_is_named() -> None:
         path.chmod(0o755)
     assert str(raised.value) == (
         f"cannot lock {path / 'lock'}: Permission denied; "
-        "the folder must belong to the user whom the broker runs as"
+        "the directory must be owned by the user that runs the broker"
     )
 
 
@@ -170,7 +172,7 @@ def test_a_folder_that_cannot_be_made_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(DiskError, match=f"cannot create {tmp_path}/file/data: Not a directory"):
         open_data_folder(tmp_path / "file" / "data")
-    with pytest.raises(DiskError, match=f"the data folder {tmp_path}/file is no folder"):
+    with pytest.raises(DiskError, match=f"the data directory {tmp_path}/file is not a directory"):
         open_data_folder(tmp_path / "file")
 
 
@@ -206,7 +208,7 @@ def test_a_write_that_does_not_fit_fails_for_good(tmp_path: Path) -> None:
         pytest.raises(DiskError, match=r"cannot write to .*: File too large"),
     ):
         anyio.run(write, folder.writer, batch)
-    with pytest.raises(DiskError, match="the journal failed before: cannot write to"):
+    with pytest.raises(DiskError, match="the journal has already failed: cannot write to"):
         anyio.run(write, folder.writer, batch)
     folder.close()
     folder = open_data_folder(tmp_path)
@@ -223,10 +225,10 @@ def test_what_is_written_to_a_removed_file_is_not_on_disk(
     publish(folder, b"a")
     file = tmp_path / journal_name(1)
     file.unlink()
-    later = time.monotonic() + LOOK_S
+    later = time.monotonic() + LINK_CHECK_INTERVAL_S
     monkeypatch.setattr(time, "monotonic", lambda: later)
     folder.journal.define(b"key", b"value")
-    with pytest.raises(DiskError, match=f"^somebody has removed {file}$"):
+    with pytest.raises(DiskError, match=f"^{file} was deleted while in use$"):
         anyio.run(write, folder.writer, take(folder.journal))
     folder.close()
 

@@ -1,4 +1,4 @@
-"""A stranger can read the files with the drawings in docs/internals/formats/ alone."""
+"""The diagrams in docs/internals/formats/ are sufficient to decode the files."""
 
 from __future__ import annotations
 

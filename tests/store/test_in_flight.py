@@ -1,6 +1,7 @@
-"""A batch that the disk refuses waits again, and what makes room does not wait.
+"""A batch refused by a full disk is rolled back, while records that free space are still written.
 
-test_journal_model.py does the same at random, tests/core/test_full_disk.py with a whole node.
+test_journal_model.py covers this with random operations, and tests/core/test_full_disk.py with a
+whole node.
 """
 
 from __future__ import annotations
@@ -246,7 +247,7 @@ def test_a_failed_sync_is_not_tried_again() -> None:
     with pytest.raises(DiskError, match="sync"):
         store.files.write(batch)
     disk.fail_at_call = 0
-    with pytest.raises(DiskError, match="the journal failed before") as caught:
+    with pytest.raises(DiskError, match="the journal has already failed") as caught:
         store.files.write(batch)
     assert not isinstance(caught.value, DiskFullError)
 
@@ -257,7 +258,7 @@ def test_what_cannot_be_undone_is_final() -> None:
     store.publish(bytes(500), 1)
     leave_room(disk, 100)
     disk.fail_at_call = disk.calls + 2
-    with pytest.raises(DiskError, match="cannot cut") as caught:
+    with pytest.raises(DiskError, match="cannot truncate") as caught:
         store.files.write(take(store.journal))
     assert not isinstance(caught.value, DiskFullError)
 

@@ -1,4 +1,4 @@
-"""Inspecting a folder: what is there is counted, what is broken is named by file and offset."""
+"""Offline inspection counts a data directory's contents and reports damage by file and offset."""
 
 from __future__ import annotations
 
@@ -224,7 +224,7 @@ def test_a_segment_in_the_place_of_another_is_missed() -> None:
     disk.put(segment_name(1, 2), disk.content(segment_name(1, 1)))
     report = inspect_folder(disk)
     assert [str(problem) for problem in report.problems] == [
-        f"{segment_name(1, 2)}, offset 32: 3 messages count, and 0 can be read"
+        f"{segment_name(1, 2)}, offset 32: expected 3 messages, but 0 can be read"
     ]
 
 
@@ -241,7 +241,7 @@ def test_a_segment_that_nothing_names_is_a_note_and_so_is_what_is_wrong_in_it() 
     report = damaged(stray, bytes(content))
     assert report.problems == []
     assert [note.file for note in report.notes] == [stray, stray]
-    assert report.notes[0].what == "the journal does not name it: the next start removes it"
+    assert report.notes[0].what == "the journal does not reference it: the next start removes it"
 
 
 def test_a_newer_format_is_named_and_refused() -> None:

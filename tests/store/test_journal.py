@@ -1,4 +1,4 @@
-"""The journal: what waits, what is written, what is confirmed, which files may go."""
+"""The journal: batching, confirmation and the deletion of old files."""
 
 from __future__ import annotations
 

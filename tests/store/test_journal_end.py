@@ -1,10 +1,10 @@
-"""Room at the journal's end: small batches replace zeros, and no crash loses what was confirmed."""
+"""Journal padding: small batches overwrite zeros, and no crash loses confirmed data."""
 
 import pytest
 
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.store.batch import SMALL_BYTES
-from amqbroker.store.journal_end import ROOM_BYTES, SMALL_BATCHES
+from amqbroker.store.journal_end import PADDING_BYTES, SMALL_BATCHES
 from amqbroker.store.records import journal_name
 from tests.store.fake_disk import FakeDisk
 from tests.store.helpers import Store, bodies, take
@@ -26,7 +26,7 @@ def test_small_batches_replace_zeros() -> None:
     disk = FakeDisk()
     store, _ = store_with_room(disk)
     size = len(disk.content(NAME))
-    assert size > ROOM_BYTES
+    assert size > PADDING_BYTES
     store.publish(b"small", 1)
     store.commit()
     assert len(disk.content(NAME)) == size
@@ -43,7 +43,7 @@ def test_what_is_killed_leaves_room_and_no_damage() -> None:
     assert bodies(recovered) == {1: sent}
     assert recovered.problems == []
     assert recovered.tail_is_room
-    assert len(disk.content(NAME)) < ROOM_BYTES
+    assert len(disk.content(NAME)) < PADDING_BYTES
     again = Store(disk).recovered
     assert again.torn_tail is None
     assert bodies(again) == {1: sent}
@@ -117,11 +117,11 @@ def test_a_batch_without_room_leaves_what_was_there() -> None:
     disk.capacity_bytes = sum(len(disk.content(name)) for name in disk.names())
     store.publish(b"small", 1)
     store.commit()
-    store.publish(bytes(ROOM_BYTES * 2), 1)
+    store.publish(bytes(PADDING_BYTES * 2), 1)
     with pytest.raises(DiskFullError):
         store.files.write(take(store.journal))
     store.journal.refused("no room")
     disk.capacity_bytes = 1 << 40
     store.journal.retry(tries_all=True)
     store.commit()
-    assert bodies(Store(disk).recovered)[1] == [*sent, b"small", bytes(ROOM_BYTES * 2)]
+    assert bodies(Store(disk).recovered)[1] == [*sent, b"small", bytes(PADDING_BYTES * 2)]

@@ -1,4 +1,4 @@
-"""The journal against dicts: publishes, settles, rolls, deletes, crashes and restarts at random."""
+"""The journal against a dictionary model, under random operations, crashes and restarts."""
 
 from __future__ import annotations
 

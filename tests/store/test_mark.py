@@ -1,4 +1,4 @@
-"""The bytes of the mark. What a start makes of it is in test_directory.py."""
+"""Encoding of the mark (`journal.last`). test_directory.py covers its use at startup."""
 
 from __future__ import annotations
 

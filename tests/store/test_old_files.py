@@ -1,4 +1,4 @@
-"""The choice of the journal file that is to be emptied."""
+"""Selection of the journal file to compact."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A disk with its deletes held back: nothing goes in a hold, all goes in its order afterwards."""
+"""A pinned disk defers deletions during a hold and runs them in order afterwards."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The records of one queue for the journal (the journal's own tests show what becomes of them)."""
+"""One queue's pending journal records. test_journal.py covers how they are written."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ranges against a set."""
+"""Index ranges, checked against a plain set."""
 
 from __future__ import annotations
 

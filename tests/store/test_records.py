@@ -1,4 +1,4 @@
-"""Records: what is written is what is read, and nothing else is."""
+"""Journal records survive an encoding round trip, and malformed ones are rejected."""
 
 from __future__ import annotations
 

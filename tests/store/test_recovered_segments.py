@@ -1,4 +1,4 @@
-"""The index of segments answers like a walk through all of them."""
+"""The segment index used in recovery gives the same results as a linear scan."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Recovery: whatever happened to the files, what is served is what was written."""
+"""However the files are damaged, recovery returns only data that was actually written."""
 
 from __future__ import annotations
 
@@ -273,8 +273,8 @@ def test_a_missing_file_is_reported_though_the_snapshot_covers_it() -> None:
 @pytest.mark.parametrize(
     ("numbers", "what"),
     [
-        ((4,), "it covers blocks up to 4, and the journal files end with block 3: some are lost"),
-        ((2, 3, 4), "it covers blocks up to 4, and there is no journal file: some are lost"),
+        ((4,), "it covers blocks up to 4, but the journal files end with block 3: data is lost"),
+        ((2, 3, 4), "it covers blocks up to 4, but there is no journal file: data is lost"),
     ],
 )
 def test_the_last_files_are_missed_by_what_the_snapshot_covers(
@@ -295,7 +295,8 @@ def test_a_copied_file_stops_the_start() -> None:
     disk = covered_folder()
     disk.put(journal_name(7), disk.content(journal_name(3)))
     with pytest.raises(
-        DiskError, match=r"^journal-000000000007 holds journal-000000000003, as its"
+        DiskError,
+        match=r"^the header of journal-000000000007 identifies it as journal-000000000003",
     ):
         recover(disk)
 
@@ -304,7 +305,7 @@ def test_files_of_two_folders_stop_the_start() -> None:
     disk = covered_folder()
     disk.put(journal_name(5), file_header(JOURNAL_MAGIC, 5, SEED) + _one_block(2))
     with pytest.raises(
-        DiskError, match=r"^journal-000000000005 has block 2, but a file before it has block 4: "
+        DiskError, match=r"^journal-000000000005 has block 2, but an earlier file has block 4: "
     ):
         recover(disk)
 
@@ -334,7 +335,7 @@ def test_a_damaged_first_block_stops_the_start() -> None:
     with pytest.raises(
         DiskError,
         match=r"journal-000000000001, offset 32: the records of a block are damaged\. The first "
-        "sound one is 2, but the file 'definitions' covers blocks up to 0 only",
+        "intact block is 2, but the file 'definitions' covers blocks up to 0 only",
     ):
         fold(None, [(1, bytes(data))])
 

@@ -1,6 +1,6 @@
-"""Entries whose places others take are on disk until those are.
+"""Superseded entries stay on disk until their replacements are durable.
 
-tests/core/test_hand_overs.py does the same with a whole node, at random.
+tests/core/test_hand_overs.py covers this with random operations on a whole node.
 """
 
 from __future__ import annotations

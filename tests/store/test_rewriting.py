@@ -1,4 +1,4 @@
-"""Entries that are written once more. tests/core/test_compaction.py shows which, and when."""
+"""Rewriting entries to a newer journal file. tests/core/test_compaction.py covers the policy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Messages that were read from a segment, or were in none, and go to disk again."""
+"""Evicting messages again, whether or not they already have a copy in a segment."""
 
 from __future__ import annotations
 

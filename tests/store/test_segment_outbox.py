@@ -1,11 +1,10 @@
-"""The work that backlogs leave for the next batch, and the end of files that nobody needs any
-more."""
+"""Pending segment operations, and the incremental deletion of obsolete files."""
 
 from __future__ import annotations
 
 from amqbroker.store.batch import Batch
 from amqbroker.store.pinned_disk import PinnedDisk
-from amqbroker.store.segment_outbox import GOING_BYTES, GOING_IDLE_BYTES
+from amqbroker.store.segment_outbox import DELETE_BUDGET_BYTES, IDLE_DELETE_BUDGET_BYTES
 from amqbroker.store.segments import segment_name
 from tests.store.fake_disk import FakeDisk
 from tests.store.test_backlog import SegmentStore
@@ -38,11 +37,13 @@ def test_a_large_file_goes_in_pieces_and_holds_up_nobody() -> None:
     store.journal.define(b"somebody", b"waits again")
     batch = next_batch(store)
     assert (batch.sync, batch.unlinks) == (True, [])
-    assert batch.cuts == [(segment_name(1, 1), size - GOING_BYTES)]
-    assert len(store.disk.read(segment_name(1, 1))) == size - GOING_BYTES
+    assert batch.cuts == [(segment_name(1, 1), size - DELETE_BUDGET_BYTES)]
+    assert len(store.disk.read(segment_name(1, 1))) == size - DELETE_BUDGET_BYTES
     # From now on nobody waits.
     batch = next_batch(store)
-    assert batch.cuts == [(segment_name(1, 1), size - GOING_BYTES - GOING_IDLE_BYTES)]
+    assert batch.cuts == [
+        (segment_name(1, 1), size - DELETE_BUDGET_BYTES - IDLE_DELETE_BUDGET_BYTES)
+    ]
     batch = next_batch(store)
     assert batch.unlinks == [segment_name(1, 1)]
     assert store.segments() == []
@@ -85,7 +86,7 @@ def test_what_a_batch_writes_lets_as_much_go() -> None:
     batch = next_batch(store)
     written = sum(len(chunk) for write in batch.segments for chunk in write.chunks)
     assert written > 1 << 20
-    assert batch.cuts == [(segment_name(1, 1), size - GOING_BYTES - written)]
+    assert batch.cuts == [(segment_name(1, 1), size - DELETE_BUDGET_BYTES - written)]
 
 
 def test_small_files_go_at_once() -> None:

@@ -1,4 +1,4 @@
-"""Segments: what is written is what is read, in pieces of any size, and nothing else is."""
+"""Segment records survive a round trip with reads of any size, and damaged ones are skipped."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Small batches need no thread while the disk is quick, and a slow disk holds up nobody else."""
+"""Small batches bypass the thread on a fast disk, and a slow disk does not block the event loop."""
 
 from __future__ import annotations
 
