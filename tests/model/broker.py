@@ -84,11 +84,6 @@ class Broker:
                     earlier.append(content)
         return arrivals
 
-    def apply_rules_first(self, queue, view):
-        """Apply a queue's rules before it delivers, unless the node delivered its next message."""
-        if not view.delivers(queue.next()):
-            queue.apply_rules()
-
     # Cancelling and closing.
 
     def cancel(self, *consumers):
@@ -153,18 +148,26 @@ class Broker:
     def tick(self, view):
         """Advance time by one tick: end retry delays and apply consumer timeouts."""
         self.now += TICK_MS
-        for queue in self.queues.values():
-            queue.expire_delayed()
-            queue.end_delays(self.now)
-        for channel in self.order.arrange(self.channels):
-            still_open = view.open_tags[channel]
-            late = [d for d in channel.unacked.values() if self._times_out(d, d.tag in still_open)]
-            slow = [each for each in channel.consumers.values() if each.tag in view.cancels]
-            self.cancels += [c.tag for c in slow if any(each.consumer is c for each in late)]
-            channel.timed_out += [delivery.tag for delivery in late]
-            channel.give_back(late, FAILED)
-            # Cancel last, so that an auto-delete queue dead-letters before it is deleted.
-            self.cancel(*slow)
+        timers = [partial(queue.pass_time, self.now) for queue in self.queues.values()]
+        for channel in self.channels:
+            # Each consumer has its own timer, and so have a channel's gets from each queue.
+            late = {}
+            for delivery in channel.unacked.values():
+                if self._times_out(delivery, delivery.tag in view.open_tags[channel]):
+                    late.setdefault((delivery.consumer, delivery.queue), []).append(delivery)
+            timers += [partial(self._take_back, channel, each, view) for each in late.values()]
+        for timer in self.order.arrange(timers):
+            timer()
+
+    def _take_back(self, channel, deliveries, view):
+        """Requeue deliveries that have timed out, and cancel their consumer."""
+        channel.timed_out += [delivery.tag for delivery in deliveries]
+        channel.give_back(deliveries, FAILED)
+        # Cancel last, so that an auto-delete queue dead-letters before it is deleted.
+        consumer = deliveries[0].consumer
+        if consumer in channel.consumers.values() and consumer.tag in view.cancels:
+            self.cancels.append(consumer.tag)
+            self.cancel(consumer)
 
     def _times_out(self, delivery, is_open):
         age, content = self.now - delivery.at, delivery.message.content
@@ -177,13 +180,16 @@ class Broker:
     # After each step.
 
     def settle(self, view, actions):
-        """Finish a step with `actions` and all their consequences, and check the result."""
+        """Finish a step with `actions` and all their consequences, and check the result.
+
+        An action that spans several turns is a generator. Other events may occur where it yields.
+        """
 
         def attempt(order):
             self.order = order
-            for action in actions:
-                action(view)
-            self._run_until_idle(view)
+            parts = _parts(actions, view)
+            next(parts, False)
+            self._run_until_idle(view, partial(next, parts, False))
             assert sorted(view.rows) == sorted(self.queues), f"the queues are {list(view.rows)}"
             for queue in self.queues.values():
                 view.check_messages(queue)
@@ -193,11 +199,12 @@ class Broker:
         messages = [message for queue in queues for message in queue.messages]
         in_some_order(attempt, [self, view, *queues, *messages, *self.letters, *self.channels])
 
-    def _run_until_idle(self, view):
+    def _run_until_idle(self, view, continue_step):
         """Deliver, drop and dead-letter messages, and check that this explains all events."""
         served, queues = [], self.queues.values()
         self.order.exhaust(
             [
+                continue_step,
                 *(partial(_changes, queue, self._expire, view) for queue in queues),
                 *(partial(self._deliver, channel, view, served) for channel in self.channels),
                 *(partial(_changes, queue, _apply_rules_if_idle) for queue in queues),
@@ -297,6 +304,14 @@ class Broker:
         if target:
             target.append(letter.content)
         return True
+
+
+def _parts(actions, view):
+    """Run the actions of a step, yielding True after each part that ends a turn and at the end."""
+    for action in actions:
+        for _ in action(view) or ():
+            yield True
+    yield True
 
 
 def _apply_rules_if_idle(queue):

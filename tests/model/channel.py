@@ -172,15 +172,26 @@ class Channel:
             del self.unacked[delivery.tag]
         self.finish(deliveries, how)
 
-    def commit(self):
-        """Publish first, then settle."""
-        transaction, self.transaction = self.transaction, Transaction()
-        self.broker.room_comes_in_turns = bool(transaction.publishes and transaction.settles)
-        for queue, contents in self.broker.arrivals_of(transaction).items():
-            for content in contents:
+    def commit(self, view):
+        """Publish, then settle. A deduplicating queue may see the publishes last, as it ignores
+        messages until they are on disk."""
+        broker, transaction, self.transaction = self.broker, self.transaction, Transaction()
+        broker.room_comes_in_turns = bool(transaction.publishes and transaction.settles)
+        arrivals = broker.arrivals_of(transaction)
+        late = [queue for queue in arrivals if queue.rules.deduplicates and broker.order.deviates()]
+        for queue in arrivals:
+            for content in [] if queue in late else arrivals[queue]:
                 queue.append(content)
         for deliveries, outcome in transaction.settles:
             self.finish(deliveries, outcome)
+        for queue in filter(transaction.returns_limited, arrivals):
+            # The requeues free capacity under the channel's limit only after the rules have acted.
+            if not view.delivers(queue.next()):
+                queue.apply_rules()
+        for queue in late:
+            yield
+            for content in arrivals[queue]:
+                queue.append(content)
 
     def roll_back(self):
         """Discard the uncommitted publishes and settlements."""

@@ -1,8 +1,6 @@
 """Client steps. Each chooses its parameters at random, and does nothing if it has nothing to act
 on."""
 
-from functools import partial
-
 from pamqp import frame
 from pamqp.body import ContentBody
 from pamqp.commands import Basic, Channel, Confirm, Connection, Tx
@@ -236,9 +234,7 @@ def commit(run):
         assert answer.reply_code == 406, show(answer)
         run.wires[channel].send(Channel.CloseOk())
         return _closed(run, channel)
-    late = [queue for queue, _ in arrivals if channel.transaction.returns_limited(queue)]
-    channel.commit()
-    run.follow(*(partial(run.model.apply_rules_first, queue) for queue in late))
+    run.follow(channel.commit)
 
 
 def _may_race(queue, transaction):

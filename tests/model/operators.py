@@ -202,19 +202,23 @@ def move(run):
 def _follow_move(queue, plan, answer, expected, view):
     """Apply a move to the model. A refused message keeps its state, and the move stops soon
     after."""
+    overflowing = []
     for message, home in plan:
         if "refused" in expected and view.find(queue, message.state, message):
             continue
+        assert message in queue.having(WAITING, DELAYED), f"{message} left before it was moved"
         if not home.has_room_for(message.content):
             expected = {"refused": True}
             continue
         home.append(message.content)
         queue.remove(message)
-    assert expected.items() <= answer.items(), f"the move says {answer}, not {expected}"
-    for _, home in [] if "refused" in expected else plan:
         lasting = [each.content for each in home.having(WAITING) if not home.has_expired(each)]
         if not home.rules.refuses and not home.takers() and home.exceeds_limits(lasting):
-            assert answer.get("warning"), f"the move does not say that {home.name} drops messages"
+            overflowing.append(home.name)
+        yield
+    assert expected.items() <= answer.items(), f"the move says {answer}, not {expected}"
+    if overflowing and "refused" not in expected:
+        assert answer.get("warning"), f"the move does not say that {overflowing[0]} drops messages"
 
 
 def _home(run, queue, message):

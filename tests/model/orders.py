@@ -28,6 +28,10 @@ class Order:
         items = list(items)
         return self._random.sample(items, len(items)) if self._random else items
 
+    def deviates(self):
+        """Return whether to take the alternative at a point with two valid orders."""
+        return bool(self._random) and self._random.random() < 0.5
+
     def exhaust(self, events):
         """Call the functions in `events` until none of them reports progress."""
         events = self.arrange(events)

@@ -274,6 +274,11 @@ class Queue:
         self.put_back(due)
         return len(due)
 
+    def pass_time(self, now):
+        """Expire delayed messages, and end the retry delays that are due."""
+        self.expire_delayed()
+        self.end_delays(now)
+
     def purge(self):
         """Drop the waiting and delayed messages, and return their number."""
         purged = self.having(WAITING, DELAYED)
