@@ -24,7 +24,7 @@ from functools import partial
 
 from tests.model.channel import FAILED
 from tests.model.orders import Order, in_some_order
-from tests.model.queue import DEAD_LETTERING, WAITING, Queue
+from tests.model.queue import DEAD_LETTERING, MAYBE, WAITING, Queue
 from tests.model.rules import TICK_MS, UNLIMITED, Rules, definition_for
 
 TIMEOUT_LATE_MS = 2 * TICK_MS
@@ -46,6 +46,7 @@ class Broker:
         # Consumers gained capacity one after another in this step, so priorities need not apply.
         self.room_comes_in_turns = False
         self.order = Order(0)
+        self.doubtful_ids = []  # ids that may or may not have survived a restart
 
     # Queues.
 
@@ -117,12 +118,24 @@ class Broker:
         for queue in self.queues.values():
             queue.consumers, queue.active = [], None
             queue.ids = {id: known for id, known in queue.ids.items() if known[1]}
-            queue.messages = [message for message in queue.messages if message.durable]
+            self.doubtful_ids += [id for id, known in queue.ids.items() if known[1] == MAYBE]
+            queue.messages = [each for each in queue.messages if self._survives(queue, each, view)]
             for message in queue.messages:
-                message.content = replace(message.content, persistent=True)
+                if message.content.persistent is not True:
+                    is_open = self.pages and queue.rules.is_quorum
+                    message.content = replace(
+                        message.content, persistent=MAYBE if is_open else True
+                    )
+                message.durable = True
                 message.redelivered |= not clean or message.state == DEAD_LETTERING
                 message.state, message.has_slot, message.offered = WAITING, False, True
         self.forget_returns(view)
+
+    def _survives(self, queue, message, view):
+        if message.durable != MAYBE:
+            return message.durable
+        # If it is gone, it may also have expired or been dropped right after the restart.
+        return view.find(queue, WAITING, message) is not None or self.order.deviates()
 
     def forget_returns(self, view):
         """Adopt lower delivery counts from the node: counts that no rule needs are not stored on

@@ -1,6 +1,8 @@
 """Client steps. Each chooses its parameters at random, and does nothing if it has nothing to act
 on."""
 
+from dataclasses import replace
+
 from pamqp import frame
 from pamqp.body import ContentBody
 from pamqp.commands import Basic, Channel, Confirm, Connection, Tx
@@ -174,7 +176,7 @@ def _draw_content(run):
     # With mixed sizes, a byte limit would depend on the order of requeues within a turn. Also,
     # the size of paged-out messages is only an estimate after a restart.
     padding = "" if "bytes" in run.features or run.pages else choice(["", ".", "..."])
-    return Content(
+    content = Content(
         body=f"{run.number():04}{padding}",
         persistent=run.chance(0.8),
         priority=choice(range(5)),
@@ -182,6 +184,7 @@ def _draw_content(run):
         group=choice(GROUPS) if "groups" in run.features else None,
         id=choice(IDS) if "deduplication" in run.features and run.chance(0.7) else None,
     )
+    return replace(content, id=None) if content.id in run.model.doubtful_ids else content
 
 
 def _send(run, channel, method, content):

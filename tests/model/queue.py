@@ -13,6 +13,10 @@ DELAYED = "delayed"
 UNACKNOWLEDGED = "unacknowledged"
 DEAD_LETTERING = "dead_lettering"
 STATES = (WAITING, DELAYED, UNACKNOWLEDGED, DEAD_LETTERING)
+# A quorum queue keeps a transient message across a restart. The message counts as persistent
+# afterwards if it was recovered from the journal, but not if it was in a segment. So a copy that is
+# dead-lettered or moved to a classic queue may or may not survive the next restart.
+MAYBE = "maybe"
 
 
 @dataclass(frozen=True)
@@ -20,7 +24,7 @@ class Content:
     """A message as published. `death` is the queue and reason of its latest dead-lettering."""
 
     body: str
-    persistent: bool = True
+    persistent: bool | str = True  # or MAYBE
     priority: int = 0
     ttl: float = UNLIMITED
     group: object = None
@@ -49,7 +53,7 @@ class Message:
     content: Content
     place: tuple[int, int]
     expires_at: float
-    durable: bool
+    durable: bool | str  # or MAYBE
     state: str = WAITING
     redelivered: bool = False
     returns: int = 0
@@ -212,7 +216,7 @@ class Queue:
         self.arrivals += 1
         place = (-min(content.priority, self.rules.max_priority), self.arrivals)
         expires_at = self.broker.now + min(content.ttl, self.rules.ttl)
-        message = Message(content, place, expires_at, content.persistent or self.rules.is_quorum)
+        message = Message(content, place, expires_at, self.rules.is_quorum or content.persistent)
         self.messages.append(message)
         self.messages.sort(key=lambda each: each.place)
         return message
