@@ -218,6 +218,7 @@ class Broker:
         self.order.exhaust(
             [
                 continue_step,
+                *(queue.end_shortened_delays for queue in queues),
                 *(partial(_changes, queue, self._expire, view) for queue in queues),
                 *(partial(self._deliver, channel, view, served) for channel in self.channels),
                 *(partial(_changes, queue, _apply_rules_if_idle) for queue in queues),
@@ -274,9 +275,18 @@ class Broker:
         for target, letter in firsts.items():
             if not target.deleted and target.refuses(letter.content):
                 letter.refused_at = self.now
-            elif self.now > letter.refused_at + LETTER_LATE_MS or not view.holds_back(letter):
+                continue
+            is_due = self.now > letter.refused_at + LETTER_LATE_MS
+            if is_due or self._has_left(letter, target, view):
                 return self._arrive(letter, target)
         return False
+
+    def _has_left(self, letter, target, view):
+        """Return whether the node has put a dead letter into its target."""
+        if letter.may_wait() and not letter.source.deleted:
+            return not view.holds_back(letter)
+        # The source does not show it. If the target does not either, it may have dropped it again.
+        return view.has(target, letter) or self.order.deviates()
 
     def _pass_on(self, view):
         """Replay the node's next dead letter. Return whether the model has a matching one."""
@@ -308,8 +318,8 @@ class Broker:
         if is_behind_others or target.must_refuse(letter.content):
             return True
         # It may have arrived before the queue freed space in this step.
-        is_absent = view.holds_back(letter) if letter.may_wait() else not view.has(target, letter)
-        return is_absent and target.refuses(*target.departed, letter.content)
+        was_full = target.refuses(*target.departed, letter.content)
+        return was_full and not self._has_left(letter, target, view)
 
     def _arrive(self, letter, target):
         self.letters.remove(letter)

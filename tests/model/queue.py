@@ -106,6 +106,7 @@ class Queue:
     consumers: list = field(default_factory=list)
     active: object = None  # the single active consumer
     had_consumer: bool = False
+    has_shorter_delays: bool = False  # since a change of the rules in this step
     arrivals: int = 0
     freed: list = field(default_factory=list)  # groups with a slot freed during this step
     departed: list[Content] = field(default_factory=list)  # delivered or expired in this step
@@ -300,8 +301,14 @@ class Queue:
         for message in self.messages:
             message.has_slot &= rules.has_groups == before.has_groups
             message.saved_returns *= rules.counts_returns
-        if rules.shortens_delays_of(before) or (rules.has_groups and not before.has_groups):
+        self.has_shorter_delays |= rules.shortens_delays_of(before)
+        if rules.has_groups and not before.has_groups:
             self.end_delays()
+
+    def end_shortened_delays(self):
+        """End all retry delays if new rules are shorter. Return whether there were any."""
+        is_due, self.has_shorter_delays = self.has_shorter_delays, False
+        return is_due and self.end_delays() > 0
 
     def has_expired(self, message):
         return message.expires_at <= self.broker.now

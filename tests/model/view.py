@@ -106,7 +106,7 @@ class View:
 
     def has(self, queue, letter):
         """Return whether a dead letter is in `queue` or among the unexplained deliveries."""
-        shown = [each for state in STATES for each in self.messages[queue.name, state]]
+        shown = [each for state in STATES for each in self.messages.get((queue.name, state), [])]
         return any(each.is_of(letter) for each in shown) or self.delivers(letter)
 
     def delivers(self, message):
