@@ -1,4 +1,4 @@
-"""A broker, as its cluster sees it: its definitions, and what happens to it."""
+"""Adapters that expose the broker's definitions and callbacks to the cluster logic."""
 
 from __future__ import annotations
 
@@ -17,25 +17,28 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.queues.placement import ELSEWHERE, read_placement
 from amqbroker.wire.tables import decode_table
 
-# The name of a queue's placement, as it stands in the queue's definition.
+# The encoded name of the placement field in a queue definition.
 MIRRORS: Final = b"\x07mirrors"
-# A controller can make so many queues that their ids have one more bit.
+# Queue ids carry the controller's epoch above this many bits, so that controllers never assign the
+# same id.
 EPOCH_BITS: Final = 32
 
 
 @final
 class BrokerDefinitions(Definitions):
-    """The definitions of a broker that runs."""
+    """The definitions of a running broker."""
 
-    # Set by `join`, which makes them later.
+    # Set by `join`, because the gateway is created after this object.
     others: ClusterGateway
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
 
     def carry_out(self, changes: list[Change]) -> None:
-        """Apply these changes. The node that decided them tells of the events, and has told all
-        nodes. The disk has them as pending ones."""
+        """Apply changes without emitting events, which the originating node has already done.
+
+        The journal writes can be deferred because the changes are already on disk as pending.
+        """
         events, journal = self._broker.events, self._broker.journal
         events.is_quiet = True
         shares, journal.shares = journal.shares, False
@@ -49,31 +52,32 @@ class BrokerDefinitions(Definitions):
         events.is_quiet = False
 
     def replace(self, changes: list[Change]) -> None:
-        """Have these definitions, and no others."""
+        """Replace all definitions with a snapshot."""
         wanted = {change.key: change for change in changes}
-        here = {change.key: change for change in self.all()}
-        gone = [
+        current = {change.key: change for change in self.all()}
+        removed = [
             Change(key, None, change.is_transient)
-            for key, change in here.items()
+            for key, change in current.items()
             if key not in wanted
         ]
-        gone.sort(key=_rank, reverse=True)
-        # A queue or exchange that is another one now takes its bindings along: those are last.
-        come = [
+        removed.sort(key=_dependency_order, reverse=True)
+        # Replacing a queue or exchange removes its bindings, so all bindings are reapplied at the
+        # end.
+        updated = [
             change
             for key, change in wanted.items()
-            if key not in here
-            or here[key].value != change.value
+            if key not in current
+            or current[key].value != change.value
             or key[:1] == definitions.BINDING_KIND
         ]
-        come.sort(key=_rank)
+        updated.sort(key=_dependency_order)
         self.others.is_catching_up = True
-        self.carry_out(gone + come)
+        self.carry_out(removed + updated)
         self.others.is_catching_up = False
         self.others.is_new = False
 
     def promised(self, changes: list[Change], is_whole: bool) -> None:
-        """Let mirrors follow no leader that these pending changes end."""
+        """Stop following the leaders that these pending changes replace."""
         mirrored = self.others.mirrored
         if is_whole:
             mirrored.forget_pending()
@@ -88,19 +92,19 @@ class BrokerDefinitions(Definitions):
                     mirrored.will_have_leader(queue_id, placement.term)
 
     def all(self) -> list[Change]:
-        """All definitions, on disk or not."""
+        """Return all definitions, durable and transient."""
         found = [
             Change(key, value, False)
             for key, value in self._broker.journal.definitions.items()
             if is_shared(key)
         ]
         for vhost in self._broker.vhosts.values():
-            found.extend(_transient(vhost))
-        found.sort(key=_rank)
+            found.extend(_transient_definitions(vhost))
+        found.sort(key=_dependency_order)
         return found
 
     def remember(self, name: str, value: bytes | None, *, can_wait: bool = False) -> i64:
-        """Keep a record of this node's own."""
+        """Write or delete a node-local record, which is not replicated."""
         journal = self._broker.journal
         key = definitions.node_key(name)
         shares, journal.shares = journal.shares, False
@@ -113,74 +117,70 @@ class BrokerDefinitions(Definitions):
 
 @final
 class BrokerHost(ClusterHost):
-    """Tells a broker what happens in the cluster."""
+    """Passes cluster events on to the broker."""
 
-    # Set by `join`, which makes them later.
+    # Set by `join`, because the gateway is created after this object.
     others: ClusterGateway
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
 
     def log(self, level: int, text: str) -> None:
-        """Write a line to the log."""
         self._broker.log(level, text)
 
     def take_changes(self) -> list[Change]:
-        """Take the changes that the controller has made since the last call."""
         journal = self._broker.journal
         shared = journal.shared
         journal.shared = []
         return [Change(key, value, is_transient) for key, value, is_transient in shared]
 
     def share_changes(self, is_controller: bool) -> None:
-        """Begin to collect the changes of definitions for others, or stop."""
         self._broker.journal.shares = is_controller
         self._broker.journal.shared = []
 
     def changes_given_up(self, first: i64) -> None:
-        """Tell nobody that the changes from this journal position on were made."""
         self.others.uncommitted.give_up(first)
 
     def member_left(self, member_id: str) -> None:
-        """End the transient queues of this node."""
+        """Delete the transient queues that the departed member led."""
         for vhost in self._broker.vhosts.values():
             for queue in list(vhost.queues.values()):
                 if not queue.durable and queue.leader == member_id:
                     self._broker.delete_queue(vhost, queue)
 
     def link_lost(self, member_id: str) -> None:
-        """Forget the link to this node: nothing more comes by it."""
         self.others.link_lost(member_id)
 
     def received(self, member_id: str, kind: int, body: bytes) -> None:
-        """Carry out a message that is not about the cluster itself."""
         self.others.received(member_id, kind, body)
 
     def applied(self) -> None:
-        """Act on the definitions that were just applied here."""
         self.others.failover.applied(self.others.cluster.commits.log.applied_up_to())
         self.others.changed()
 
     def members_changed(self) -> None:
-        """Act on the new members that the register names."""
         self.others.placements.nodes_changed()
         self.others.statuses.apply()
         self.others.new_leader.look()
 
     def was_left_out(self) -> None:
-        """Mark all messages as redelivered: other nodes may have refused some of them."""
+        """Mark all messages as redelivered, because other nodes may have nacked some of their
+        publishes.
+        """
         for queue in self._broker.queues_by_id.values():
             if queue.role != ELSEWHERE:
                 for line in queue.lines():
                     line.mark_all()
 
     def confirmed_up_to(self) -> i64:
-        """The position up to which all messages are on the disks of all nodes in sync."""
         return self.others.led.confirmed_up_to()
 
     def ask_again(self) -> None:
-        """Ask the new controller all that the old one did not answer. If it is this node, the one
-        before it may have died, and others with it."""
+        """Resend all unanswered requests to the new controller.
+
+        If that is this node, first clean up after any nodes that failed along with the previous
+        controller.
+        """
         if self.others.is_controller():
             leaders = {queue.leader: True for queue in self._broker.queues_by_id.values()}
             for node in leaders:
@@ -190,40 +190,35 @@ class BrokerHost(ClusterHost):
         self.others.changed()
 
     def found_cluster(self) -> None:
-        """Make a cluster of what this node has."""
         found_cluster(self._broker, self.others.home)
         self.others.loads.recount()
 
     def became_controller(self, epoch: int) -> None:
-        """Begin to decide, and to give ids that no other controller gives."""
+        """Take over placement decisions, and start a range of queue ids unique to this epoch."""
         self._broker.next_queue_id = epoch << EPOCH_BITS
         self.others.placements.became_controller()
         self.others.handovers.became_controller()
 
     def link_made(self, member_id: str) -> None:
-        """Go on with a node that has just said who it is."""
         self.others.linked(member_id)
         self.others.changed()
 
     def changed(self) -> None:
-        """Let all who wait for another node try again."""
         self.others.changed()
 
     def set_wall(self, wall_s: float) -> None:
-        """Take over the controller's time of day."""
         self._broker.turn.clock_behind += wall_s - self.wall()
 
     def wall(self) -> float:
-        """This node's time of day."""
         return self._broker.wall_ms() / 1000
 
 
-def _rank(change: Change) -> int:
+def _dependency_order(change: Change) -> int:
     return ORDER.index(change.key[:1])
 
 
-def _transient(vhost: VirtualHost) -> list[Change]:
-    """The definitions that no disk has."""
+def _transient_definitions(vhost: VirtualHost) -> list[Change]:
+    """Return the transient definitions of a virtual host."""
     found: list[Change] = []
     for queue in vhost.queues.values():
         if not queue.durable:

@@ -1,11 +1,13 @@
-"""Tells the leaders of mirrored queues about this node's clients: what they have when another node
-begins to lead (new_leader.py), and which messages of an earlier leader they settle.
+"""Reports the state of local clients to the leaders of replicated queues.
 
-A leader that hands its queue over hears nothing of it any more, and says up to which turn it heard
-all (UNHEARD). Then the messages that clients settle wait for the next leader.
+A new leader (new_leader.py) is told which consumers and messages the clients have, and which
+messages from an earlier leader they settle.
 
-The same messages restore the state of clients after a link was reset (clients/reservations.py).
-That includes queues with message groups that are not mirrored. Their term is 0.
+A leader that hands a queue over stops accepting settlements, and reports the last position that it
+processed. Later settlements are held for the next leader.
+
+The same messages restore client state after a link reset (clients/reservations.py). This also
+covers unreplicated queues with message groups, whose term is 0.
 """
 
 from __future__ import annotations
@@ -29,38 +31,38 @@ from amqbroker.sessions import remote_sessions
 from amqbroker.sessions.leader_changes import Claim, detach
 from amqbroker.sessions.remote_sessions import is_claimed, term_of
 
-# The first release that takes claims on queues that are not mirrored.
+# The first release that accepts claims on unreplicated queues.
 RESERVES_SINCE: Final = 4
 
 
 @final
 class Claims:
-    """The claims of one node's clients."""
+    """Sends the claims and settlements of local clients, and resends them when a leader changes."""
 
     def __init__(self, broker: Broker, nodes: Nodes, new_leader: NewLeader) -> None:
         self._broker = broker
         self._nodes = nodes
         self._new_leader = new_leader
-        # Settled messages that are not answered, by the node that led the queue.
-        self._settled: dict[str, deque[Settled]] = {}
-        # By queue: those that its leader did not hear, and the term of that leader.
-        self._unheard: dict[int, tuple[int, list[Settled]]] = {}
-        # The nodes that have been told all claims since their links were made.
-        self._told: dict[str, bool] = {}
+        # Unacknowledged settlements, by the leader that they were sent to.
+        self._unacked: dict[str, deque[Settled]] = {}
+        # By queue id: the term of a resigning leader, and the settlements that it ignored.
+        self._ignored: dict[int, tuple[int, list[Settled]]] = {}
+        # The peers that have been sent all claims on their current link.
+        self._claims_sent: dict[str, bool] = {}
 
     def are_heard(self, queue: Queue) -> bool:
-        """Whether the leader of this queue takes claims on it."""
+        """Return whether this queue's leader accepts claims on it."""
         if queue.placement is not None:
             return True
         return is_claimed(queue) and not self._nodes.lacks_release(RESERVES_SINCE)
 
     def claim(self, claims: list[Claim]) -> None:
-        """Let clients go on with the leaders that their queues have now."""
+        """Send claims to the current leaders of their queues."""
         nodes, own_id = self._nodes, self._nodes.own_id
-        # Of messages that were given back and came again, the first word is of no concern.
+        # If a message was requeued and delivered again, its earlier settlement is obsolete.
         held = {(int(entry.queue_id), int(entry.index)) for each in claims for entry in each.held}
-        for node, settled in self._settled.items():
-            self._settled[node] = deque([each for each in settled if each.place() not in held])
+        for node, settled in self._unacked.items():
+            self._unacked[node] = deque([each for each in settled if each.place() not in held])
         self._new_leader.claim_own([each for each in claims if each.queue.leader == own_id])
         for claim in claims:
             queue, channel = claim.queue, claim.channel
@@ -73,25 +75,29 @@ class Claims:
             nodes.tell(queue.leader, protocol.CLAIM, pack_claim(claim, term_of(queue)))
 
     def all_told(self, version: Version, *, is_awaited: bool) -> None:
-        """Tell the rest, and then all nodes that all claims are told, as of these definitions. Of
-        those that give no queue another leader nobody waits for that."""
-        for node, settled in list(self._settled.items()):
-            moved = [each for each in settled if self._is_old_news(each, node)]
+        """Resend outstanding settlements, then announce that all claims for `version` have been
+        sent.
+
+        The announcement is urgent (`is_awaited`) only if this version changed the leader of a
+        queue.
+        """
+        for node, settled in list(self._unacked.items()):
+            moved = [each for each in settled if self._needs_resend(each, node)]
             for each in moved:
                 settled.remove(each)
-                self._tell(each)
-        for queue_id, (term, unheard) in list(self._unheard.items()):
+                self._send_settlement(each)
+        for queue_id, (term, ignored) in list(self._ignored.items()):
             queue = self._broker.queues_by_id.get(queue_id)
             placement = None if queue is None else queue.placement
             if placement is None or placement.term > term:
-                del self._unheard[queue_id]
-                for each in unheard:
-                    self._tell(each)
+                del self._ignored[queue_id]
+                for each in ignored:
+                    self._send_settlement(each)
         packer = Packer()
         version.pack(packer)
         data = packer.take()
         for link in self._nodes.links.values():
-            if link.id not in self._told:
+            if link.id not in self._claims_sent:
                 continue
             if is_awaited:
                 link.send(protocol.CLAIMED, data)
@@ -101,82 +107,91 @@ class Claims:
         self._new_leader.look()
 
     def link_lost(self, node: str) -> None:
-        """Keep all that this node did not answer: it may not have heard it."""
-        self._told.pop(node, None)
-        for each in self._settled.get(node, ()):
+        """Mark the unacknowledged settlements for `node` as unsent, since they may not have
+        arrived.
+        """
+        self._claims_sent.pop(node, None)
+        for each in self._unacked.get(node, ()):
             each.position = EVERYTHING
 
     def linked(self, node: str) -> None:
-        """Tell this node again what it did not answer."""
-        self._told[node] = True
-        for each in self._settled.pop(node, ()):
-            self._tell(each)
+        """Resend the settlements that `node` has not acknowledged."""
+        self._claims_sent[node] = True
+        for each in self._unacked.pop(node, ()):
+            self._send_settlement(each)
 
     def answered(self, node: str, position: i64) -> None:
-        """Forget what this node has done: all up to this position of ours."""
-        settled = self._settled.get(node)
+        """Drop the settlements that `node` has acknowledged, up to our `position`."""
+        settled = self._unacked.get(node)
         while settled and settled[0].position <= position:
             settled.popleft()
 
     def settled(self, client_id: int, number: int, entry: QueueEntry, outcome: int) -> None:
-        """Note that a client has settled a message. If the leader knows it by a tag, it was told
-        already."""
+        """Record a client's settlement until it is acknowledged.
+
+        It is sent here only if the current leader has no delivery tag for the message. Otherwise
+        the session has already sent it.
+        """
         queue = entry.line.queue
         position = self._position_for(queue)
         settled = Settled(
             queue.id, client_id, number, outcome, entry.queue_id, entry.index, position
         )
         settled.term = term_of(queue)
-        if queue.id in self._unheard:
-            self._unheard[queue.id][1].append(settled)
+        if queue.id in self._ignored:
+            self._ignored[queue.id][1].append(settled)
         elif entry.deliveries == 0:
-            self._tell(settled)
+            self._send_settlement(settled)
         else:
-            self._settled.setdefault(queue.leader, deque()).append(settled)
+            self._unacked.setdefault(queue.leader, deque()).append(settled)
 
     def stop_hearing(self, queue: Queue) -> None:
-        """Hear no more which messages of this queue are settled: this node leads it no more, or is
-        about to hand it over."""
+        """Tell all peers that this node ignores further settlements for a queue that it is giving
+        up.
+        """
         for link in self._nodes.links.values():
             say_unheard(link, queue)
 
     def on_unheard(self, node: str, unpacker: Unpacker) -> None:
-        """Keep the messages for the next leader that were settled since that turn."""
+        """Hold the settlements that a resigning leader ignored, for the next leader."""
         queue_id, seen = unpacker.number(), unpacker.number()
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else queue.placement
-        if placement is None or placement.leader != node or queue_id in self._unheard:
+        if placement is None or placement.leader != node or queue_id in self._ignored:
             return
-        # Earlier releases do not say for which term it is.
+        # Earlier releases do not send the term.
         if unpacker.has_more() and unpacker.number() < placement.term:
-            # It leads the queue again, and was told everything once more.
+            # The node leads the queue again in a later term, and everything has been resent to it.
             return
-        unheard: list[Settled] = []
+        ignored: list[Settled] = []
         left: deque[Settled] = deque()
-        for each in self._settled.get(node, ()):
+        for each in self._unacked.get(node, ()):
             if each.queue_id == queue_id and each.position > seen:
-                unheard.append(each)
+                ignored.append(each)
             else:
                 left.append(each)
-        self._settled[node] = left
-        self._unheard[queue_id] = (int(placement.term), unheard)
+        self._unacked[node] = left
+        self._ignored[queue_id] = (int(placement.term), ignored)
 
     def keep(self, settled: Settled) -> None:
-        """Keep a settled message until it is known who leads its queue next."""
+        """Hold a settlement until the next leader of its queue is known."""
         settled.position = EVERYTHING
-        self._settled.setdefault(self._nodes.own_id, deque()).append(settled)
+        self._unacked.setdefault(self._nodes.own_id, deque()).append(settled)
 
     def _position_for(self, queue: Queue) -> i64:
-        """The position of this turn, if the queue's leader hears of it. It may have died, and be
-        back as a mirror."""
+        """Return this turn's position if the queue's leader is reachable, or else EVERYTHING.
+
+        A leader that has restarted is only a mirror, and counts as unreachable.
+        """
         placement = queue.placement
         life = self._nodes.life_of(queue.leader)
-        is_heard = life != 0 if placement is None else life == placement.life
-        return self._broker.journal.position if is_heard else EVERYTHING
+        is_reachable = life != 0 if placement is None else life == placement.life
+        return self._broker.journal.position if is_reachable else EVERYTHING
 
-    def _is_old_news(self, settled: Settled, node: str) -> bool:
-        """Whether the queue's leader may not know this, as it was told to `node` in another
-        term."""
+    def _needs_resend(self, settled: Settled, node: str) -> bool:
+        """Return whether a settlement held for `node` may not have reached the queue's current
+        leader.
+        """
         queue = self._broker.queues_by_id.get(settled.queue_id)
         return (
             settled.position == EVERYTHING
@@ -185,7 +200,7 @@ class Claims:
             or term_of(queue) > settled.term
         )
 
-    def _tell(self, settled: Settled) -> None:
+    def _send_settlement(self, settled: Settled) -> None:
         queue = self._broker.queues_by_id.get(settled.queue_id)
         if queue is None or not self.are_heard(queue):
             return
@@ -203,4 +218,4 @@ class Claims:
         if settled.position != EVERYTHING:
             settled.term = term_of(queue)
             self._nodes.tell(leader, protocol.SETTLE, settled.pack(settled.term))
-        self._settled.setdefault(leader, deque()).append(settled)
+        self._unacked.setdefault(leader, deque()).append(settled)

@@ -1,8 +1,9 @@
-"""One node's part in a cluster, without I/O.
+"""The I/O-free core of a cluster node: handshakes, register updates and message dispatch.
 
-The edge connects the links and gives `received` what comes; it reads the register when `wants_read`
-says so, and writes the `wish`. The node calls `end_turn` after each turn: every other node then
-gets one packet with all that the turn has for it (links/packets.py)."""
+The I/O layer opens the links and passes incoming bytes to `received`. It also reads the register
+when the election asks for that, and writes the election's proposals. The node calls `end_turn`
+after each turn, and each peer then gets that turn's messages in one packet (links/packets.py).
+"""
 
 from __future__ import annotations
 
@@ -25,28 +26,28 @@ from amqbroker.cluster.membership.register import Member, Register, RegisterErro
 from amqbroker.releases import release_of
 from amqbroker.store.journal import Journal
 
-# The version of the messages between nodes; others are refused.
+# The inter-node protocol version. Nodes with a different version are refused.
 PROTOCOL: Final = 1
-# Every link has a packet at least this often.
+# The maximum interval between packets on a link.
 HEARTBEAT_S: Final = 0.5
-# The name by which a node remembers the register that it read last.
+# The name of the node-local record that holds the latest known register.
 REGISTER: Final = "cluster.register"
 FORGOTTEN: Final = (
     "this node was removed from the cluster by `amqbroker ctl forget_cluster_node`, or another "
-    "node has taken its place with its backup. To join the cluster again, start it with an empty "
-    "data folder"
+    "node was restored from its backup and replaced it. To rejoin the cluster, start it with an "
+    "empty data directory"
 )
-# Clocks that differ by more are worth a line.
+# A clock offset larger than this is logged as a warning.
 CLOCK_OFF_S: Final = 5.0
 # The first release that answers ASK_TIME.
 TELLS_TIME_SINCE: Final = 4
-# The messages about the cluster itself that have higher numbers than ASK_DELETE.
+# The membership message types whose numbers are above the main range of such types.
 OWN_KINDS: Final = (protocol.MISSES, protocol.REGISTER, protocol.ASK_TIME, protocol.TIME)
 
 
 @final
 class Cluster:
-    """One node among others."""
+    """The local node's membership, links and definition commits."""
 
     def __init__(
         self,
@@ -54,47 +55,48 @@ class Cluster:
         definitions: Definitions,
         log: DefinitionLog,
         journal: Journal,
-        surroundings: ClusterHost,
+        host: ClusterHost,
     ) -> None:
         self.nodes = nodes
         self.election = nodes.election
         self.links = nodes.links
         self.own_id = nodes.own_id
         self.version = __version__
-        self.commits = Commits(nodes, log, journal, surroundings)
-        # Why this node may not be in the cluster; empty if it may.
+        self.commits = Commits(nodes, log, journal, host)
+        # The reason why this node was refused by the cluster, or an empty string.
         self.refusal = ""
-        # Nodes that this one has refused, and why.
+        # The reasons for which this node has refused peers, by peer id.
         self._refused: dict[str, str] = {}
-        # This node has just made the cluster, of what it has.
+        # Whether this node has just founded the cluster from its own data.
         self.has_founded = False
         self._definitions = definitions
         self._journal = journal
-        self._surroundings = surroundings
-        # The members that this node does not hear, as it has told.
-        self._missed: frozenset[str] = frozenset()
+        self._host = host
+        # The members that this node last reported as unreachable.
+        self._unreachable: frozenset[str] = frozenset()
         self._clock = ClockComparison()
 
     def is_empty(self) -> bool:
-        """Whether this node has no definitions at all."""
+        """Return whether this node has no definitions."""
         return not self._definitions.all()
 
     # The register.
 
     def register_read(self, register: Register, now: float) -> None:
-        """Act on the register as it was just read."""
+        """Process a register that was just read from the coordinator."""
         before = self.election.register
         self.election.read(register, now)
-        self._follow_register(before)
+        self._apply_register(before)
 
     def _on_register(self, unpacker: Unpacker, now: float) -> None:
-        """Learn the register that another node knows. A node that never read any waits until it
-        has."""
+        """Process a register relayed by a peer. It is ignored until this node has read the register
+        itself.
+        """
         version = unpacker.number()
         try:
             register = decode(unpacker.blob(), version)
         except RegisterError:
-            # The log says so when this node reads it.
+            # The error is logged when this node reads the register itself.
             return
         before = self.election.register
         if (
@@ -103,16 +105,16 @@ class Cluster:
             and before.count < register.count
         ):
             self.election.learn(register, now)
-            self._follow_register(before)
+            self._apply_register(before)
 
-    def _follow_register(self, before: Register | None) -> None:
-        """Act on the newest register that this node knows."""
+    def _apply_register(self, before: Register | None) -> None:
+        """React to changes between `before` and the newest known register."""
         register = self.election.register
         assert register is not None
         if before is None or before.count < register.count:
             self._definitions.remember(REGISTER, register.encode())
             for link in self.links.values():
-                self._tell_register(link)
+                self._send_register(link)
         if register.epoch != self.nodes.epoch:
             self.nodes.epoch = register.epoch
             self.nodes.follows = register.controller
@@ -120,37 +122,39 @@ class Cluster:
         elif self.nodes.is_controller and before is not None:
             for member_id in before.members:
                 if member_id not in register.members:
-                    self._surroundings.member_left(member_id)
-        if before is not None and _number(register, self.own_id) != _number(before, self.own_id):
-            self._surroundings.was_left_out()
+                    self._host.member_left(member_id)
+        if before is not None and _member_number(register, self.own_id) != _member_number(
+            before, self.own_id
+        ):
+            self._host.was_left_out()
         if before is None or (
             before.members.keys() != register.members.keys()
             or before.away.keys() != register.away.keys()
         ):
-            self._surroundings.members_changed()
+            self._host.members_changed()
         if self.election.is_forgotten():
             self.refusal = FORGOTTEN
         self.commits.commit()
 
     def _change_controller(self, register: Register) -> None:
-        """Follow another controller, or become it."""
+        """Follow the new controller, or become the controller."""
         if not self.election.is_controller():
             self.commits.follow()
-            self._greet(register.controller)
+            self._send_hello(register.controller)
             return
         is_alone = not register.members.keys() - {self.own_id}
         if self.commits.begin(register.epoch, is_alone=is_alone):
             self.has_founded = True
         what = f"this node is the controller of the cluster (epoch {register.epoch})"
-        self._surroundings.log(20, what)
+        self._host.log(20, what)
         for member_id in self.links:
-            self._greet(member_id)
-        self._surroundings.ask_again()
+            self._send_hello(member_id)
+        self._host.ask_again()
 
     # Links.
 
     def addresses(self) -> dict[str, str]:
-        """The addresses of the other members."""
+        """Return the addresses of the other members, by id."""
         register = self.election.register
         if register is None or self.refusal:
             return {}
@@ -161,35 +165,39 @@ class Cluster:
         }
 
     def linked(self, member_id: str, now: float) -> None:
-        """Greet a node: there is a connection to it."""
+        """Create the link for a new connection and start the handshake."""
         self.links[member_id] = Link(member_id, now)
-        self._greet(member_id)
-        self._tell_missed(self.links[member_id])
-        self._tell_register(self.links[member_id])
+        self._send_hello(member_id)
+        self._send_unreachable(self.links[member_id])
+        self._send_register(self.links[member_id])
 
     def unlinked(self, member_id: str, now: float) -> None:
-        """The connection is gone."""
+        """Handle a lost connection."""
         if self.links.pop(member_id, None) is None:
             return
         self.election.unlinked(member_id)
         self.commits.link_lost(member_id)
-        self._surroundings.link_lost(member_id)
+        self._host.link_lost(member_id)
 
     def clog(self, member_id: str, is_clogged: bool) -> None:
-        """Note whether the socket to this node is full: what is for it waits here."""
+        """Record whether the socket to a peer is full. While it is, output stays buffered in the
+        link.
+        """
         link = self.links.get(member_id)
         if link is not None:
             link.is_clogged = is_clogged
 
     def refused(self, member_id: str, now: float) -> None:
-        """Note that no process listens where this node was."""
+        """Record that a peer's address refused a connection."""
         self.election.refused(member_id, now)
 
     def received(self, member_id: str, data: bytes, now: float) -> None:
-        """Carry out what another node sends. Raises PacketError for bytes that cannot be read.
+        """Process bytes from a peer. Raises PacketError if they are malformed.
 
-        After a long silence they are old: this node may have stood still, and others may have gone
-        on without it. Then the link ends here, and its connection is to be closed."""
+        Bytes that arrive after a long silence are stale: this process may have been paused while
+        the cluster continued without it. The link is then dropped, and the caller must close the
+        connection.
+        """
         link = self.links.get(member_id)
         if link is None:
             return
@@ -198,26 +206,28 @@ class Cluster:
             return
         link.heard_at = now
         if member_id not in self._refused:
-            # A refused member must be taken out, whatever it sends.
+            # Traffic from a refused member does not count as a sign of life, so that it gets
+            # removed.
             self.election.heard(member_id, now)
         for packet in link.reader.receive(data):
-            self._carry_out(link, packet, now)
+            self._process_packet(link, packet, now)
 
-    def _carry_out(self, link: Link, packet: Packet, now: float) -> None:
+    def _process_packet(self, link: Link, packet: Packet, now: float) -> None:
         is_awaited = False
         for kind, body in packet.messages:
             is_awaited = is_awaited or kind in protocol.AWAITED
             if kind < protocol.ASK_DELETE or kind in OWN_KINDS:
-                self._hear(link, kind, Unpacker(body), now)
+                self._dispatch(link, kind, Unpacker(body), now)
             elif link.is_greeted:
-                self._surroundings.received(link.id, kind, body)
-        # Behind the messages: a mirror that leaves says so with the answer to what it left out.
+                self._host.received(link.id, kind, body)
+        # Process acknowledgements last. A mirror that stops following reports it in the same packet
+        # that acknowledges the changes it ignored.
         link.heard(packet)
         if packet.messages:
             link.carried_out(packet, self._journal.covers(), is_awaited=is_awaited)
 
-    def _hear(self, link: Link, kind: int, unpacker: Unpacker, now: float) -> None:
-        """The messages about the cluster itself; OtherNodes has the table of all others."""
+    def _dispatch(self, link: Link, kind: int, unpacker: Unpacker, now: float) -> None:
+        """Dispatch a membership or commit message. `ClusterGateway` dispatches all other types."""
         if kind == protocol.HELLO:
             self._on_hello(link, unpacker, now)
         elif kind == protocol.REFUSED:
@@ -233,20 +243,20 @@ class Cluster:
         elif kind == protocol.APPLIED:
             self.commits.on_applied(link, unpacker)
         elif kind == protocol.MISSES:
-            self._on_misses(link.id, unpacker)
+            self._on_unreachable(link.id, unpacker)
         elif kind == protocol.REGISTER:
             self._on_register(unpacker, now)
         elif kind == protocol.ASK_TIME:
-            wall_ms = round(self._surroundings.wall() * 1000)
+            wall_ms = round(self._host.wall() * 1000)
             link.send(protocol.TIME, packed(unpacker.number(), wall_ms))
         elif kind == protocol.TIME and link.id == self.nodes.follows:
             self._on_time(unpacker)
         elif kind == protocol.STUCK and link.id == self.nodes.follows:
             self.election.controller_is_stuck = True
 
-    # Greetings.
+    # Handshake.
 
-    def _greet(self, member_id: str) -> None:
+    def _send_hello(self, member_id: str) -> None:
         link = self.links.get(member_id)
         if link is None:
             return
@@ -258,23 +268,23 @@ class Cluster:
         packer.text(me.name)
         packer.text(me.address)
         packer.number(self.election.life)
-        packer.number(int(self._surroundings.wall() * 1000))
+        packer.number(int(self._host.wall() * 1000))
         packer.number(self.nodes.epoch)
         self.commits.stored.pack(packer)
         self.commits.log.applied.pack(packer)
-        # Older versions do not read the rest.
+        # Older releases ignore the remaining fields.
         packer.number(0 if self.commits.log.known().is_same(NONE) else 1)
         for former in self.election.former_ids:
             packer.text(former)
         link.send(protocol.HELLO, packer.take())
 
-    def _tell_missed(self, link: Link) -> None:
+    def _send_unreachable(self, link: Link) -> None:
         packer = Packer()
-        for member_id in sorted(self._missed):
+        for member_id in sorted(self._unreachable):
             packer.text(member_id)
         link.send(protocol.MISSES, packer.take())
 
-    def _tell_register(self, link: Link) -> None:
+    def _send_register(self, link: Link) -> None:
         register = self.election.register
         if register is not None:
             packer = Packer()
@@ -282,7 +292,7 @@ class Cluster:
             packer.blob(register.encode())
             link.send(protocol.REGISTER, packer.take())
 
-    def _on_misses(self, member_id: str, unpacker: Unpacker) -> None:
+    def _on_unreachable(self, member_id: str, unpacker: Unpacker) -> None:
         missed: list[str] = []
         while unpacker.has_more():
             missed.append(unpacker.text())
@@ -293,15 +303,15 @@ class Cluster:
         if protocol_version != PROTOCOL:
             self._refuse(
                 link,
-                f"node {link.id} has version {version}, whose nodes do not understand those of "
-                f"{self.version}: upgrade by way of a version in between",
+                f"node {link.id} runs version {version}, which is incompatible with version "
+                f"{self.version}: upgrade through an intermediate version",
             )
             return
         cluster_id, name, address = unpacker.text(), unpacker.text(), unpacker.text()
         life, wall_s, epoch = unpacker.number(), unpacker.number() / 1000, unpacker.number()
         stored, applied = read_version(unpacker), read_version(unpacker)
-        objection = self._objection(link.id, cluster_id, name, address)
-        objection = objection or self._lacks(name, version)
+        objection = self._refusal_reason(link.id, cluster_id, name, address)
+        objection = objection or self._release_refusal_reason(name, version)
         if objection:
             self._refuse(link, objection)
             return
@@ -311,7 +321,7 @@ class Cluster:
             self.election.doubt()
         neighbour = self.election.neighbour(Member(link.id, name, address, 0), now)
         neighbour.member = Member(link.id, name, address, 0)
-        is_new_life = neighbour.life not in (0, life)
+        has_restarted = neighbour.life not in (0, life)
         is_new_link = not link.is_greeted
         neighbour.is_linked = True
         neighbour.life = life
@@ -324,35 +334,36 @@ class Cluster:
             neighbour.former_ids.append(unpacker.text())
         link.is_greeted = True
         if link.id == self.nodes.follows:
-            self._agree_on_time(name, version, wall_s)
-            # It may have become the controller since it heard of this node.
-            self._greet(link.id)
-            self._ask_time()
-        if is_new_life and self.nodes.is_controller:
-            self._surroundings.member_left(link.id)
+            self._adopt_time(name, version, wall_s)
+            # The peer may have become the controller since our last HELLO.
+            self._send_hello(link.id)
+            self._request_time()
+        if has_restarted and self.nodes.is_controller:
+            self._host.member_left(link.id)
         self.commits.greeted(link, stored, applied)
         if is_new_link:
-            self._surroundings.link_made(link.id)
+            self._host.link_made(link.id)
         else:
-            self._surroundings.changed()
+            self._host.changed()
 
-    def _objection(self, node: str, cluster_id: str, name: str, address: str) -> str:
-        """Why this node cannot be in the cluster; empty if it can."""
+    def _refusal_reason(self, node: str, cluster_id: str, name: str, address: str) -> str:
+        """Return why a peer may not join the cluster, or an empty string if it may."""
         if cluster_id and self.election.cluster_id and cluster_id != self.election.cluster_id:
-            return f"the data folder of node '{name}' is of another cluster"
+            return f"the data directory of node '{name}' belongs to another cluster"
         register = self.election.register
         for member in register.members.values() if register is not None else ():
             is_here = member.id == self.own_id or member.id in self.links
             if member.name == name and member.id != node and is_here:
                 return (
                     f"there are two nodes with the name '{name}', at {member.address} and "
-                    f"{address}: cluster.node must differ"
+                    f"{address}: cluster.node must be unique"
                 )
         return ""
 
-    def _lacks(self, name: str, version: str) -> str:
-        """Why a node of this version cannot be in the cluster: it would ignore a part of the
-        definitions. Empty if it can."""
+    def _release_refusal_reason(self, name: str, version: str) -> str:
+        """Return a refusal reason if a peer's release does not support all definitions, or else an
+        empty string.
+        """
         release = release_of(version)
         if not self.nodes.is_controller or release >= release_of(self.version):
             return ""
@@ -360,68 +371,72 @@ class Cluster:
         if not unknown:
             return ""
         return (
-            f"node '{name}' runs version {version}, which does not know all settings of {unknown}: "
-            "install the version of the other nodes"
+            f"node '{name}' runs version {version}, which does not support all settings of "
+            f"{unknown}: install the same version as on the other nodes"
         )
 
     def _refuse(self, link: Link, why: str) -> None:
-        """Tell a node that it cannot be in the cluster; this node's log says so, too."""
+        """Notify a peer that it may not join the cluster, and log the reason."""
         packer = Packer()
         packer.text(why)
         link.send(protocol.REFUSED, packer.take())
         if self._refused.get(link.id) != why:
-            # It may try again and again.
+            # Log each reason only once, because the peer keeps retrying.
             self._refused[link.id] = why
-            self._surroundings.log(30, f"another node was refused: {why}")
+            self._host.log(30, f"another node was refused: {why}")
 
-    def _agree_on_time(self, name: str, version: str, wall_s: float) -> None:
-        """Take over the time of day in the controller's greeting: messages expire by it on all
-        nodes. If it is a little behind, the greeting may only have been late: a question tells."""
-        off = wall_s - self._surroundings.wall()
-        tells_time = release_of(version) >= TELLS_TIME_SINCE
-        if tells_time:
+    def _adopt_time(self, name: str, version: str, wall_s: float) -> None:
+        """Adopt the wall-clock time in the controller's HELLO, which all nodes use for message
+        expiry.
+
+        A time slightly in the past may only mean that the HELLO was delayed, so it is left for a
+        time request to check.
+        """
+        off = wall_s - self._host.wall()
+        supports_time_requests = release_of(version) >= TELLS_TIME_SINCE
+        if supports_time_requests:
             self._clock.begin()
-        if not tells_time or not -SILENT_S <= off <= 0:
-            self._surroundings.set_wall(wall_s)
+        if not supports_time_requests or not -SILENT_S <= off <= 0:
+            self._host.set_wall(wall_s)
         if abs(off) > CLOCK_OFF_S:
-            self._surroundings.log(
+            self._host.log(
                 30,
-                f"this machine's clock is {abs(off):.0f} s {'behind' if off > 0 else 'ahead'} of "
-                f"that of the controller, node '{name}', by which messages expire: synchronize the "
-                "clocks of all nodes",
+                f"this machine's clock is {abs(off):.0f} s {'behind' if off > 0 else 'ahead of'} "
+                f"that of the controller, node '{name}', which determines message expiry: "
+                "synchronize the clocks of all nodes",
             )
 
-    def _ask_time(self) -> None:
+    def _request_time(self) -> None:
         link = self.nodes.link_to(self.nodes.follows)
         if link is not None and self._clock.is_due():
-            link.send(protocol.ASK_TIME, packed(self._clock.ask(self._surroundings.wall())))
+            link.send(protocol.ASK_TIME, packed(self._clock.ask(self._host.wall())))
 
     def _on_time(self, unpacker: Unpacker) -> None:
         number, controller_s = unpacker.number(), unpacker.number() / 1000
-        own_s = self._surroundings.wall()
+        own_s = self._host.wall()
         correction_s = self._clock.correction_s(number, controller_s, own_s)
         if correction_s != 0:
-            self._surroundings.set_wall(own_s + correction_s)
+            self._host.set_wall(own_s + correction_s)
 
-    # The turn.
+    # Per-turn processing.
 
     def tick(self, now: float) -> None:
-        """Do what is due: choose members and the controller, and tell who is silent."""
+        """Run the election, report unreachable members and flush deferred messages."""
         self.election.lacks_definitions = self.commits.log.known().is_same(NONE)
         self.election.tick(now, self.commits.ready())
-        self._ask_time()
+        self._request_time()
         missed = self.election.missed(now)
-        if missed != self._missed:
-            self._missed = missed
+        if missed != self._unreachable:
+            self._unreachable = missed
             for link in self.links.values():
-                self._tell_missed(link)
+                self._send_unreachable(link)
         for link in self.links.values():
             link.hurry()
             if self.election.is_stuck:
                 link.send(protocol.STUCK, b"")
 
     def end_turn(self, now: float) -> None:
-        """Tell all members what the turn has changed, and how far this node has come."""
+        """Replicate this turn's definition changes and update the acknowledgements on all links."""
         self.commits.look_at_disk()
         self.commits.share_changes()
         own = self.own_position()
@@ -429,13 +444,16 @@ class Cluster:
             link.reached(self._journal.synced_position, own)
 
     def own_position(self) -> i64:
-        """The position up to which everything is on the disks that must have it, and applied by all
-        members if it changed definitions."""
-        position = lower(self._journal.synced_position, self._surroundings.confirmed_up_to())
+        """Return the position up to which our turns are done.
+
+        A turn is done when all required disks have stored it and all members have applied its
+        definition changes.
+        """
+        position = lower(self._journal.synced_position, self._host.confirmed_up_to())
         return lower(position, self.commits.applied_up_to())
 
     def take_outputs(self, now: float) -> list[tuple[str, bytes]]:
-        """Take the packets of this turn, each with the node that it is for."""
+        """Return this turn's packets as (peer id, data) pairs."""
         position = self._journal.position
         packets: list[tuple[str, bytes]] = []
         has_content = False
@@ -446,22 +464,22 @@ class Cluster:
                 has_content = has_content or link.writer.size() > 0
                 packets.append((link.id, link.take(position, now)))
         if has_content or self._journal.awaits_turn:
-            # What comes next is not what these packets have: it needs a position of its own.
+            # Later output needs a position distinct from that of these packets.
             self._journal.pass_turn()
         return packets
 
 
 def lower(position: i64, limit: i64) -> i64:
-    """The lower position; a limit of -1 is none."""
+    """Return the lower of `position` and `limit`, where -1 means no limit."""
     return limit if 0 <= limit < position else position
 
 
-def _number(register: Register, member_id: str) -> int:
-    """A member's number, which is another one when it returns; 0 while it is none."""
+def _member_number(register: Register, member_id: str) -> int:
+    """Return a member's number, which changes when it rejoins, or 0 if it is not a member."""
     member = register.members.get(member_id)
     return 0 if member is None else member.number
 
 
 def remembered(records: dict[str, bytes]) -> Register | None:
-    """The register as a node remembers it; None if it never was in a cluster."""
+    """Return the register saved on disk, or None if this node has never been in a cluster."""
     return decode(records[REGISTER], 0) if REGISTER in records else None

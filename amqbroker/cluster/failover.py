@@ -1,17 +1,17 @@
-"""A node fails, and others lead its queues.
+"""Moves the leadership of queues away from a failed node.
 
-    controller    a leader is gone: it writes a new placement, with a node in sync as the leader of
-                  the next term (replication/placement.py)
-    all nodes     store it, and apply it once it is committed, like any definition: `placed`
-    all nodes     send the new leader the publishes that nobody has confirmed: `applied`
-    all nodes     tell it what their clients have of the queue: consumers, unsettled messages
-    new leader    takes publishes at once, and serves consumers when all have told (new_leader.py)
+    controller    writes a new placement that makes an in-sync replica the leader of the next term
+                  (replication/placement.py)
+    all nodes     store the placement and apply it once it is committed, like any definition
+    all nodes     resend their unconfirmed publishes to the new leader
+    all nodes     send it their claims: the consumers and unsettled messages of their clients
+    new leader    accepts publishes at once, and delivers once it has all claims (new_leader.py)
 
-Each node is the leader of a mirrored queue, one of its mirrors, or neither:
+A node has one of three roles in a replicated queue:
 
-    leader    has consumers, rules and all messages; `Queue.role` is LEADER
-    mirror    has the messages as they are on disk (queues/replica.py)
-    neither   knows the definition
+    leader    has the consumers, rules and all messages; `Queue.role` is LEADER
+    mirror    stores the messages without serving them (queues/replica.py)
+    neither   has only the definition
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from amqbroker.sessions import leader_changes
 
 @final
 class Failover:
-    """Changes the part of this node in each mirrored queue."""
+    """Changes this node's role in each replicated queue as placements change."""
 
     def __init__(
         self,
@@ -55,30 +55,30 @@ class Failover:
         self._forwarding = forwarding
         self._new_leader = new_leader
         self._claims = claims
-        # Queues with another leader, or another term, since `applied` was called last.
+        # The queues that have entered a new term since the last batch of definitions was applied.
         self._moved: dict[int, Queue] = {}
-        # Whether a mirrored queue was deleted since the last tick.
+        # Whether a replicated queue has been deleted since the last tick.
         self._has_deleted = False
 
-    # A new placement.
+    # Placement changes.
 
     def placed(self, queue: Queue, leader: str, placement: Placement | None) -> None:
-        """Apply the placement that the controller has decided."""
+        """Apply a placement that the controller has decided."""
         before = queue.placement
         if placement is None:
-            # It was moved as a whole, or is as it was.
+            # The queue is not replicated, so only its node can have changed.
             queue.leader = leader
             return
         if before is not None and before.version >= placement.version:
             return
-        assert before is None or before.term <= placement.term, "a term came back"
+        assert before is None or before.term <= placement.term, "the term decreased"
         is_new_term = before is not None and placement.term > before.term
         queue.placement = placement
         queue.leader = placement.leader
-        self._write_down(queue)
+        self._persist(queue)
         led = self._led.queues.get(queue.id)
         if before is None:
-            self._begin(queue, placement)
+            self._apply_first_placement(queue, placement)
         elif is_new_term:
             self._moved[queue.id] = queue
             if led is not None:
@@ -92,7 +92,7 @@ class Failover:
         elif led is not None:
             led.learn(placement)
         if queue.role == ELSEWHERE:
-            if not self._has_copy(placement):
+            if not self._has_replica(placement):
                 self._clear(queue)
             else:
                 for line in queue.lines():
@@ -100,8 +100,9 @@ class Failover:
         self._mirrored.placed(queue, is_new_term=is_new_term)
 
     def applied(self, version: Version) -> None:
-        """Let clients go on with the new leaders: all definitions up to this version are
-        applied."""
+        """Send publishes and claims to the new leaders, after all definitions up to `version` are
+        applied.
+        """
         moved, self._moved = self._moved, {}
         if moved:
             self._forwarding.led_anew(moved)
@@ -109,7 +110,7 @@ class Failover:
         self._claims.all_told(version, is_awaited=bool(moved))
 
     def linked(self, node: str) -> None:
-        """Let clients go on with the queues that this node leads: there is a link to it again."""
+        """Resend the claims on queues led by `node`, after its link is restored."""
         queues = {
             int(queue.id): queue
             for queue in self._broker.queues_by_id.values()
@@ -119,21 +120,23 @@ class Failover:
             self._claims.claim(leader_changes.gather(self._broker, queues, is_failover=False))
 
     def tick(self) -> None:
-        """Tell the consumers that waited for a leader of a deleted queue."""
+        """Cancel the consumers that were waiting for the leader of a deleted queue."""
         if self._has_deleted:
             self._has_deleted = False
             leader_changes.cancel_detached(self._broker)
 
-    # The part of this node.
+    # This node's role.
 
     def is_leader(self, placement: Placement) -> bool:
-        """Whether this life of this node is named as the leader."""
+        """Return whether the placement names this incarnation of the node as the leader."""
         return (
             placement.leader == self._nodes.own_id and placement.life == self._nodes.election.life
         )
 
-    def _has_copy(self, placement: Placement) -> bool:
-        """Whether this node is to have the messages, or has those of a node that is away."""
+    def _has_replica(self, placement: Placement) -> bool:
+        """Return whether this node is assigned a replica, or has inherited that of an absent
+        node.
+        """
         nodes = self._nodes
         return nodes.own_id in placement.copies or any(
             node in placement.copies and not nodes.is_member(node)
@@ -141,24 +144,25 @@ class Failover:
         )
 
     def restored(self, queue: Queue) -> None:
-        """Take a queue that a start has found, with its messages: a node that starts leads
-        nothing."""
+        """Set up a queue recovered at startup. A restarted node never resumes leading a replicated
+        queue.
+        """
         if queue.placement is None:
             return
         queue.role = ELSEWHERE
-        self._rest(queue)
-        if not self._has_copy(queue.placement):
+        self._convert_to_mirror(queue)
+        if not self._has_replica(queue.placement):
             self._clear(queue)
 
-    def _rest(self, queue: Queue) -> None:
-        """Make a copy of all messages that were found."""
+    def _convert_to_mirror(self, queue: Queue) -> None:
+        """Turn the queue's recovered messages into a mirror's replica."""
         for line in queue.lines():
             copy = attach(line, None)
             copy.begin([])
             copy.lie_down([])
 
     def made(self, queue: Queue) -> None:
-        """Take a new queue: all nodes that are to have copies have them, as it is empty."""
+        """Set up a new queue. It is empty, so all its replicas start in sync."""
         placement = queue.placement
         if placement is None:
             return
@@ -171,7 +175,7 @@ class Failover:
         self._mirrored.placed(queue, is_new_term=True)
 
     def gone(self, queue: Queue) -> None:
-        """Forget a queue that is deleted."""
+        """Forget a deleted queue."""
         self._mirrored.forget(queue.id)
         if queue.placement is None:
             return
@@ -182,18 +186,20 @@ class Failover:
             self._clear(queue)
         queue.copier = None
 
-    def _write_down(self, queue: Queue) -> None:
+    def _persist(self, queue: Queue) -> None:
         assert queue.vhost is not None, queue.name
         key = definitions.queue_key(queue.vhost.name, queue.name)
         self._broker.journal.define(key, definitions.queue_value(queue))
 
-    def _begin(self, queue: Queue, placement: Placement) -> None:
-        """Apply the first placement: until now one node had the queue, and it goes on. Or another
-        one has its messages."""
+    def _apply_first_placement(self, queue: Queue, placement: Placement) -> None:
+        """Apply the first placement of a previously unreplicated queue.
+
+        Either its node continues as the leader, or a node that inherited its messages takes over.
+        """
         if queue.role == ALONE:
             queue.role = LEADER
-        elif self._has_copy(placement):
-            self._rest(queue)
+        elif self._has_replica(placement):
+            self._convert_to_mirror(queue)
             if self.is_leader(placement):
                 self._led.lead(queue, placement)
                 self._new_leader.begin(queue, placement.term, is_forced=True)
@@ -204,7 +210,7 @@ class Failover:
             self._led.lead(queue, placement)
 
     def _held(self, queue: Queue) -> list[QueueEntry]:
-        """The queue's messages that are neither ready nor settled."""
+        """Return the queue's messages that are neither ready nor settled."""
         found = [
             entry
             for holder in self._broker.holders()
@@ -218,7 +224,7 @@ class Failover:
         return found
 
     def _stop_leading(self, queue: Queue) -> None:
-        """Leave the queue to another node, or to this one in another term."""
+        """End this node's term as the leader of a queue."""
         was_open = queue.role != ELSEWHERE
         placement = queue.placement
         assert placement is not None, queue.name
@@ -227,29 +233,30 @@ class Failover:
         self._led.give_up(queue.id)
         self._forwarding.stop_taking(queue)
         if not self.is_leader(placement):
-            # Otherwise the others would take it for the word of the new term.
+            # Skipped if this node leads the next term too, because peers would apply the notice to
+            # that term.
             self._claims.stop_hearing(queue)
         if was_open:
-            self._lie_down(queue)
+            self._step_down(queue)
 
-    def _lie_down(self, queue: Queue) -> None:
-        on_the_way = self._broker.dead_letters.abandon(queue)
+    def _step_down(self, queue: Queue) -> None:
+        dead_letters = self._broker.dead_letters.abandon(queue)
         held = leader_changes.leave(self._broker, queue)
         queue.lie_down()
         for line in queue.lines():
             attach(line, queue.copier).lie_down(
-                [entry for entry in [*held, *on_the_way] if entry.line is line]
+                [entry for entry in [*held, *dead_letters] if entry.line is line]
             )
 
     def close(self, queue: Queue) -> None:
-        """Serve this queue no more, but see to it that its mirrors get all messages."""
+        """Stop serving a queue, but keep replicating it to its mirrors."""
         queue.role = ELSEWHERE
         self._forwarding.stop_taking(queue)
         self._claims.stop_hearing(queue)
-        self._lie_down(queue)
+        self._step_down(queue)
 
     def _clear(self, queue: Queue) -> None:
-        """Drop all messages of a queue of which this node is to have no copy."""
+        """Drop all messages of a queue that should have no replica on this node."""
         for line in queue.lines():
             if line.log is not None and isinstance(line.log.witness, Replica):
                 line.log.witness.clear()

@@ -1,5 +1,4 @@
-"""All that a broker asks of the other nodes of its cluster, and the table of what they ask of
-it."""
+"""The broker's entry point to the cluster, and the dispatcher for messages from other nodes."""
 
 from __future__ import annotations
 
@@ -42,7 +41,9 @@ from amqbroker.sessions.commit_checks import CHECKS_SINCE
 
 @final
 class Call:
-    """A message for the edge: a question or an answer of another node, or that it is gone."""
+    """An event for the I/O layer: a control request or response from a peer, or the loss of its
+    link.
+    """
 
     def __init__(self, node: str, kind: int, body: bytes) -> None:
         self.node = node
@@ -52,12 +53,14 @@ class Call:
 
 @final
 class ClusterGateway(ClusterApi):
-    """The other nodes, as this node's broker sees them."""
+    """Implements the broker's cluster interface by delegating to the cluster's components."""
 
     def __init__(
         self, broker: Broker, cluster: Cluster, numbers: dict[int, dict[int, int]]
     ) -> None:
-        """`numbers` are those of the publishes that the broker's queues have."""
+        """Create the components. `numbers` holds the last publish numbers, by queue id and
+        source.
+        """
         nodes = cluster.nodes
         super().__init__(nodes.own_id)
         self._broker = broker
@@ -92,21 +95,21 @@ class ClusterGateway(ClusterApi):
             broker, nodes, self.led, self.placements, self.loads, self.failover
         )
         self._reports = Reports(broker, nodes, self.led)
-        # An administrator empties this node: it is to lead nothing.
+        # Whether an administrator is draining this node, so that it should lead no queues.
         self.is_draining = False
-        # Set while all definitions are compared with those that this node had.
+        # True while a snapshot of the definitions is being applied.
         self.is_catching_up = False
-        # Until all definitions were here once.
+        # True until the first snapshot has been applied.
         self.is_new = True
-        self._has_passed_turn = False
+        self._position_advanced = False
         self._calls: list[Call] = []
-        self._handlers = self._table()
+        self._handlers = self._build_handlers()
 
-    # What other nodes ask.
+    # Incoming messages.
 
     def received(self, node: str, kind: int, body: bytes) -> None:
-        """Carry out a message from another node. Raises PacketError."""
-        # First those of which there is one for each message of a client.
+        """Dispatch a message from another node. Raises PacketError."""
+        # Test the types that occur once per client message first.
         if kind == protocol.PUBLISH:
             self.forwarding.on_publish(node, body)
         elif kind == protocol.APPEND:
@@ -122,8 +125,10 @@ class ClusterGateway(ClusterApi):
             if handler is not None:
                 handler(node, Unpacker(body))
 
-    def _table(self) -> dict[int, Callable[[str, Unpacker], None]]:
-        """The handlers of all other messages. Cluster has those that are about the cluster."""
+    def _build_handlers(self) -> dict[int, Callable[[str, Unpacker], None]]:
+        """Return the handlers for the less frequent message types. `Cluster` handles membership and
+        commits.
+        """
         return {
             protocol.ASK_DELETE: self.deletions.on_ask_delete,
             protocol.SESSION: self.sessions.on_session,
@@ -156,70 +161,68 @@ class ClusterGateway(ClusterApi):
             protocol.RESIGNED: self.handovers.on_resigned,
         }
 
-    # The cluster.
+    # Cluster state.
 
     def is_controller(self) -> bool:
-        """Whether this node decides about definitions."""
         return self.nodes.is_controller
 
     def controller(self) -> str:
-        """The id of the controller; empty if it cannot be asked."""
         return self.nodes.controller()
 
     def is_cut_off(self) -> bool:
-        """Whether clients must wait, as this node does not know which definitions are committed."""
+        """Return whether clients must wait because this node's definitions may be out of date."""
         return not self.nodes.is_ready or self.nodes.election.is_cut_off(self._broker.now)
 
     def is_up(self, node: str) -> bool:
-        """Whether this node can be asked now."""
         return self.nodes.is_up(node)
 
     def lacks_release(self, release: int) -> str:
-        """Why no feature of this release can be used: a node may run an earlier one. Empty if all
-        know it."""
         return self.nodes.lacks_release(release)
 
     def is_member(self, node: str) -> bool:
-        """Whether this node is in the cluster; there may be no way to it for the moment."""
         return self.nodes.is_member(node)
 
     def name_of(self, node: str) -> str:
-        """The name of a node for people."""
         return self.nodes.name_of(node)
 
     def is_link_full(self, node: str) -> bool:
-        """Whether so much is on the way to this node that those who publish to its queues wait."""
+        """Return whether so many bytes are in flight to `node` that publishers to its queues must
+        pause.
+        """
         link = self.nodes.links.get(node)
         return link is not None and link.is_full()
 
     def has_given_up(self, position: i64) -> bool:
-        """Whether the change at this position may come to nothing, as this node is not the
-        controller any more."""
+        """Return whether the change at `position` may be lost because this node is no longer the
+        controller.
+        """
         return self.uncommitted.has(position)
 
     def changed(self) -> None:
-        """Let all who wait for another node try again: one can be reached, or is gone for good."""
+        """Retry all commands that wait for another node, after a node became reachable or left."""
         remote_sessions.try_again(self._broker)
 
     # Queues.
 
     def place(self, client_node: str, queue: Queue) -> None:
-        """Choose the leader of a new queue, and the nodes that are to have copies. A queue that
-        does not last is led by the node of its client."""
+        """Choose the leader and replicas of a new queue. A transient queue is led by its client's
+        node.
+        """
         queue.leader = client_node
         if queue.durable:
             queue.leader = self.placements.first_leader(queue, client_node)
         queue.placement = self.placements.first(queue, queue.leader)
 
     def queue_made(self, queue: Queue) -> None:
-        """Take part in a new queue."""
+        """Set up this node's role in a new queue."""
         placement = queue.placement
         if self.is_catching_up and placement is not None and self.home in placement.in_sync:
-            # This node had it once, or never got its first messages.
+            # This node either lost the queue or never received its first messages.
             self.mirrored.note_lost(queue)
         if not queue.durable and queue.leader == self.home:
-            # It went with the last process of this node, and the controller of that time as well.
-            # Or its client went before it was certain that there would be a queue.
+            # Delete the queue if it belonged to this node's previous process and the controller of
+            # that time failed too, or if its owner disconnected before the declaration was
+            # committed.
             is_old = self.is_catching_up and self.is_new
             if is_old or (queue.owner != 0 and queue.owner not in self._broker.clients):
                 self.deletions.ask(queue)
@@ -227,7 +230,7 @@ class ClusterGateway(ClusterApi):
         self.failover.made(queue)
 
     def queue_gone(self, queue: Queue) -> None:
-        """Forget a queue that is deleted."""
+        """Forget a deleted queue."""
         self._broker.queues_by_id.pop(queue.id, None)
         self.loads.moved(queue.leader, "")
         self.forwarding.forget(queue)
@@ -235,17 +238,17 @@ class ClusterGateway(ClusterApi):
         self.failover.gone(queue)
 
     def decided_settings(self, queue: Queue) -> Settings:
-        """The newest settings of a queue, applied or not. This node is the controller."""
+        """Return a queue's newest settings, even if they are not applied yet. Controller only."""
         return self.placements.decided_settings(queue)
 
     def change_settings(self, queue: Queue, settings: Settings) -> None:
-        """Let all nodes give a queue these settings. This node is the controller."""
+        """Replicate new settings for a queue to all nodes. Controller only."""
         self.placements.change_settings(queue, settings)
 
     def place_queue(self, queue: Queue, leader: str, placement: Placement | None) -> None:
-        """Apply what the controller has decided about the nodes that have this queue."""
+        """Apply the controller's placement decision for a queue."""
         if not self.cluster.commits.log.is_sure() and placement is not None:
-            # The controller before this one decided so. It is decided once more.
+            # The previous controller's decision may be uncommitted, so it must be proposed again.
             self.placements.decide_again(queue, placement)
         else:
             before = queue.leader
@@ -253,29 +256,30 @@ class ClusterGateway(ClusterApi):
             self.loads.moved(before, queue.leader)
 
     def rules_changed(self, queue: Queue) -> None:
-        """Look at the copies of a queue that has other policies."""
+        """Re-evaluate a queue's replication after its policies changed."""
         self.placements.rules_changed(queue)
         led = self.led.queues.get(queue.id)
         if led is not None:
             led.look()
 
     def can_be_led(self, queue: Queue) -> bool:
-        """Whether a node that has the queue's messages is in the cluster."""
+        """Return whether a node with all of the queue's messages is a member."""
         return self.forwarding.can_be_led(queue)
 
     def await_mirrors(self, queue: Queue) -> None:
-        """Let this turn's position be reached only when the mirrors of this queue have stored all
-        that they were sent."""
+        """Hold back this turn's position until the queue's mirrors have stored everything sent to
+        them.
+        """
         led = self.led.queues.get(queue.id)
         if led is not None:
             led.await_mirrors()
 
     def delete_queue(self, queue: Queue) -> i64:
-        """Ask the controller to delete a queue; the journal position to wait for."""
+        """Ask the controller to delete a queue, and return the journal position to wait for."""
         return self.deletions.ask(queue)
 
     def is_ending(self, queue: Queue) -> bool:
-        """Whether the controller was asked to delete this queue, and has not answered."""
+        """Return whether a request to delete this queue is pending."""
         return self.deletions.is_asked(queue)
 
     # Clients.
@@ -283,33 +287,39 @@ class ClusterGateway(ClusterApi):
     def publish(
         self, queue: Queue, message: Message, publisher: Publisher | None, sequence: i64
     ) -> i64:
-        """Publish to a queue that another node leads, or that has mirrors."""
+        """Publish to a queue that is replicated or has a remote leader."""
         return self.forwarding.publish(queue, message, publisher, sequence)
 
     def forward(self, queue: Queue, message: Message) -> i64:
-        """Send a message that no client waits for: the queue takes it whatever its limits."""
+        """Forward a message that has no publisher, such as a dead letter, bypassing the queue's
+        limits.
+        """
         return self.forwarding.publish(queue, message, None, 0)
 
     def is_behind(self) -> bool:
-        """Whether so much is under way to other nodes that publishers wait."""
+        """Return whether so many forwarded publishes are unacknowledged that publishers must
+        pause.
+        """
         return self.forwarding.is_behind()
 
     def settled(self, client_id: int, number: int, entry: QueueEntry, outcome: int) -> None:
-        """Tell that this node's client has settled a message of a mirrored queue that another node
-        leads, or led when it was delivered."""
+        """Record that a local client settled a message that a remote leader delivered."""
         self.claims.settled(client_id, number, entry, outcome)
 
     def must_ask_for_room(self, queue: Queue) -> bool:
-        """Whether dead letters for this queue wait until its leader says that it has room."""
+        """Return whether dead letters for this queue must wait for a capacity check by its
+        leader.
+        """
         return self.room_checks.applies_to(queue)
 
     def room_for(self, queue: Queue, messages: list[Message]) -> int:
-        """The number of these dead letters that may be sent now. If none may, the queue's leader is
-        asked."""
+        """Return how many of these dead letters may be sent now. If none, start a check with the
+        leader.
+        """
         return self.room_checks.room_for(queue, messages)
 
     def takes_publishes(self, queue: Queue) -> bool:
-        """Whether the queue can have a leader, and has as many replicas in sync as it needs."""
+        """Return whether the queue can have a leader and has enough in-sync replicas."""
         placement = queue.placement
         is_short = placement is not None and len(placement.in_sync) < needed_in_sync(queue)
         return not is_short and self.can_be_led(queue)
@@ -319,11 +329,13 @@ class ClusterGateway(ClusterApi):
         self.commit_checks.ask(committer, questions)
 
     def revoke(self, node: str, client_id: int, number: int, entries: list[QueueEntry]) -> None:
-        """Tell a client's node that these deliveries of one queue have timed out."""
+        """Notify a client's node that these deliveries, all from one queue, have timed out."""
         self.sessions.revoke_entries(node, client_id, number, entries)
 
     def delay_session(self, node: str, client_id: int, delay_ms: int) -> None:
-        """Tell for how long the next command of this client has waited here; 0 if none waits."""
+        """Tell a proxy how long its client's next command has waited here, or 0 if none is
+        waiting.
+        """
         if not self.nodes.lacks_release(CHECKS_SINCE):
             packer = Packer()
             packer.number(client_id)
@@ -337,35 +349,35 @@ class ClusterGateway(ClusterApi):
             proxy.held.input_time = self._broker.now - delay_ms / 1000 if delay_ms > 0 else 0.0
 
     def reply(self, node: str, key: str, message: Message) -> None:
-        """Send a direct reply to a requester on this node."""
+        """Send a direct reply to a requester connected to `node`."""
         self.sessions.reply(node, key, message)
 
     def open_session(
         self, node: str, client_id: int, name: str, host: str, user: str, vhost: str
     ) -> None:
-        """Let another node carry out commands of this client."""
+        """Open a session in which `node` runs commands for a local client."""
         self.sessions.open(node, client_id, name, host, user, vhost)
 
     def send(self, node: str, client_id: int, data: bytes) -> None:
-        """Send frames of this client."""
+        """Send a client's frames to its proxy on `node`."""
         self.sessions.send(node, client_id, data)
 
     def give_room(self, node: str, client_id: int, size: i64) -> None:
-        """Tell how many octets the client has taken."""
+        """Grant a proxy credit for the bytes that its client has consumed."""
         self.sessions.give_room(node, client_id, size)
 
     def end_session(self, node: str, client_id: int) -> None:
-        """Tell that the client is gone."""
+        """Notify `node` that a client's session has ended."""
         self.sessions.end(node, client_id)
 
-    # Administrators.
+    # Control commands.
 
     def linked_nodes(self) -> list[str]:
-        """The other nodes that can be asked now."""
+        """Return the ids of the currently reachable peers."""
         return [link.id for link in self.nodes.links.values() if link.is_greeted]
 
     def call(self, node: str, kind: int, body: bytes) -> bool:
-        """Send a message of the edge; False if there is no way to this node."""
+        """Send a control message for the I/O layer. Return False if there is no link to `node`."""
         link = self.nodes.links.get(node)
         if link is None:
             return False
@@ -373,32 +385,33 @@ class ClusterGateway(ClusterApi):
         return True
 
     def under_way(self, node: str) -> int:
-        """The number of bytes that this node has not seen yet; 0 if there is no way to it."""
+        """Return the number of bytes in flight to `node`, or 0 if there is no link."""
         link = self.nodes.links.get(node)
         return 0 if link is None else link.under_way()
 
     def take_calls(self) -> list[Call]:
-        """Take the messages that came for the edge."""
+        """Return and clear the events queued for the I/O layer."""
         calls = self._calls
         self._calls = []
         return calls
 
-    # The turn.
+    # Per-turn processing.
 
     def tick(self, now: float) -> None:
-        """Do what is due."""
+        """Run the periodic work of all components."""
         if self._broker.awaiting_others:
-            # Another node may have ended a session, and nothing else changes.
+            # A peer may have closed a session without any other event that would trigger a retry.
             self.changed()
         if self.reached == EVERYTHING:
-            # Some may have been sent back only after the last change was known to all.
+            # A command may have been sent back for a retry after all nodes had already applied the
+            # last change.
             remote_sessions.all_know(self._broker)
         if self._broker.waiting:
-            # Commands that are to be sent back wait for the next position, so that two nodes do not
-            # send one to and fro all the time. If there is nothing to write, this is it.
+            # A command is sent back only at the next position, so that two nodes cannot bounce it
+            # in a tight loop. Advance the position here in case nothing else is written.
             self.cluster.commits.share_changes()
             self._broker.journal.pass_turn()
-            self._has_passed_turn = True
+            self._position_advanced = True
         self.mirrored.tick()
         self.led.tick(now)
         self.forwarding.tick(now)
@@ -417,31 +430,32 @@ class ClusterGateway(ClusterApi):
         self.statuses.tell(is_draining=self.is_draining, lacking=len(self.led.lacking))
 
     def end_turn(self) -> None:
-        """Send the other nodes all that this turn has for them."""
+        """Queue this turn's output for all peers."""
         self.sessions.end_turn()
         self.led.end_turn()
         self.cluster.end_turn(self._broker.now)
-        # The disk may have what this turn has changed before anybody looks at the links again.
+        # Lower the limit now, because the local disk may store this turn before the links are next
+        # checked.
         self.reached = min(self.reached, self._reached())
 
     def progress(self) -> bool:
-        """Look how far the other nodes have come; whether that lets anything go on."""
-        self._look_at_links()
+        """Process acknowledgements from peers, and return whether waiting work can continue."""
+        self._process_acks()
         before = self.reached
         self.reached = self._reached()
         if self.reached > before:
             remote_sessions.all_know(self._broker)
-        has_passed_turn, self._has_passed_turn = self._has_passed_turn, False
-        return has_passed_turn or self.reached > before
+        position_advanced, self._position_advanced = self._position_advanced, False
+        return position_advanced or self.reached > before
 
     def _reached(self) -> i64:
-        """The position up to which this node waits for no other one."""
+        """Return the position up to which this node is not waiting for any peer."""
         reached = lower(EVERYTHING, self.led.confirmed_up_to())
         reached = lower(reached, self.forwarding.answered_up_to())
         reached = lower(reached, self.deletions.answered_up_to())
         return lower(reached, self.cluster.commits.applied_up_to())
 
-    def _look_at_links(self) -> None:
+    def _process_acks(self) -> None:
         self.led.look_at_disks()
         self.forwarding.answered(self.home, self.cluster.own_position())
         for each in self.nodes.links.values():
@@ -454,7 +468,7 @@ class ClusterGateway(ClusterApi):
     # Links.
 
     def linked(self, node: str) -> None:
-        """Send once more what a node did not answer: there is a link to it again."""
+        """Resend status, claims and unacknowledged publishes after a link is established."""
         link = self.nodes.links[node]
         self.statuses.greet(link)
         self.new_leader.link_changed(node)
@@ -467,7 +481,7 @@ class ClusterGateway(ClusterApi):
         self.placements.nodes_changed()
 
     def link_lost(self, node: str) -> None:
-        """Forget what was under way to and from this node."""
+        """Notify all components that the link to `node` is lost."""
         self.forwarding.link_lost(node)
         self.commit_checks.link_lost(node)
         self.led.link_lost(node)
@@ -477,5 +491,5 @@ class ClusterGateway(ClusterApi):
         self.sessions.link_lost(node)
         self.statuses.hear(node, None)
         self._calls.append(Call(node, protocol.LOST, b""))
-        # There may be another controller by now.
+        # There may be a new controller by now.
         self.changed()

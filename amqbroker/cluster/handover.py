@@ -1,12 +1,11 @@
-"""A leader hands a queue over while all is well: before an upgrade, or to spread the work.
+"""Planned transfer of a queue's leadership, before an upgrade or to balance load.
 
-    controller    asks it to resign (RESIGN)
-    leader        gives nothing to anybody any more and takes no publishes: those who publish keep
-                  them. When its mirrors know all that it does, also which messages are settled, it
-                  says so (RESIGNED)
-    controller    names the next leader, as in a failover
+    controller    asks the leader to resign (RESIGN)
+    leader        stops delivering and accepting publishes, which stay buffered on the publishers'
+                  nodes. It replies (RESIGNED) once its mirrors have all messages and settlements
+    controller    appoints the next leader, as in a failover
 
-So nobody has to publish anything again, and a pause is all that clients notice.
+Clients do not have to republish anything, and notice only a pause.
 """
 
 from __future__ import annotations
@@ -26,14 +25,16 @@ from amqbroker.core.broker import Broker
 from amqbroker.queues.placement import ELSEWHERE, Placement
 from amqbroker.queues.queue import Queue
 
-# How often the leader is asked to resign, and the controller is told, until the next one is named.
+# The interval at which RESIGN and RESIGNED are repeated until the next leader is appointed.
 SAY_S: Final = 0.5
 
 
 @final
 class Move:
-    """A queue that `leader` is to lead, and no longer `before`. That one may not hear the question,
-    or know an older placement: then it is asked again."""
+    """A handover in progress from node `before` to node `leader`.
+
+    The request is repeated because the old leader may miss it or have an outdated placement.
+    """
 
     __slots__ = ("asked_at", "before", "leader", "queue")
 
@@ -46,7 +47,7 @@ class Move:
 
 @final
 class Resignation:
-    """One queue that this node still leads, and serves no more."""
+    """A queue that this node still leads but has stopped serving."""
 
     def __init__(self, queue: Queue, placement: Placement) -> None:
         self.queue = queue
@@ -57,7 +58,7 @@ class Resignation:
 
 @final
 class Handovers:
-    """Both sides of one node: the controller's, and that of a leader."""
+    """Runs the controller's and the leader's side of handovers."""
 
     def __init__(
         self,
@@ -74,19 +75,20 @@ class Handovers:
         self._placements = placements
         self._loads = loads
         self._failover = failover
-        # Queues whose leaders are to resign.
+        # The handovers that this controller has started, by queue id.
         self._moving: dict[int, Move] = {}
         self._resigned: dict[int, Resignation] = {}
 
-    # The controller.
+    # Controller side.
 
     def became_controller(self) -> None:
         """Forget the handovers of an earlier epoch."""
         self._moving = {}
 
     def rebalance(self) -> int:
-        """Let each node lead about as many mirrored queues; the number of those that are to
-        move."""
+        """Spread the leaders of replicated queues evenly, and return the number of queues to
+        move.
+        """
         may_lead = self._placements.may_lead
         loads = dict.fromkeys(self._nodes.members(), 0)
         queues: list[tuple[Queue, Placement]] = []
@@ -97,10 +99,10 @@ class Handovers:
                 queues.append((queue, placement))
         moved = 0
         for queue, placement in queues:
-            able = [each for each in placement.in_sync if may_lead(each)]
-            if not able:
+            eligible = [each for each in placement.in_sync if may_lead(each)]
+            if not eligible:
                 continue
-            best = min(able, key=lambda node: (loads.get(node, 0), node))
+            best = min(eligible, key=lambda node: (loads.get(node, 0), node))
             is_drained = not may_lead(placement.leader)
             if best != placement.leader and (
                 is_drained or loads[placement.leader] - loads.get(best, 0) > 1
@@ -112,16 +114,16 @@ class Handovers:
         return moved
 
     def move(self, queue: Queue, leader: str) -> None:
-        """Let another node lead this queue, which has all its messages."""
+        """Start handing a queue over to `leader`, which must be in sync."""
         placement = self._placements.decided(queue)
         if placement is None or leader not in placement.in_sync or queue.id in self._moving:
             return
         move = Move(queue, placement.leader, leader)
         self._moving[queue.id] = move
-        self._go_on(move, self._broker.now)
+        self._request_resignation(move, self._broker.now)
 
-    def _go_on(self, move: Move, now: float) -> None:
-        """Ask the leader to resign, unless there is another one by now."""
+    def _request_resignation(self, move: Move, now: float) -> None:
+        """Ask the old leader to resign, unless it has already been replaced."""
         queue = move.queue
         placement = self._placements.decided(queue)
         if placement is None or placement.leader != move.before or queue.deleted:
@@ -139,7 +141,7 @@ class Handovers:
         self._nodes.tell(move.before, protocol.RESIGN, packer)
 
     def on_resigned(self, node: str, unpacker: Unpacker) -> None:
-        """Name the next leader of a queue that nobody serves, and whose mirrors have everything."""
+        """Appoint the next leader of a queue whose leader has resigned."""
         if self._nodes.is_controller:
             queue_id = unpacker.number()
             self._choose_next(node, queue_id, unpacker.number())
@@ -150,22 +152,22 @@ class Handovers:
         if queue is None or placement is None or placement.version != version:
             return
         life_of = self._nodes.life_of
-        able = [each for each in placement.in_sync if life_of(each) != 0]
-        if node != placement.leader or not able:
+        eligible = [each for each in placement.in_sync if life_of(each) != 0]
+        if node != placement.leader or not eligible:
             return
         move = self._moving.pop(queue_id, None)
         wanted = "" if move is None else move.leader
-        if wanted not in able:
+        if wanted not in eligible:
             loads = self._loads.of(self._nodes.members())
-            wanted = self._placements.next_leader(able, node, loads)
+            wanted = self._placements.next_leader(eligible, node, loads)
         self._placements.plan(
             queue, placement.next(placement.in_sync, placement.copies, wanted, life_of(wanted))
         )
 
-    # The leader.
+    # Leader side.
 
     def on_resign(self, _node: str, unpacker: Unpacker) -> None:
-        """Hand a queue over, as the controller wants."""
+        """Stop serving a queue at the controller's request."""
         queue_id = unpacker.number()
         self._resign(queue_id, unpacker.number())
 
@@ -184,24 +186,24 @@ class Handovers:
         self._resigned[queue.id] = Resignation(queue, placement)
 
     def tick(self, now: float) -> None:
-        """Go on with the queues that are to be led by others."""
+        """Advance all handovers in progress."""
         if not self._nodes.is_controller:
             self._moving = {}
         for move in list(self._moving.values()):
-            self._go_on(move, now)
+            self._request_resignation(move, now)
         for queue_id, resigned in list(self._resigned.items()):
             placement = resigned.queue.placement
             led = self._led.queues.get(queue_id)
             if led is None or placement is None or placement.version != resigned.version:
                 del self._resigned[queue_id]
                 if led is not None and led.placement.term == resigned.term:
-                    # Others came or went meanwhile, and this node is still to leave.
+                    # The placement changed within the same term, so the resignation still stands.
                     self._resigned[queue_id] = Resignation(resigned.queue, led.placement)
             elif now - resigned.said_at >= SAY_S and led.has_stored(led.left_at):
                 resigned.said_at = now
-                self._tell_resigned(queue_id, resigned.version)
+                self._send_resigned(queue_id, resigned.version)
 
-    def _tell_resigned(self, queue_id: i64, version: i64) -> None:
+    def _send_resigned(self, queue_id: i64, version: i64) -> None:
         if self._nodes.is_controller:
             self._choose_next(self._nodes.own_id, queue_id, version)
             return

@@ -1,4 +1,4 @@
-"""A broker becomes one node of a cluster."""
+"""Connects a broker to the cluster machinery at startup."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from amqbroker.core.delay_queues import is_shared
 from amqbroker.queues.placement import ALONE, ELSEWHERE
 from amqbroker.timers import TimerTarget
 
-# How often a node looks which others are there.
+# The interval of the cluster's periodic work, such as failure detection.
 TICK_S: Final = 0.1
 
 
 @final
 class Identity:
-    """The node's own identity: a disk with an id, and the life that its process has begun."""
+    """The local node's member record and incarnation number."""
 
     def __init__(self, member: Member, life: int) -> None:
         self.member = member
@@ -34,33 +34,35 @@ class Identity:
 
 @final
 class Ticker(TimerTarget):
-    """Lets a cluster look at the time."""
+    """Runs the cluster's periodic work from a broker timer."""
 
     def __init__(self, broker: Broker, others: ClusterGateway) -> None:
         self._broker = broker
-        self._others = others
+        self._gateway = others
         self.on_timer(0, broker.now)
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Look, and come again."""
-        self._others.cluster.tick(now)
-        self._others.tick(now)
+        """Run one tick and schedule the next."""
+        self._gateway.cluster.tick(now)
+        self._gateway.tick(now)
         self._broker.timers.set(now + TICK_S, self, kind)
 
 
 def join(
     broker: Broker, identity: Identity, numbers: dict[int, dict[int, int]]
 ) -> tuple[Cluster, ClusterGateway]:
-    """Make a broker that was restored one node of several. `numbers` are those of the publishes
-    that its queues have."""
-    own, surroundings = BrokerDefinitions(broker), BrokerHost(broker)
+    """Turn a recovered broker into a cluster node.
+
+    `numbers` holds the last publish numbers recovered from disk, by queue id and source.
+    """
+    own, host = BrokerDefinitions(broker), BrokerHost(broker)
     records = _records(broker)
     log = DefinitionLog.recover(own, records)
     election = Election(identity.member, identity.life, remembered(records), broker.now)
     election.former_ids = former_ids(own, records, election.me, election.remembered)
-    cluster = Cluster(Nodes(election), own, log, broker.journal, surroundings)
+    cluster = Cluster(Nodes(election), own, log, broker.journal, host)
     others = ClusterGateway(broker, cluster, numbers)
-    own.others = surroundings.others = others
+    own.others = host.others = others
     broker.others = others
     broker.turn.forwarder = others
     for queue in broker.all_queues():
@@ -73,7 +75,7 @@ def join(
 
 
 def _records(broker: Broker) -> dict[str, bytes]:
-    """The records that the node keeps of itself."""
+    """Return the node-local records in the journal, by name."""
     return {
         KeyReader(key).name(): value
         for key, value in broker.journal.definitions.items()

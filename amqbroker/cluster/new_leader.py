@@ -1,9 +1,9 @@
-"""A node begins to lead a mirrored queue, in a new term.
+"""Takes over the leadership of a replicated queue in a new term.
 
-It takes publishes at once. But it gives nothing to anybody until all nodes have told what their
-clients have of the queue (claims.py): which consumers there are, which messages they hold, and
-which ones they settled that the leader before may not have passed on. All other messages are ready
-again."""
+The new leader accepts publishes immediately, but delivers nothing until every node has sent its
+claims (claims.py). These list the consumers, the messages that clients hold, and the settlements
+that the previous leader may not have replicated. All unclaimed messages become ready again.
+"""
 
 from __future__ import annotations
 
@@ -38,16 +38,16 @@ from amqbroker.sessions.leader_changes import Claim
 from amqbroker.sessions.transaction_buffer import ACK, FAIL, REJECT, REQUEUE
 from amqbroker.wire.tables import decode_table
 
-# Instead of the term that follows, for a queue that is deleted, or if it is not known.
+# Stands in for the term if the queue is deleted or the term is unknown.
 NO_TERM: Final = 1 << 62
-# What a claim has besides messages. Earlier releases know only the first.
+# Flags for the optional parts of a claim. Earlier releases know only the first.
 HAS_CONSUMER: Final = 1
 HAS_KEYS: Final = 2
 
 
 @final
 class Settled:
-    """A message that a client has settled, and got from another leader."""
+    """A client's settlement of a message that another leader delivered."""
 
     __slots__ = (
         "client_id",
@@ -76,19 +76,19 @@ class Settled:
         self.outcome = outcome
         self.line_id: i64 = line_id
         self.index: i64 = index
-        # Of our turn in which it was said.
+        # Our journal position when the settlement was sent.
         self.position: i64 = position
-        # The term in which its leader was told. Leaders of earlier terms are not to hear of it.
+        # The term in which it was sent. It must not be sent to a leader of an earlier term.
         self.term: i64 = 0
 
     def place(self) -> tuple[int, int]:
-        """The message's line, and its index there."""
+        """Return the message's (line id, index)."""
         return int(self.line_id), int(self.index)
 
     def pack(self, term: i64) -> Packer:
-        """Write it for the leader of this term."""
+        """Encode the settlement for the leader of `term`."""
         packer = Packer()
-        # Nodes of earlier releases read no further than the index.
+        # Earlier releases stop reading after the index, so FAIL is sent as REQUEUE plus a flag.
         outcome = REQUEUE if self.outcome == FAIL else self.outcome
         for number in (self.queue_id, self.client_id, self.number, outcome):
             packer.number(number)
@@ -100,25 +100,25 @@ class Settled:
 
 
 def gives_back(settled: Settled) -> bool:
-    """Whether the message is to be ready again."""
+    """Return whether the settlement requeues its message."""
     return settled.outcome in (REQUEUE, FAIL)
 
 
 def read_settled(unpacker: Unpacker) -> Settled:
-    """Read what `pack` wrote before the term. Raises PacketError."""
+    """Decode a settlement, up to but excluding the term. Raises PacketError."""
     numbers = [unpacker.number() for _ in range(6)]
     outcome = FAIL if unpacker.has_more() and unpacker.number() else numbers[3]
     return Settled(numbers[0], numbers[1], numbers[2], outcome, numbers[4], numbers[5], 0)
 
 
 def say_unheard(link: Link, queue: Queue) -> None:
-    """Tell a node that this one has not heard which messages were settled since its last turn."""
+    """Notify a peer that settlements for this queue after its last seen position are ignored."""
     assert queue.placement is not None, queue.name
     link.send(protocol.UNHEARD, packed(queue.id, link.seen, queue.placement.term))
 
 
 def pack_claim(claim: Claim, term: i64) -> Packer:
-    """Write the claim of a client of this node for the queue's leader."""
+    """Encode a local client's claim for the queue's leader."""
     packer = Packer()
     for number in (claim.queue.id, term, claim.channel.client.id, claim.channel.number):
         packer.number(number)
@@ -140,12 +140,12 @@ def pack_claim(claim: Claim, term: i64) -> Packer:
 
 @final
 class RemoteClaim:
-    """The consumer and the messages that a client of another node has."""
+    """The consumer and the messages that a client of another node claims."""
 
     __slots__ = ("arguments", "client_id", "flags", "keys", "node", "number", "places", "tag")
 
     def __init__(self, node: str, unpacker: Unpacker) -> None:
-        """Read it, behind the queue and the term. Raises PacketError."""
+        """Decode the part of a CLAIM that follows the queue and the term. Raises PacketError."""
         self.node = node
         self.client_id = unpacker.number()
         self.number = unpacker.number()
@@ -159,7 +159,7 @@ class RemoteClaim:
             self.flags = [unpacker.number() for _ in range(4)]
             self.arguments = dict(decode_table(unpacker.blob(), 0))
         self.places: list[tuple[int, int]] = []
-        # The keys of these messages, if the queue has message groups.
+        # The group keys of the claimed messages, if the queue has message groups.
         self.keys: dict[tuple[int, int], bytes] = {}
         while unpacker.has_more():
             line_id = unpacker.number()
@@ -170,19 +170,19 @@ class RemoteClaim:
 
 @final
 class Start:
-    """One queue that this node is about to serve."""
+    """A queue that this node leads but cannot serve until all claims have arrived."""
 
     def __init__(self, queue: Queue, term: i64, now: float) -> None:
         self.queue = queue
         self.term: i64 = term
-        # The definitions that name this leader; None while they are being applied.
+        # The definitions version that names this leader, or None while it is being applied.
         self.version: Version | None = None
         self.began_at = now
 
 
 @final
 class NewLeader:
-    """All queues that this node begins to lead."""
+    """Collects claims for the queues that this node is taking over, then starts serving them."""
 
     def __init__(
         self,
@@ -198,15 +198,18 @@ class NewLeader:
         self._forwarding = forwarding
         self._sessions = sessions
         self.starting: dict[int, Start] = {}
-        # The definitions up to which each node has told all claims, by its present link.
-        self._claimed: dict[str, Version] = {}
-        # By queue and term, as they may come before this node knows that it leads.
+        # The definitions version up to which each peer has sent all claims on its current link.
+        self._claims_complete: dict[str, Version] = {}
+        # Keyed by (queue id, term), because claims can arrive before this node knows that it is the
+        # leader.
         self._claims: dict[tuple[int, int], list[RemoteClaim]] = {}
-        self._own: dict[int, list[Claim]] = {}
-        self._settled: dict[int, list[Settled]] = {}
+        self._local_claims: dict[int, list[Claim]] = {}
+        self._settlements: dict[int, list[Settled]] = {}
 
     def begin(self, queue: Queue, term: i64, *, is_forced: bool) -> None:
-        """Begin to lead a queue. With `is_forced` an operator wants it, whatever this node has."""
+        """Start taking over a queue. With `is_forced`, this node leads even if its replica is
+        incomplete.
+        """
         if queue.seen is not None:
             queue.seen.keep_old()
         for line in queue.lines():
@@ -219,27 +222,29 @@ class NewLeader:
         self._led.queues[queue.id].is_starting = True
 
     def give_up(self, queue_id: i64, term: i64) -> list[Settled]:
-        """Forget this queue: another term begins, or it is deleted (NO_TERM). Returns the messages
-        that the next leader is to settle."""
+        """Abandon a takeover because a new term has begun or the queue is deleted (NO_TERM).
+
+        Return the settlements to pass on to the next leader.
+        """
         self.starting.pop(queue_id, None)
-        for own in self._own.pop(queue_id, []):
+        for own in self._local_claims.pop(queue_id, []):
             leader_changes.detach(own)
         for place in list(self._claims):
             if place[0] == queue_id and place[1] < term:
                 for claim in self._claims.pop(place):
                     if term == NO_TERM:
                         self._cancel(claim)
-        return self._settled.pop(queue_id, [])
+        return self._settlements.pop(queue_id, [])
 
-    # What clients have.
+    # Claims and settlements.
 
     def claim_own(self, claims: list[Claim]) -> None:
-        """Note the claims of this node's clients."""
+        """Record the claims of local clients."""
         for claim in claims:
-            self._own.setdefault(int(claim.queue.id), []).append(claim)
+            self._local_claims.setdefault(int(claim.queue.id), []).append(claim)
 
     def on_claim(self, node: str, unpacker: Unpacker) -> None:
-        """Note the claim of another node's client."""
+        """Record or apply the claim of a remote client."""
         queue_id, term = unpacker.number(), unpacker.number()
         claim = RemoteClaim(node, unpacker)
         queue = self._broker.queues_by_id.get(queue_id)
@@ -249,25 +254,26 @@ class NewLeader:
         if term < own_term:
             return
         if queue_id not in self.starting and queue.role != ELSEWHERE:
-            # The link was broken for a moment.
+            # The queue is already being served, so this claim follows a link reset.
             places = self._recover(queue, node, claim.client_id, claim.number, claim.places)
-            self._join(queue, claim, places)
+            self._apply_remote_claim(queue, claim, places)
             for entry in places.values():
                 queue.requeue([entry], True)
             queue.wake()
             return
         if queue_id in self.starting or term > own_term:
-            # Else this node has started anew, or hands the queue over: the next leader hears of it.
+            # In all other cases this node has restarted or is handing the queue over, and the claim
+            # will be resent to the next leader.
             self._claims.setdefault((queue_id, term), []).append(claim)
 
     def on_settle(self, node: str, unpacker: Unpacker) -> None:
-        """Settle a message for another node's client."""
+        """Settle a message on behalf of a remote client."""
         settled = read_settled(unpacker)
-        # Earlier releases do not say for which term it is.
+        # Earlier releases do not send the term.
         self.settle(node, settled, unpacker.number() if unpacker.has_more() else NO_TERM)
 
     def settle(self, node: str, settled: Settled, term: i64 = NO_TERM) -> None:
-        """Settle a message that an earlier leader gave to a client of this node."""
+        """Settle a message that an earlier leader delivered to a client of `node`."""
         queue = self._broker.queues_by_id.get(settled.queue_id)
         if queue is None:
             return
@@ -275,9 +281,9 @@ class NewLeader:
             placement = queue.placement
             if queue.id in self.starting or placement is None or term > placement.term:
                 settled.term = 0 if term == NO_TERM else term
-                self._settled.setdefault(int(settled.queue_id), []).append(settled)
+                self._settlements.setdefault(int(settled.queue_id), []).append(settled)
             else:
-                # That node has yet to hear who leads the queue next, and is to tell it then.
+                # The peer does not know the next leader yet, and must resend the settlement to it.
                 say_unheard(self._nodes.links[node], queue)
             return
         proxy = self._sessions.proxy(node, settled.client_id)
@@ -289,79 +295,83 @@ class NewLeader:
             if entry is not None:
                 settling.finish(channel, [entry], settled.outcome)
             return
-        # The link broke behind the client's word.
+        # The link broke after the client settled the message.
         found = self._recover(queue, node, settled.client_id, settled.number, [place])
         for entry in found.values():
-            _finish(queue, entry, settled.outcome)
+            _apply_outcome(queue, entry, settled.outcome)
 
     def _recover(
         self, queue: Queue, node: str, client_id: int, number: int, places: list[tuple[int, int]]
     ) -> dict[tuple[int, int], QueueEntry]:
-        """Take the messages that a channel had when its link broke. If their reservation is over,
-        they are ready again, or with others."""
+        """Take back the messages that a channel held when its link broke.
+
+        If the reservation has expired, they are ready again or have been delivered to other
+        consumers.
+        """
         found = self._sessions.reservations.take(node, client_id, number, places)
-        # Without terms, a restart may have given an index to another message.
+        # A queue without terms may have reused an index after a restart.
         if queue.placement is not None:
-            found.update(_pick(queue, [place for place in places if place not in found]))
+            found.update(_take_available(queue, [place for place in places if place not in found]))
         return found
 
     def _cancel(self, claim: RemoteClaim) -> None:
-        """Tell the consumer of a claim that its queue is deleted."""
+        """Cancel the consumer of a claim whose queue was deleted."""
         proxy = self._sessions.proxy(claim.node, claim.client_id)
         channel = None if proxy is None else proxy.channels.get(claim.number)
         if channel is not None and claim.tag is not None:
             channel.client.cancels.tell(channel, claim.tag)
 
-    # The end of it.
+    # Completing the takeover.
 
     def on_claimed(self, node: str, unpacker: Unpacker) -> None:
-        """Note that a node has told all claims, as of this version of the definitions."""
+        """Record that a peer has sent all its claims for a version of the definitions."""
         if self._nodes.link_to(node) is not None:
-            self._claimed[node] = read_version(unpacker)
+            self._claims_complete[node] = read_version(unpacker)
             self._sessions.reservations.release(node)
             self.look()
 
     def link_changed(self, node: str) -> None:
-        """Let this node tell its claims anew: its link is lost, or new."""
-        self._claimed.pop(node, None)
+        """Require a peer to resend its claims, because its link was lost or replaced."""
+        self._claims_complete.pop(node, None)
 
     def applied(self, version: Version) -> None:
-        """Note which definitions name this node as the leader: they are applied now."""
+        """Record the just-applied definitions version for the takeovers that it started."""
         for start in self.starting.values():
             if start.version is None:
                 start.version = version
 
     def look(self) -> None:
-        """Serve the queues on which all nodes have told their claims."""
+        """Start serving the queues for which all nodes have sent their claims."""
         for start in list(self.starting.values()):
-            if start.version is not None and self._have_all_told(start, start.version):
+            if start.version is not None and self._has_all_claims(start, start.version):
                 self._serve(start)
 
-    def _have_all_told(self, start: Start, version: Version) -> bool:
-        # Where only one worker may have a message, a member is awaited as after a reset link.
+    def _has_all_claims(self, start: Start, version: Version) -> bool:
+        # If only one worker may process a message, wait as long as a reservation would last.
         is_exclusive = start.queue.groups is not None or start.queue.consumers.single_active
-        patience_s = RESERVED_S_MAX if is_exclusive else SILENT_S
+        timeout_s = RESERVED_S_MAX if is_exclusive else SILENT_S
         for node in self._nodes.members():
             if node == self._nodes.own_id:
                 continue
             if self._nodes.link_to(node) is None:
-                # Nobody waits longer for a node that cannot be reached.
-                if self._broker.now - start.began_at < patience_s:
+                # Wait only a limited time for an unreachable node.
+                if self._broker.now - start.began_at < timeout_s:
                     return False
-            elif self._claimed.get(node, NONE).is_before(version):
+            elif self._claims_complete.get(node, NONE).is_before(version):
                 return False
         return True
 
     def _serve(self, start: Start) -> None:
         queue = start.queue
-        assert queue.role == ELSEWHERE, "it is served already"
+        assert queue.role == ELSEWHERE, "the queue is already being served"
         del self.starting[queue.id]
         self._led.queues[queue.id].is_starting = False
         claims = self._claims.pop((int(queue.id), int(start.term)), [])
-        own = self._own.pop(int(queue.id), [])
-        # Who gave a message back did so before another one was done with it.
-        settled = sorted(self._settled.pop(int(queue.id), []), key=gives_back)
-        _leave_out(own, claims, settled)
+        own = self._local_claims.pop(int(queue.id), [])
+        # If one client requeued a message and another finished it, the requeue came first. Let the
+        # final outcome win.
+        settled = sorted(self._settlements.pop(int(queue.id), []), key=gives_back)
+        _remove_settled(own, claims, settled)
         held: dict[int, list[int]] = {}
         for each in settled:
             held.setdefault(int(each.line_id), []).append(int(each.index))
@@ -381,27 +391,27 @@ class NewLeader:
         for claim in own:
             leader_changes.settle_in(claim, places)
         for remote in claims:
-            self._join(queue, remote, places)
-        # Unless another client has the message now.
+            self._apply_remote_claim(queue, remote, places)
+        # An entry is None if another client has claimed the message since.
         done = [places.pop(each.place(), None) for each in settled]
-        _choose_active(queue)
+        _restore_active_consumer(queue)
         for entry in places.values():
             entry.line.put_back([entry])
         for each, settled_entry in zip(settled, done, strict=True):
             if settled_entry is not None:
-                _finish(queue, settled_entry, each.outcome)
+                _apply_outcome(queue, settled_entry, each.outcome)
         assert queue.vhost is not None, queue.name
         self._broker.start_expiry(self._broker.vhosts[queue.vhost.name], queue)
         queue.wake()
         for claim in own:
-            _revoke_own(claim)
+            _revoke_ungranted(claim)
         self._forwarding.send_again(self._nodes.own_id)
         remote_sessions.try_again(self._broker)
 
-    def _join(
+    def _apply_remote_claim(
         self, queue: Queue, claim: RemoteClaim, places: dict[tuple[int, int], QueueEntry]
     ) -> None:
-        """Let the consumer of another node's client go on with its proxy."""
+        """Attach a remote client's claimed consumer and messages to its proxy."""
         proxy = self._sessions.proxy(claim.node, claim.client_id)
         channel = None if proxy is None else proxy.channels.get(claim.number)
         if channel is None:
@@ -442,21 +452,21 @@ class NewLeader:
                 consumer.unacked += 1
         watch_claim(channel, queue, consumer)
         if refused:
-            # A claim may be made twice.
+            # A claim can be repeated, so do not revoke messages that the channel already holds.
             held = {(int(entry.queue_id), int(entry.index)) for entry in channel.held()}
             lost = [(0, place[0], place[1]) for place in refused if place not in held]
             self._sessions.revoke(claim.node, claim.client_id, claim.number, queue, lost)
 
 
-def _revoke_own(claim: Claim) -> None:
-    """Revoke the deliveries that this claim was not granted."""
+def _revoke_ungranted(claim: Claim) -> None:
+    """Revoke the deliveries of a local claim that were not granted."""
     tags = {int(entry.delivery_tag) for entry in claim.held}
     left = [entry for entry in claim.channel.held() if entry.file == HELD_ELSEWHERE]
     revoked.forget(claim.channel, [entry for entry in left if entry.delivery_tag in tags])
 
 
-def _leave_out(own: list[Claim], claims: list[RemoteClaim], settled: list[Settled]) -> None:
-    """Take the messages out of these claims that the same clients have settled since."""
+def _remove_settled(own: list[Claim], claims: list[RemoteClaim], settled: list[Settled]) -> None:
+    """Remove from the claims all messages that the same clients have since settled."""
     done = {(each.client_id, each.number, each.place()) for each in settled}
     for claim in own:
         client_id, number = int(claim.channel.client.id), int(claim.channel.number)
@@ -471,8 +481,10 @@ def _leave_out(own: list[Claim], claims: list[RemoteClaim], settled: list[Settle
         ]
 
 
-def _pick(queue: Queue, places: list[tuple[int, int]]) -> dict[tuple[int, int], QueueEntry]:
-    """Take those of these messages that are ready, or wait for their next attempt."""
+def _take_available(
+    queue: Queue, places: list[tuple[int, int]]
+) -> dict[tuple[int, int], QueueEntry]:
+    """Remove and return those of the given messages that are ready or waiting for a retry."""
     found: dict[tuple[int, int], QueueEntry] = {}
     retries = queue.retries
     if retries is not None:
@@ -488,8 +500,8 @@ def _pick(queue: Queue, places: list[tuple[int, int]]) -> dict[tuple[int, int], 
     return found
 
 
-def _finish(queue: Queue, entry: QueueEntry, outcome: int) -> None:
-    """Settle a message as its client has said."""
+def _apply_outcome(queue: Queue, entry: QueueEntry, outcome: int) -> None:
+    """Apply a client's settlement outcome to a message."""
     if outcome == ACK:
         entry.line.settle(entry)
     elif outcome == REJECT:
@@ -498,8 +510,8 @@ def _finish(queue: Queue, entry: QueueEntry, outcome: int) -> None:
         queue.requeue([entry], outcome == FAIL)
 
 
-def _choose_active(queue: Queue) -> None:
-    """Let the single active consumer go on: it is the one that has messages."""
+def _restore_active_consumer(queue: Queue) -> None:
+    """Keep the single active consumer active. It is the consumer with unacknowledged messages."""
     consumers = queue.consumers
     if consumers.single_active:
         for consumer in consumers.all:

@@ -1,7 +1,8 @@
-"""A cluster to try things out: python -m tests.cluster
+"""Runs a demo cluster: python -m tests.cluster
 
-Starts ZooKeeper and three nodes on loopback, with config/cluster.yaml, and shows their logs until
-Ctrl-C. Nothing of it is left then."""
+Starts ZooKeeper and three nodes on loopback with config/cluster.yaml, and prints their logs. Ctrl-C
+stops them and deletes their data.
+"""
 
 import os
 import re
@@ -18,12 +19,12 @@ from tests.ports import free_port
 CONFIG = Path(__file__).parents[2] / "config" / "cluster.yaml"
 STOP_S = 10.0
 LOOK_S = 0.1
-# A node that has ended is away for so long.
+# A node that exits is restarted after this time.
 AWAY_S = 5.0
 
 
 class Node:
-    """One node as a process, whose log is shown line by line."""
+    """A node process whose log is copied to standard output."""
 
     def __init__(self, name, folder, hosts):
         self.name = name
@@ -38,7 +39,7 @@ class Node:
         self.start()
 
     def start(self):
-        """Start it, or start it again."""
+        """Start or restart the process."""
         self.is_ready = threading.Event()
         self.process = subprocess.Popen(
             [sys.executable, "-m", "amqbroker", "--config", str(CONFIG)],
@@ -57,11 +58,11 @@ class Node:
                 self.is_ready.set()
 
     def has_ended(self):
-        """Whether there is no process."""
+        """Return whether the process has exited."""
         return self.process.poll() is not None
 
     def wait(self):
-        """Return when it has ended."""
+        """Wait for the process to exit, and kill it after a timeout."""
         try:
             self.process.wait(STOP_S)
         except subprocess.TimeoutExpired:
@@ -71,7 +72,7 @@ class Node:
 
 
 def show(nodes, folder):
-    """Where clients find them, and what one can do."""
+    """Print the client addresses and some commands to try."""
     print("\nOne broker, three addresses; user guest, password guest:\n")
     for node in nodes:
         print(
@@ -83,7 +84,7 @@ def show(nodes, folder):
 
 
 def serve(nodes, folder, stopped):
-    """Until it is stopped; the exit code."""
+    """Keep the nodes running until `stopped` is set, and return the exit code."""
     while not all(node.is_ready.is_set() for node in nodes):
         if stopped.wait(LOOK_S):
             return 0

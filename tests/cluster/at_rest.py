@@ -1,6 +1,7 @@
-"""A cluster at rest: no node fails, nobody does anything, and all that was begun is over.
+"""Invariants of an idle cluster, in which all nodes are healthy and all operations have finished.
 
-Then all copies of a queue are alike, and no node keeps anything of what is over.
+All replicas of a queue must then be identical, and no node may retain state from finished
+operations.
 """
 
 import gc
@@ -20,7 +21,7 @@ from amqbroker.store.ranges import merged
 from amqbroker.wire.properties import check_properties
 
 OPAQUE = (type, ModuleType, FunctionType, BuiltinFunctionType, str, bytes, int, float)
-# Each of these is something that a node has begun, or waits for.
+# Each of these types represents an operation in progress.
 UNDER_WAY = (
     Unanswered,
     Settled,
@@ -36,7 +37,7 @@ UNDER_WAY = (
 
 
 def reachable(node):
-    """All objects that a node has, each with the way to it."""
+    """Yield every object reachable from a node, with the path that leads to it."""
     seen = {id(node)}
     wave = [(node, "node")]
     while wave:
@@ -51,9 +52,11 @@ def reachable(node):
 
 
 def messages_of(broker, queue_id, has_counts=False):
-    """The messages that a node has of a mirrored queue, by line and index: all indexes, and the
-    messages that are in its memory, without or with the counts of deliveries. The indexes of a line
-    are None if a segment has gaps that only its file knows."""
+    """Return a node's index ranges and in-memory messages for a replicated queue.
+
+    Delivery counts are included with `has_counts`. A line's ranges are None if a segment has gaps
+    that are recorded only in its file.
+    """
     queue = broker.queues_by_id[queue_id]
     indexes, messages = {}, {}
     has_counts = has_counts and queue.rules.counts_deliveries
@@ -66,7 +69,7 @@ def messages_of(broker, queue_id, has_counts=False):
         for index, entry in copy.entries.items():
             deliveries = entry.deliveries if has_counts else 0
             message = entry.message
-            # A transient message that was read from disk is like one that is to last.
+            # A transient message that was read from disk looks like a persistent one.
             lasts = message.persistent or not check_properties(message.header)
             content = (message.address, message.header, message.body, lasts)
             known = (content, entry.expires_at, deliveries)
@@ -75,8 +78,11 @@ def messages_of(broker, queue_id, has_counts=False):
 
 
 def check_copies(cluster, *, has_counts=False):
-    """All nodes in sync have the same messages, and know of the same publishes. If a node failed,
-    they may have other counts of deliveries."""
+    """Check that all in-sync replicas have the same messages and publish numbers.
+
+    Delivery counts are compared only with `has_counts`, because they can differ after a node
+    failure.
+    """
     brokers = {node.name: node.node.broker for node in cluster.up()}
     for queue_id, queue in next(iter(brokers.values())).queues_by_id.items():
         if queue.placement is None:
@@ -96,8 +102,10 @@ def check_copies(cluster, *, has_counts=False):
 
 
 def check_placements(cluster, gone=frozenset()):
-    """Each mirrored queue has as many copies as it is to have, on nodes that are there, and all of
-    them are in sync. Nodes that are `gone` and not forgotten fill the places that are left."""
+    """Check that each replicated queue has its configured number of in-sync replicas on members.
+
+    Nodes that are `gone` but not forgotten fill any remaining slots.
+    """
     broker = cluster.up()[0].node.broker
     members = cluster.register.members.keys()
     absent = cluster.register.away.keys() & gone
@@ -117,12 +125,12 @@ def check_placements(cluster, gone=frozenset()):
 
 
 def check_nothing_is_under_way(cluster):
-    """No node waits for anything."""
+    """Check that no node has an operation in progress."""
     for node in cluster.up():
         for thing, path in reachable(node.node):
             assert not isinstance(thing, UNDER_WAY), f"{node.name}: {path}"
             if isinstance(thing, Outgoing):
-                assert (thing.bytes, thing._apart) == (0, 0), f"{node.name}: {path}"
+                assert (thing.bytes, thing._detached_count) == (0, 0), f"{node.name}: {path}"
         broker = node.node.broker
         channels = [*broker.waiting, *broker.awaiting_others, *broker.sent_away]
         assert not channels, f"{node.name}: {channels}"
@@ -134,14 +142,14 @@ def check_nothing_is_under_way(cluster):
             "leaders that are to come": others.mirrored._pending_terms,
             "lost copies": others.mirrored._lost,
             "copies that are read": others.mirrored._readers,
-            "queues that take publishes later": others.forwarding._later,
+            "queues that take publishes later": others.forwarding._deferred_queues,
         }
         for what, table in tables.items():
             assert not table, f"{node.name} has {what}: {table}"
 
 
 def check_accounts(cluster):
-    """Each node counts the messages that it has in memory and in journal files, and no others."""
+    """Check each node's accounting of messages in memory and in journal files."""
     for node in cluster.up():
         broker = node.node.broker
         held = [entry for holder in broker.holders() for entry in holder.held()]

@@ -1,4 +1,4 @@
-"""Whole nodes in memory that are one cluster: each with a disk of its own, on one clock."""
+"""An in-memory cluster of complete nodes, each with its own disk and all on one simulated clock."""
 
 from random import Random
 
@@ -13,18 +13,18 @@ STEP_S = 0.05
 
 
 class ClusterNode(NodeBroker):
-    """One of them."""
+    """One node of a `MemoryCluster`."""
 
     def __init__(self, cluster, name, disk=None):
-        """With the copy of another node's `disk` it is a node that was restored."""
+        """Create a node. Pass a copy of another node's `disk` to simulate a restore from backup."""
         self.cluster = cluster
         self._restored = disk
         self.name = name
         self.life = 0
         self.is_up = True
-        # When it is connected to others.
+        # The time from which it can connect to other nodes.
         self.linked_from = 0.0
-        # It refuses all that is written.
+        # Whether the disk rejects all writes.
         self.disk_is_full = False
         self.is_draining = cluster.front_name == name
         super().__init__()
@@ -47,10 +47,10 @@ class ClusterNode(NodeBroker):
         self.node.broker.others.is_draining = self.is_draining
 
     def run(self):
-        """All nodes go on until nobody has more to do."""
+        """Run the whole cluster until it is idle."""
         self.cluster.run()
 
-    # What tests do to the disk of the only node there is, they do to that which leads the queues.
+    # Disk faults in single-node tests apply to all nodes, so that they reach the queue's leader.
 
     @property
     def disk_is_slow(self):
@@ -66,7 +66,7 @@ class ClusterNode(NodeBroker):
         self.run()
 
     def fail_disk(self):
-        """This node's disk refuses the next batch, or the one that is being written."""
+        """Fail the batch that this node is writing, or else its next batch."""
         self._batch = None
         self.node.journal_failed("no space left on device")
 
@@ -79,17 +79,17 @@ class ClusterNode(NodeBroker):
         return super()._write_journal()
 
     def has_on_disk(self, body):
-        """Whether its disk has a message with this body, settled or not."""
+        """Return whether the disk contains a message with this body, even a settled one."""
         return any(
             body in data for data in (*self._disk.files.values(), *self._disk.segments.values())
         )
 
     def turn(self):
-        """One turn of this node alone."""
+        """Run one turn of this node only."""
         return self._turn()
 
     def stop(self):
-        """The process is killed."""
+        """Kill the node's process."""
         self.is_up = False
         for transport in self._connections.values():
             transport.closed = True
@@ -98,14 +98,14 @@ class ClusterNode(NodeBroker):
         self.node.let_go()
 
     def start(self):
-        """It starts again from its disk."""
+        """Restart the node from its disk."""
         self.now = self.cluster.now
         self.linked_from = self.now + self.cluster.dial_s
         self._start()
 
 
 class MemoryCluster(Broker):
-    """Nodes, the links between them, their register and their clock. Peers connect to `front`."""
+    """Simulates the nodes, links, register and clock of a cluster. Clients connect to `front`."""
 
     in_memory = True
 
@@ -113,25 +113,25 @@ class MemoryCluster(Broker):
         self.now = 1000.0
         self.register = None
         self.register_is_away = False
-        # Nodes that do not reach it, though others do.
+        # The nodes that cannot reach the register.
         self.without_register = set()
         self.cuts = set()
-        # Firewalls that cut them refuse connections.
+        # Whether cut links refuse connections, like a firewall, instead of dropping packets.
         self.refuses = False
-        # Processes that stand still, and keep their connections.
+        # The nodes whose processes are paused but keep their connections open.
         self.hung = set()
-        # Links, as sender and receiver, by which nothing arrives for now.
+        # The (sender, receiver) pairs whose packets are currently delayed.
         self.late = set()
-        # What waits in their sockets: the receiver, the sender, and the wire that it came by.
+        # Undelivered packets, as (receiver, sender, connection, packet).
         self._unread = []
         self.is_busy = False
-        # How long it takes until a node that starts again is connected to others.
+        # The time that a restarted node takes to connect to the others.
         self.dial_s = 0.0
         self.disks_are_slow = False
         self.slow_disks = set()
         self.nodes = {}
         self._wires = {}
-        # It leads nothing that lasts.
+        # The front node is marked as draining, so it leads no durable queues.
         self.front_name = front
         for name in names:
             self.nodes[name] = ClusterNode(self, name)
@@ -139,15 +139,15 @@ class MemoryCluster(Broker):
         self.advance(4.0)
         assert set(self.register.members) == set(names)
 
-    # What tests of one broker ask.
+    # The interface that single-broker tests use.
 
     def transport(self, *arguments, **named):
         return self.front.transport(*arguments, **named)
 
     def advance(self, seconds):
-        """Let time pass, for all of them."""
+        """Advance the clock of all nodes."""
         end = self.now + seconds
-        # Links must be heard more often than nodes lose patience.
+        # Steps must be shorter than the link timeout.
         step = STEP_S if seconds < 60 else 10 * STEP_S if seconds < 600 else 30 * STEP_S
         self.run()
         while self.now < end:
@@ -159,14 +159,14 @@ class MemoryCluster(Broker):
 
     @property
     def administered(self):
-        """The broker that definitions can be changed on."""
+        """The controller's broker, on which definitions can be changed."""
         for node in self.up():
             if node.node.cluster.nodes.is_controller:
                 return node.node.broker
         raise AssertionError("there is no controller")
 
     def restart(self, *, clean):
-        """All of them, at once."""
+        """Restart all nodes at once."""
         for node in self.up():
             if clean:
                 node.node.shut_down("shutdown", self.now)
@@ -188,7 +188,7 @@ class MemoryCluster(Broker):
             self.advance(STEP_S)
 
     def _waits_for_leaders(self):
-        """Whether nobody serves some mirrored queue."""
+        """Return whether any replicated queue has no serving leader."""
         brokers = [node.node.broker for node in self.up()]
         return any(
             queue.placement is not None
@@ -196,13 +196,13 @@ class MemoryCluster(Broker):
             for queue in brokers[0].queues_by_id.values()
         )
 
-    # What happens between them.
+    # Network simulation.
 
     def up(self):
         return [node for node in self.nodes.values() if node.is_up and node.name not in self.hung]
 
     def run(self):
-        """Until nobody has more to do. Nodes that are asked to run meanwhile are part of it."""
+        """Run turns until all nodes are idle. Nested calls return immediately."""
         if self.is_busy:
             return
         self.is_busy = True
@@ -213,8 +213,9 @@ class MemoryCluster(Broker):
             self.is_busy = False
 
     def wake(self):
-        """Processes that stood still go on. They hear their clients and the register in one turn,
-        before the ends of links."""
+        """Resume the paused nodes. They read from clients and the register before they notice any
+        closed links.
+        """
         hung, self.hung = self.hung, set()
         for name in sorted(hung):
             node = self.nodes[name]
@@ -224,7 +225,7 @@ class MemoryCluster(Broker):
                 self._ask_register(node.node.cluster)
 
     def turn(self):
-        """One turn of every node; whether anybody had something to do."""
+        """Run one turn on every node, and return whether any had work to do."""
         busy = self._connect()
         for node in self.up():
             busy = node.turn() or busy
@@ -244,11 +245,11 @@ class MemoryCluster(Broker):
         return busy
 
     def packets_of(self, node):
-        """What this node's turn has for the others, by their ids."""
+        """Return the (peer id, packet) pairs of a node's turn."""
         return node.node.cluster.take_outputs(self.now)
 
     def until(self, condition):
-        """Go on turn by turn, and stop in the middle of all."""
+        """Run turn by turn, and stop as soon as `condition` holds, even if work remains."""
         end = self.now + 30.0
         while not condition():
             assert self.now < end, "it never happens"
@@ -268,9 +269,9 @@ class MemoryCluster(Broker):
                 other = self.nodes[peer]
                 wire = self._wires.get(frozenset((node.name, peer)))
                 is_cut = frozenset((node.name, peer)) in self.cuts
-                # Who closed its end answers with a reset.
+                # A peer that has closed its end replies with a reset.
                 is_cut = is_cut or (other.is_up and node.name not in other.node.cluster.links)
-                # Nobody keeps a connection by which nothing comes.
+                # A silent connection times out.
                 is_cut = is_cut or self.now - node.node.cluster.links[peer].heard_at > SILENT_S
                 if not other.is_up or is_cut or wire != self._wire(node, other):
                     node.node.cluster.unlinked(peer, self.now)
@@ -299,7 +300,7 @@ class MemoryCluster(Broker):
         return busy
 
     def _forget_sent(self, pair):
-        """Nothing of the connection before comes by this one."""
+        """Drop the undelivered packets of the previous connection between two nodes."""
         self._unread = [each for each in self._unread if {each[0], each[1]} != pair]
 
     def _ask_register(self, cluster):

@@ -1,4 +1,4 @@
-"""Nodes of a cluster as processes of their own, with a real ZooKeeper."""
+"""Runs cluster nodes as separate processes, with a real ZooKeeper."""
 
 import re
 from itertools import count
@@ -12,19 +12,24 @@ NUMBERS = count(1)
 
 
 class Processes:
-    """Nodes by their names, each with a folder below `folder`. Leaving the block ends them."""
+    """Node processes by name, each with its own subdirectory. Leaving the `with` block stops
+    them.
+    """
 
     def __init__(self, folder, zookeeper):
         self.folder = folder
         self.name = f"east-{next(NUMBERS)}"
         self.hosts = zookeeper.hosts.split(",")
         self.nodes = {}
-        # Where each listens for others.
+        # The inter-node port of each node.
         self.ports = {}
 
     def start(self, name, *, wait=True, folder=None, management=(), **settings):
-        """Start a node, or start it again from its folder. `settings` are those of `cluster`, and
-        `management` are addresses of the HTTP API."""
+        """Start or restart a node.
+
+        `settings` override the `cluster` configuration section, and `management` lists the HTTP
+        API's addresses.
+        """
         port = self.ports.setdefault(name, free_port())
         cluster = {
             "name": self.name,
@@ -45,7 +50,7 @@ class Processes:
         return node
 
     def start_all(self, names="abc"):
-        """Start these at once, and return when all are members."""
+        """Start these nodes concurrently, and wait until all are members."""
         for name in names:
             self.start(name, wait=False)
         shown = ", ".join(names)
@@ -55,7 +60,7 @@ class Processes:
         return [self.nodes[name] for name in names]
 
     def controller(self):
-        """The name of the node that said so last."""
+        """Return the name of the controller, according to the newest log line that names one."""
         lines = [line for node in self.nodes.values() for line in node.lines]
         elections = [
             re.search(r"nodes of the cluster: .*; the controller is (\w+)", line) for line in lines

@@ -1,4 +1,4 @@
-"""A real ZooKeeper on loopback, from Debian's package."""
+"""Runs real ZooKeeper servers from Debian's package on loopback."""
 
 import shutil
 import signal
@@ -11,20 +11,22 @@ from tests.ports import free_port
 
 JARS = Path("/usr/share/java")
 MAIN = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
-# A server that starts quickly, and is not used for long.
+# JVM options that favor a fast start over peak performance.
 QUICK = ("-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData")
-# Those that docs/CLUSTER.md recommends.
+# The settings that docs/CLUSTER.md recommends.
 SETTINGS = ("tickTime=1000", "initLimit=10", "syncLimit=3")
 
 
 def is_installed():
-    """Whether Java and Debian's zookeeper are there."""
+    """Return whether Java and Debian's zookeeper package are installed."""
     return shutil.which("java") is not None and any(JARS.glob("zookeeper-*.jar"))
 
 
 class RealZooKeeper:
-    """One server, or several that vote; each with a folder of its own. `settings` are lines of
-    zoo.cfg, and `options` are those of Java."""
+    """A standalone server or an ensemble, with one directory per server.
+
+    `settings` are extra lines for zoo.cfg, and `options` are JVM options.
+    """
 
     def __init__(self, folder, servers=1, settings=(), options=()):
         self.folder = Path(folder)
@@ -38,7 +40,7 @@ class RealZooKeeper:
 
     @property
     def hosts(self):
-        """As the configuration names them."""
+        """The server addresses, in the format of `cluster.zookeeper.hosts`."""
         return ",".join(f"127.0.0.1:{port}" for port in self.ports)
 
     def _configure(self, number):
@@ -72,17 +74,19 @@ class RealZooKeeper:
             )
 
     def start_all(self):
-        """Start every server, and return when one serves."""
+        """Start all servers, and wait until one accepts requests."""
         for number in range(len(self.ports)):
             self.start(number)
         self.wait()
 
     def mode(self, number=0):
-        """`standalone`, `leader`, `follower`; empty while it does not serve."""
+        """Return `standalone`, `leader` or `follower`, or an empty string if the server is not
+        serving.
+        """
         return self._status(number).get("Mode", "")
 
     def connections(self, number=0):
-        """How many clients it has; none while it does not serve."""
+        """Return a server's number of clients, or 0 if it is not serving."""
         return int(self._status(number).get("Connections", 1)) - 1
 
     def _status(self, number):
@@ -97,7 +101,7 @@ class RealZooKeeper:
         return dict(line.split(": ", 1) for line in said.decode().splitlines() if ": " in line)
 
     def wait(self, timeout_s=30):
-        """Return when a server serves."""
+        """Wait until a server accepts requests."""
         end = time.monotonic() + timeout_s
         while not any(self.mode(number) for number in range(len(self.ports))):
             if time.monotonic() > end:
@@ -105,21 +109,21 @@ class RealZooKeeper:
             time.sleep(0.05)
 
     def kill(self, number=0):
-        """End one server without a word."""
+        """Kill one server with SIGKILL."""
         process, self.processes[number] = self.processes[number], None
         if process is not None:
             process.send_signal(signal.SIGKILL)
             process.wait()
 
     def hang(self, number):
-        """Let one server answer nothing, and keep its connections."""
+        """Pause one server, leaving its connections open."""
         self.processes[number].send_signal(signal.SIGSTOP)
 
     def go_on(self, number):
-        """Let a server that hangs go on."""
+        """Resume a paused server."""
         self.processes[number].send_signal(signal.SIGCONT)
 
     def stop(self):
-        """End all of them."""
+        """Kill all servers."""
         for number in range(len(self.ports)):
             self.kill(number)

@@ -1,4 +1,4 @@
-"""A node that is low on memory or disk: what clients and logs of the other nodes say."""
+"""How a memory or disk alarm on one node appears to the clients and logs of the others."""
 
 import pytest
 from pamqp.commands import Basic, Connection, Tx

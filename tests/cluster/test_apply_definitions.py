@@ -1,4 +1,4 @@
-"""Decisions of the controller apply on all other nodes, and those that it takes back on none."""
+"""The controller's changes are applied on all nodes, and abandoned changes on none."""
 
 import pytest
 from pamqp.commands import Basic, Connection, Queue

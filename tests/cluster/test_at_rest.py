@@ -1,5 +1,6 @@
-"""Clients use a queue on all nodes while its leaders change and nodes fail. Then all copies are
-alike, also after a restart, and nothing is left of what is over."""
+"""After leader changes and node failures under load, all replicas are identical and no state
+leaks.
+"""
 
 from random import Random
 

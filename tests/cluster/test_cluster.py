@@ -1,4 +1,4 @@
-"""One node with its links, and with messages of others about the cluster itself."""
+"""One node's links and its handling of membership messages."""
 
 import pytest
 
@@ -100,9 +100,9 @@ def test_a_node_knows_that_others_went_on_without_it(world):
 @pytest.mark.parametrize(
     ("greeting", "why"),
     [
-        (hello(protocol_version=2), "node c has version 9.9, whose nodes do not understand those"),
-        (hello(cluster="c2"), "the data folder of node 'c' is of another cluster"),
-        (hello(name="b"), "two nodes with the name 'b', at b and c: cluster.node must differ"),
+        (hello(protocol_version=2), "node c runs version 9.9, which is incompatible with"),
+        (hello(cluster="c2"), "the data directory of node 'c' belongs to another cluster"),
+        (hello(name="b"), "two nodes with the name 'b', at b and c: cluster.node must be unique"),
     ],
 )
 def test_a_node_that_cannot_be_in_the_cluster_hears_why(world, greeting, why):

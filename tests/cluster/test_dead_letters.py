@@ -1,4 +1,4 @@
-"""Dead letters wait in their source while their target is below `min-in-sync`."""
+"""Dead letters wait in their source queue while the target is below `min-in-sync`."""
 
 import pytest
 

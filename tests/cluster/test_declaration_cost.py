@@ -1,4 +1,4 @@
-"""The cost of a change of definitions, in packets between nodes and in writes to their disks."""
+"""The number of inter-node packets and disk writes that a definition change takes."""
 
 from collections import Counter
 

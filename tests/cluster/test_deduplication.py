@@ -1,4 +1,4 @@
-"""Every node that may lead a queue with deduplication knows which messages it has had."""
+"""Every replica that can lead a deduplicating queue knows the ids that the queue has seen."""
 
 import pytest
 from pamqp.commands import Basic

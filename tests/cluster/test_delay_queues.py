@@ -1,4 +1,4 @@
-"""Delayed messages in a cluster are as safe as others."""
+"""Delayed messages are replicated and survive node failures."""
 
 import pytest
 from pamqp.commands import Basic, Exchange

@@ -1,4 +1,4 @@
-"""A node of a cluster remembers nothing of a queue that was deleted."""
+"""Nodes retain no state for a deleted queue."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""The part that each node has in a mirrored queue, from its first mirrors on."""
+"""Each node's role in a replicated queue, starting when it gets its first mirrors."""
 
 from amqbroker.management.policies import set_policy
 from tests.cluster.nodes import MemoryCluster

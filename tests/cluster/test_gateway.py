@@ -1,4 +1,4 @@
-"""Messages between a node's edge and other nodes."""
+"""Control messages between a node's I/O layer and other nodes."""
 
 from amqbroker.cluster.links import protocol
 from amqbroker.management.policies import set_policy

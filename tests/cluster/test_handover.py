@@ -1,4 +1,4 @@
-"""A leader hands its queue over; test_mirrored.py and the simulation have more."""
+"""Planned leadership handovers. See also test_mirrored.py and the simulation."""
 
 import pytest
 from pamqp.commands import Basic

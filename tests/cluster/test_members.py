@@ -1,4 +1,4 @@
-"""Members, the controller and the definitions that all share, with nodes that are dictionaries."""
+"""Membership, elections and definition commits, with dictionaries standing in for brokers."""
 
 import pytest
 

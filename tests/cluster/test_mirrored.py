@@ -1,5 +1,4 @@
-"""Queues that several nodes have: nothing confirmed is lost with a node, and its clients only
-wait."""
+"""Replicated queues lose no confirmed messages when a node fails, and clients see only a pause."""
 
 import pytest
 from pamqp import commands

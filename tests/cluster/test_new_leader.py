@@ -1,4 +1,4 @@
-"""A node that begins to lead a queue: the messages that it has, and those that clients settled."""
+"""How a new leader handles the messages it inherits and those that clients have settled."""
 
 import pytest
 from pamqp.commands import Basic, Queue

@@ -1,5 +1,4 @@
-"""Actions of operators when nodes are gone: no message that was confirmed since is lost, and
-deleted queues stay deleted."""
+"""Operator recovery commands lose no later confirmed messages and restore no deleted queues."""
 
 import copy
 
@@ -103,7 +102,7 @@ def test_a_forgotten_node_that_starts_on_its_old_disk_says_why_it_does_not_join(
     cluster.advance(1.0)
     refusal = cluster.nodes["b"].node.cluster.refusal
     assert "removed from the cluster by `amqbroker ctl forget_cluster_node`" in refusal
-    assert "start it with an empty data folder" in refusal
+    assert "start it with an empty data directory" in refusal
     assert set(cluster.register.members) == set("ac")
 
 

@@ -1,4 +1,4 @@
-"""A node dies, above all the controller: clients connect to another one at once and go on."""
+"""After a node or the controller fails, clients reconnect to another node and continue at once."""
 
 import pytest
 from pamqp import commands
@@ -150,7 +150,7 @@ def test_what_is_transient_ends_with_the_process_though_it_was_pending():
     changes = [Change(b"kept", b"1", False), Change(b"gone", b"1", True)]
     records = {}
     kept = DefinitionLog(Records(records), Version(1, 1), [])
-    kept._needs_all = False
+    kept._needs_snapshot = False
     kept.take(Version(1, 1), Pending(Version(1, 2), pack_changes(changes), False))
     [pending] = DefinitionLog.recover(Records({}), records).pending
     assert pending.changes == pack_changes(changes[:1])

@@ -1,4 +1,4 @@
-"""Clients of one node use what is on others, and what they see when those come and go."""
+"""Clients use queues on other nodes, including while those nodes fail and return."""
 
 from contextlib import contextmanager
 

@@ -1,6 +1,5 @@
-"""Transactions whose input one node leads and whose output another one does.
-
-Whoever dies, one of both is left.
+"""Transactions whose input and output queues have different leaders. Whichever node fails, the
+input or the output survives.
 """
 
 import pytest

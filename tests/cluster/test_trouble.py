@@ -1,5 +1,6 @@
-"""A node is in trouble while publishes are under way to it: what publishers are told is true, and
-others go on."""
+"""When a node fails with publishes in flight, confirms stay accurate and other publishes
+continue.
+"""
 
 import pytest
 from pamqp import commands

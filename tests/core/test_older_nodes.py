@@ -58,7 +58,7 @@ def test_an_old_node_is_not_let_in_while_a_queue_needs_a_newer_one(away_s):
     run_version(cluster, "b", "0.2.0", away_s)
     assert set(cluster.register.members) == set("ac")
     refusal = cluster.nodes["b"].node.cluster.refusal
-    assert "0.2.0, which does not know all settings of queue 'q' in vhost '/'" in refusal
+    assert "0.2.0, which does not support all settings of queue 'q' in vhost '/'" in refusal
     ch.declare_queue("others go on", durable=True)
     ch.delete_queue("q")
     run_version(cluster, "b", "0.2.0")

@@ -57,7 +57,7 @@ def _leader_adds_behind(patch):
     def add(self, node, link, has):
         answered(self, node, link, has)
         in_sync = [*self.placement.in_sync, node]
-        self._all.placements.ask_in_sync(self.queue, self.placement.version, in_sync)
+        self._led_queues.placements.ask_in_sync(self.queue, self.placement.version, in_sync)
 
     patch(leader.LedQueue, "answered", add)
 
@@ -202,14 +202,14 @@ def _terms_again(patch):
 
 def _any_answer(patch):
     def look(self, controller, own_position):
-        while self._asked and controller and self._asked[0].sent_at <= controller.their_done:
-            self._asked.popleft()
+        while self._requests and controller and self._requests[0].sent_at <= controller.their_done:
+            self._requests.popleft()
 
     patch(deletions.Deletions, "look_at_link", look)
 
 
 def _plan_outlives(patch):
-    patch(log.DefinitionLog, "_give_up", lambda self, ended: None)
+    patch(log.DefinitionLog, "_cancel_planned", lambda self, ended: None)
 
 
 def _settle_early(patch):
@@ -246,7 +246,7 @@ def _lose_a_turn(patch):
 
     def forget(self, node):
         mirror = self.mirrors.get(node)
-        if mirror is not None and mirror.link.must_store == self._all.position():
+        if mirror is not None and mirror.link.must_store == self._led_queues.position():
             mirror.link.must_store = 0
         lost(self, node)
 

@@ -1,1 +1,1 @@
-"""Clients of one node that need others: their publishes and their commands."""
+"""Forwarding of client publishes and commands to other nodes."""

@@ -1,11 +1,12 @@
-"""Asks the leaders of queues whether a transaction can be committed, and answers such questions
-(sessions/commit_checks.py).
+"""Asks the leaders of queues whether a transaction can be committed, and answers such requests.
 
-CHECK_COMMIT has a number for the answer, the client and its channel. For each queue follow its id
-and term, the number of deliveries and {tag, line, index}, then the number of messages and {size of
-the body, header}. The header is empty unless the queue reads ids or groups from it.
+The client side is in sessions/commit_checks.py.
 
-If a leader cannot be reached, or no longer leads, the commit starts over at the next tick.
+CHECK_COMMIT contains a request number, the client and its channel. Then, for each queue, it has the
+queue id and term, a delivery count and {tag, line, index}, and a message count and {body size,
+header}. The header is empty unless the queue reads deduplication ids or groups from it.
+
+If a leader is unreachable or has been replaced, the commit is retried at the next tick.
 """
 
 from __future__ import annotations
@@ -29,8 +30,11 @@ from amqbroker.sessions.transaction_buffer import ACCEPTED, NO_ROOM, TAKEN_BACK,
 
 @final
 class Check:
-    """One commit that waits. `leaders` has each queue with the node that was asked about it, and
-    `awaited` the nodes that have not answered."""
+    """A commit that is waiting for verdicts.
+
+    `leaders` pairs each queue with the node that was asked, and `awaited` holds the nodes that have
+    not replied.
+    """
 
     def __init__(self, committer: Committer, questions: list[Question]) -> None:
         self.committer = committer
@@ -39,7 +43,7 @@ class Check:
         self.must_start_over = False
 
     def is_outdated(self) -> bool:
-        """Whether the answers may never come, or would be those of earlier leaders."""
+        """Return whether the replies may never arrive or would come from former leaders."""
         return self.must_start_over or any(
             queue.deleted or queue.leader != node for queue, node in self.leaders
         )
@@ -47,7 +51,7 @@ class Check:
 
 @final
 class CommitChecks:
-    """Both sides of one node."""
+    """Sends commit checks for local clients and answers those of other nodes."""
 
     def __init__(self, broker: Broker, nodes: Nodes, sessions: RemoteSessions) -> None:
         self._broker = broker
@@ -56,11 +60,12 @@ class CommitChecks:
         self._checks: dict[int, Check] = {}
         self._number = 0
 
-    # Commits of this node's clients.
+    # Commits of local clients.
 
     def ask(self, committer: Committer, questions: list[Question]) -> None:
-        """Send each leader the questions about its queues. Without questions, the commit starts
-        over at the next tick."""
+        """Send each leader the checks for its queues. If there are none, retry the commit at the
+        next tick.
+        """
         self._number += 1
         check = Check(committer, questions)
         self._checks[self._number] = check
@@ -77,10 +82,10 @@ class CommitChecks:
             self._nodes.tell(node, protocol.CHECK_COMMIT, packer)
 
     def on_checked(self, node: str, unpacker: Unpacker) -> None:
-        """Take the verdict of one leader. Raises PacketError."""
+        """Process one leader's verdict. Raises PacketError."""
         number, verdict = unpacker.number(), unpacker.number()
         if verdict not in (UNDECIDED, ACCEPTED, NO_ROOM, TAKEN_BACK):
-            raise PacketError(f"a commit has the unknown verdict {verdict}")
+            raise PacketError(f"unknown commit verdict {verdict}")
         check = self._checks.get(number)
         if check is None:
             return
@@ -92,30 +97,32 @@ class CommitChecks:
             check.committer.decided(verdict)
 
     def link_lost(self, node: str) -> None:
-        """Give up the answers of this node."""
+        """Mark all checks that involve `node` for retry."""
         for check in self._checks.values():
             if any(leader == node for _, leader in check.leaders):
                 check.must_start_over = True
 
     def tick(self) -> None:
-        """Start the commits over that wait in vain."""
+        """Retry the commits whose checks can no longer complete."""
         for number, check in list(self._checks.items()):
             if check.is_outdated():
                 del self._checks[number]
                 check.committer.decided(UNDECIDED)
 
-    # Commits of other nodes' clients.
+    # Commits of remote clients.
 
     def on_check(self, node: str, unpacker: Unpacker) -> None:
-        """Answer the questions of another node. Raises PacketError."""
+        """Answer another node's commit check. Raises PacketError."""
         packer = Packer()
         packer.number(unpacker.number())
         proxy = self._sessions.proxy(node, unpacker.number())
         number = unpacker.number()
-        packer.number(self._judge(unpacker, None if proxy is None else proxy.channels.get(number)))
+        packer.number(
+            self._evaluate(unpacker, None if proxy is None else proxy.channels.get(number))
+        )
         self._nodes.tell(node, protocol.COMMIT_CHECKED, packer)
 
-    def _judge(self, unpacker: Unpacker, channel: Channel | None) -> int:
+    def _evaluate(self, unpacker: Unpacker, channel: Channel | None) -> int:
         tags: list[int] = []
         while unpacker.has_more():
             queue = self._broker.queues_by_id.get(unpacker.number())
@@ -150,8 +157,11 @@ def _pack(packer: Packer, question: Question) -> None:
 
 
 def _read_tags(unpacker: Unpacker, channel: Channel | None) -> list[int]:
-    """Read deliveries, as tags of the proxy's channel. One that came from an earlier leader has the
-    tag that its claim was given; if this node did not find it for the channel, 0."""
+    """Read a list of deliveries, and return their tags on the proxy's channel.
+
+    A delivery from an earlier leader has the tag assigned to its claim, or 0 if the claim was not
+    granted.
+    """
     tags: list[int] = []
     for _ in range(unpacker.number()):
         tag = unpacker.number()
@@ -163,13 +173,13 @@ def _read_tags(unpacker: Unpacker, channel: Channel | None) -> list[int]:
 
 
 def _read_messages(unpacker: Unpacker) -> list[Message]:
-    """Read messages, with bodies of zeros."""
+    """Read message sizes and headers, and return placeholder messages with zero-filled bodies."""
     messages: list[Message] = []
     bodies: dict[int, bytes] = {}
     for _ in range(unpacker.number()):
         size = unpacker.number()
         if not 0 <= size <= MESSAGE_SIZE_BYTES_CAP:
-            raise PacketError(f"a commit has a body of {size} octets")
+            raise PacketError(f"invalid body size in commit check: {size} bytes")
         if size not in bodies:
             bodies[size] = bytes(size)
         messages.append(Message(0, b"", 0, unpacker.blob(), bodies[size], False))

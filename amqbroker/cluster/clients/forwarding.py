@@ -1,5 +1,8 @@
-"""Publishes across nodes: what this node publishes to queues of the cluster, and what others
-publish to those that it leads (outgoing.py)."""
+"""Routes local publishes to the leaders of their queues, and admits publishes forwarded by other
+nodes.
+
+outgoing.py describes the protocol.
+"""
 
 from __future__ import annotations
 
@@ -34,28 +37,29 @@ from amqbroker.queues.queue import Queue
 from amqbroker.wire.properties import EXPIRATION, HEADERS, flags_of
 
 NOBODY: Final = 0
-# Instead of a journal position, as REFUSED: the queue cannot say yet whether it refuses a publish.
+# Returned instead of a journal position, like REFUSED: the queue cannot yet decide whether to
+# accept the publish.
 LATER: Final = -2
-# The queue has the message already.
+# Returned instead of a journal position: the queue already has the message.
 DUPLICATE: Final = -3
 
 
 @final
 class Incoming:
-    """The publishes of another node by its present link."""
+    """The state of the publishes arriving from one peer on its current link."""
 
     def __init__(self, source: i64) -> None:
         self.source: i64 = source
-        # The message that came last.
+        # The last message received, for SAME_MESSAGE.
         self.last: Message | None = None
-        # The queues to which it has begun with the oldest publish; false for those that have turned
-        # one away since.
+        # The queues for which the peer has sent its OLDEST publish. The value is False if the queue
+        # has refused a publish since.
         self.begun: dict[int, bool] = {}
 
 
 @final
 class Forwarding(Publishers):
-    """Both sides of one node."""
+    """Handles both directions of publish forwarding on one node."""
 
     def __init__(
         self, broker: Broker, nodes: Nodes, led: LedQueues, numbers: PublishNumbers
@@ -64,24 +68,25 @@ class Forwarding(Publishers):
         self._nodes = nodes
         self._led = led
         self._numbers = numbers
-        # The number by which this node's publishes are known.
+        # The source id of this node's publishes.
         self._own_source: i64 = source_of(nodes.own_id, nodes.election.life)
-        # By the node that leads the queues; this one is among them.
+        # The buffered publishes for each leader, including this node.
         self._outgoing: dict[str, Outgoing] = {}
         self._number: i64 = 0
-        # Queues that this node leads, and of which it has publishes that must come in first.
-        self._later: dict[int, bool] = {}
-        # Whether something waits for a leader that did not take it.
-        self._unsent = False
+        # The locally led queues with deferred local publishes, which new ones must not overtake.
+        self._deferred_queues: dict[int, bool] = {}
+        # Whether any publish has to be resent at the next tick.
+        self._needs_resend = False
         self._incoming: dict[str, Incoming] = {}
 
-    # What this node publishes.
+    # Outgoing publishes.
 
     def publish(
         self, queue: Queue, message: Message, publisher: Publisher | None, sequence: i64
     ) -> i64:
-        """Publish a message to a queue, wherever that is led; the journal position to wait for, or
-        REFUSED."""
+        """Publish to a queue with a local or remote leader. Return the journal position to wait
+        for, or REFUSED.
+        """
         if not self.can_be_led(queue):
             return REFUSED
         position = self._broker.journal.position
@@ -92,36 +97,39 @@ class Forwarding(Publishers):
             flags |= AGAIN
         if turn.room_is_known:
             flags |= HAS_ROOM
-        kept = Unanswered(self._number, queue, message, flags, position, publisher, sequence)
-        outgoing = self._to(queue.leader)
+        pending = Unanswered(self._number, queue, message, flags, position, publisher, sequence)
+        outgoing = self._buffer_for(queue.leader)
         if queue.leader != self._nodes.own_id:
-            outgoing.add(self._nodes.link_to(queue.leader), kept, position)
-            self._unsent = self._unsent or kept.sent_at > position
-        elif not self._takes(queue) or queue.id in self._later:
-            # Until it is known who leads, and behind what waits.
-            outgoing.add(None, kept, position)
+            outgoing.add(self._nodes.link_to(queue.leader), pending, position)
+            self._needs_resend = self._needs_resend or pending.sent_at > position
+        elif not self._accepts_publishes(queue) or queue.id in self._deferred_queues:
+            # Buffer the publish until the leader is known and earlier publishes have been admitted.
+            outgoing.add(None, pending, position)
         else:
-            taken = self._take_own(kept, position)
+            taken = self._admit_local(pending, position)
             if taken == REFUSED:
                 return REFUSED
             if taken == DUPLICATE and not self._broker.journal.awaits_turn:
-                # No mirror is asked, and nothing may be written at this position for a long time.
+                # No mirror is involved, and the current position may stay unwritten for a long
+                # time.
                 return self._broker.journal.covers()
-            outgoing.add(None, kept, position)
+            outgoing.add(None, pending, position)
         return position
 
-    def _take_own(self, kept: Unanswered, position: i64) -> i64:
+    def _admit_local(self, pending: Unanswered, position: i64) -> i64:
         source = self._own_source
-        publisher = NOBODY if kept.publisher is None else kept.publisher.client_id
-        taken = self._admit(kept.queue, kept.message, source, kept.number, kept.flags, publisher)
+        publisher = NOBODY if pending.publisher is None else pending.publisher.client_id
+        taken = self._admit(
+            pending.queue, pending.message, source, pending.number, pending.flags, publisher
+        )
         if taken == LATER:
-            self._later[kept.queue.id] = True
-            self._unsent = True
+            self._deferred_queues[pending.queue.id] = True
+            self._needs_resend = True
         else:
-            kept.sent_at = position
+            pending.sent_at = position
         return taken
 
-    def _to(self, node: str) -> Outgoing:
+    def _buffer_for(self, node: str) -> Outgoing:
         found = self._outgoing.get(node)
         if found is None:
             found = Outgoing()
@@ -129,21 +137,21 @@ class Forwarding(Publishers):
         return found
 
     def led_anew(self, queues: dict[int, Queue]) -> None:
-        """Send the unanswered publishes to the new leaders of these queues."""
+        """Resend the unacknowledged publishes for these queues to their new leaders."""
         moved: dict[str, list[Unanswered]] = {}
         for outgoing in self._outgoing.values():
-            for kept in outgoing.take(queues):
-                if kept.queue.deleted:
-                    if kept.is_apart and kept.publisher is not None:
-                        kept.publisher.taken(kept.sequence)
+            for pending in outgoing.take(queues):
+                if pending.queue.deleted:
+                    if pending.is_apart and pending.publisher is not None:
+                        pending.publisher.taken(pending.sequence)
                     continue
-                moved.setdefault(kept.queue.leader, []).append(kept)
+                moved.setdefault(pending.queue.leader, []).append(pending)
         for node, taken in moved.items():
-            self._to(node).put(taken)
+            self._buffer_for(node).put(taken)
             self.send_again(node)
 
     def forget(self, queue: Queue) -> None:
-        """Forget a deleted queue, and its publishes that wait for copies."""
+        """Forget a deleted queue, and release its publishes that were waiting for more replicas."""
         for node, outgoing in self._outgoing.items():
             self.few_copies(node, queue.id, has_few=False)
             outgoing.forget(queue.id)
@@ -151,65 +159,69 @@ class Forwarding(Publishers):
             incoming.begun.pop(queue.id, None)
 
     def send_again(self, node: str) -> None:
-        """Give this leader all that it does not have."""
+        """Send or resend all outstanding publishes to the leader `node`."""
         outgoing = self._outgoing.get(node)
         if outgoing is None:
             return
         position = self._broker.journal.position
         if node == self._nodes.own_id:
-            self._later = {}
-            for kept in list(outgoing.kept):
-                if kept.queue.id in self._later or kept.is_refused:
+            self._deferred_queues = {}
+            for pending in list(outgoing.kept):
+                if pending.queue.id in self._deferred_queues or pending.is_refused:
                     continue
-                if kept.sent_at > position and self._takes(kept.queue):
-                    kept.flags |= AGAIN
-                    # It is answered at this position, even if the queue has it already.
+                if pending.sent_at > position and self._accepts_publishes(pending.queue):
+                    pending.flags |= AGAIN
+                    # The publish is confirmed at this position, even if it is a duplicate.
                     self._broker.journal.await_turn()
-                    if self._take_own(kept, position) == REFUSED:
-                        kept.is_refused = True
-                        self._refuse(kept)
-                    elif self._led.has_few_copies(kept.queue):
-                        self.few_copies(node, kept.queue.id, has_few=True)
+                    if self._admit_local(pending, position) == REFUSED:
+                        pending.is_refused = True
+                        self._refuse(pending)
+                    elif self._led.has_few_copies(pending.queue):
+                        self.few_copies(node, pending.queue.id, has_few=True)
             return
         link = self._nodes.link_to(node)
         if link is not None:
             outgoing.send_again(link, position)
 
     def tick(self, now: float) -> None:
-        """Send again what leaders did not take, and refuse what no node will ever take."""
+        """Resend publishes that leaders did not accept, and refuse those whose queues cannot get a
+        leader.
+        """
         for outgoing in self._outgoing.values():
             outgoing.look_at_progress(now)
-        if not self._unsent:
+        if not self._needs_resend:
             return
-        self._unsent = False
+        self._needs_resend = False
         for node, outgoing in self._outgoing.items():
-            for kept in outgoing.kept:
-                if kept.publisher is None and kept.queue.role != ELSEWHERE:
+            for pending in outgoing.kept:
+                if pending.publisher is None and pending.queue.role != ELSEWHERE:
                     continue
-                if not kept.is_refused and not self.can_be_led(kept.queue):
-                    kept.is_refused = True
-                    self._refuse(kept)
-            # This node may stay away for long.
+                if not pending.is_refused and not self.can_be_led(pending.queue):
+                    pending.is_refused = True
+                    self._refuse(pending)
+            # Free refused publishes now, because this leader may be absent for a long time.
             outgoing.drop_refused()
             self.send_again(node)
-            self._unsent = self._unsent or any(
-                kept.sent_at > self._broker.journal.position for kept in outgoing.kept
+            self._needs_resend = self._needs_resend or any(
+                pending.sent_at > self._broker.journal.position for pending in outgoing.kept
             )
 
     def answered(self, node: str, position: i64) -> None:
-        """Forget what this leader has done: all up to this position of ours."""
+        """Drop the publishes that `node` has acknowledged, up to our `position`."""
         outgoing = self._outgoing.get(node)
         if outgoing is not None:
             outgoing.answered(position)
 
     def seen(self, link: Link) -> None:
-        """Go on with a leader that has seen more of what it was sent."""
+        """Resume queues that were paused after a refusal, once their leader has seen enough."""
         outgoing = self._outgoing.get(link.id)
         if outgoing is not None:
             outgoing.go_on(link, self._broker.journal.position)
 
     def answered_up_to(self) -> i64:
-        """The position up to which leaders have answered all publishes; -1 for no limit."""
+        """Return the position up to which leaders have acknowledged all publishes, or -1 for no
+        limit.
+        """
         limit: i64 = -1
         for outgoing in self._outgoing.values():
             awaited = outgoing.answered_up_to()
@@ -218,86 +230,90 @@ class Forwarding(Publishers):
         return limit
 
     def has_unsent(self, queue: Queue) -> bool:
-        """Whether a publish to this queue is still to be sent to its leader."""
-        return self._to(queue.leader).has_unsent(queue.id)
+        """Return whether a publish to this queue has yet to be sent to its leader."""
+        return self._buffer_for(queue.leader).has_unsent(queue.id)
 
     def is_behind(self) -> bool:
-        """Whether so much is under way that publishers wait."""
+        """Return whether so many publishes are buffered that publishers must pause."""
         return any(outgoing.bytes > KEPT_BYTES_MAX for outgoing in self._outgoing.values())
 
     def on_turned_away(self, node: str, unpacker: Unpacker) -> None:
-        """Refuse a publish for which its queue had no room."""
+        """Handle a leader's refusal of a publish."""
         number, queue_id = unpacker.number(), unpacker.number()
         outgoing, link = self._outgoing.get(node), self._nodes.link_to(node)
         if outgoing is not None and link is not None:
             position = self._broker.journal.position
-            kept = outgoing.turned_away(link, number, queue_id, position)
-            if kept is not None:
-                self._refuse(kept)
+            pending = outgoing.turned_away(link, number, queue_id, position)
+            if pending is not None:
+                self._refuse(pending)
 
     def on_not_taken(self, node: str, unpacker: Unpacker) -> None:
-        """Keep all publishes to a queue that this node does not lead, or not yet."""
+        """Mark a queue's publishes for resending, because `node` is not, or not yet, its leader."""
         outgoing = self._outgoing.get(node)
         if outgoing is not None:
             outgoing.not_taken(unpacker.number())
-            self._unsent = True
+            self._needs_resend = True
 
     def on_few_copies(self, node: str, unpacker: Unpacker) -> None:
-        """Hear that a queue has fewer copies than a confirm needs, or enough again."""
+        """Handle a leader's report that a queue has too few in-sync replicas, or enough again."""
         queue_id = unpacker.number()
         self.few_copies(node, queue_id, has_few=unpacker.number() != 0)
 
     def few_copies(self, node: str, queue_id: i64, *, has_few: bool) -> None:
-        """Act on whether this queue of that leader has fewer copies than a confirm needs."""
+        """Hold back or release the confirms for a queue, depending on whether it has too few
+        replicas.
+        """
         outgoing = self._outgoing.get(node)
         if outgoing is not None:
-            for kept in outgoing.few_copies(queue_id, has_few):
-                self._refuse(kept)
+            for pending in outgoing.few_copies(queue_id, has_few):
+                self._refuse(pending)
 
-    def _refuse(self, kept: Unanswered) -> None:
-        """Nack a publish of this node's client, or put a dead letter back."""
-        if kept.publisher is None:
-            self._broker.dead_letters.came_back(kept.message, kept.queue)
+    def _refuse(self, pending: Unanswered) -> None:
+        """Nack a local client's publish, or return a dead letter to its source queue."""
+        if pending.publisher is None:
+            self._broker.dead_letters.came_back(pending.message, pending.queue)
         else:
-            kept.publisher.refused(kept.sequence)
+            pending.publisher.refused(pending.sequence)
 
     # Leaders.
 
     def can_be_led(self, queue: Queue) -> bool:
-        """Whether a node that has the queue's messages is in the cluster. A node that has just
-        started does not know the members yet."""
+        """Return whether a node with all of the queue's messages is a member.
+
+        A node that has not read the register yet assumes so.
+        """
         if self._nodes.election.register is None:
             return True
         if queue.placement is None:
             return queue.leader in self._nodes.links or self._nodes.is_member(queue.leader)
         return any(self._nodes.is_member(node) for node in queue.placement.in_sync)
 
-    def _takes(self, queue: Queue) -> bool:
-        """Whether this node takes publishes for the queue."""
+    def _accepts_publishes(self, queue: Queue) -> bool:
+        """Return whether this node accepts publishes for the queue."""
         if queue.role != ELSEWHERE:
             return queue.leader == self._nodes.own_id
         led = self._led.queues.get(queue.id)
         return led is not None and led.is_starting
 
     def _source_of(self, node: str) -> int:
-        """The number by which publishes of the present life of another node are known."""
+        """Return the source id of a peer's current incarnation."""
         found = self._nodes.election.neighbours.get(node)
         return source_of(node, 0 if found is None else found.life)
 
     # Links.
 
     def link_lost(self, node: str) -> None:
-        """Forget what was under way from this node, and keep what was under way to it."""
+        """Discard the state of publishes from `node`, and mark those sent to it for resending."""
         self._incoming.pop(node, None)
         outgoing = self._outgoing.get(node)
         if outgoing is not None:
             outgoing.link_lost()
-            self._unsent = True
+            self._needs_resend = True
 
-    # What others publish.
+    # Incoming publishes.
 
     def on_publish(self, node: str, body: bytes) -> None:
-        """Take a message for a queue of this node. Raises PacketError."""
+        """Handle a publish forwarded by another node. Raises PacketError."""
         incoming = self._incoming.get(node)
         if incoming is None:
             incoming = Incoming(self._source_of(node))
@@ -306,36 +322,40 @@ class Forwarding(Publishers):
         incoming.last = arrived.message
         queue = self._broker.queues_by_id.get(arrived.queue_id)
         if queue is None:
-            # It was deleted, and all that was on its way to it with it.
+            # The queue was deleted, so publishes in flight to it are dropped.
             return
         begun = incoming.begun
         if arrived.flags & OLDEST != 0:
             begun[arrived.queue_id] = True
-        if not self._takes(queue):
+        if not self._accepts_publishes(queue):
             begun.pop(arrived.queue_id, None)
         if begun.get(arrived.queue_id, False):
-            self._take_theirs(node, incoming, queue, arrived)
+            self._admit_remote(node, incoming, queue, arrived)
         elif arrived.queue_id in begun and arrived.flags & (MUST_COME_IN | HAS_ROOM) == 0:
-            self._tell(node, protocol.TURNED_AWAY, arrived.number, queue.id)
+            self._send(node, protocol.TURNED_AWAY, arrived.number, queue.id)
         else:
-            self._tell(node, protocol.NOT_TAKEN, queue.id)
+            self._send(node, protocol.NOT_TAKEN, queue.id)
 
     def copies_changed(self, queue: Queue, *, has_few: bool) -> None:
-        """Tell all who publish to a queue that this node leads: publishes are confirmed when enough
-        nodes have them."""
+        """Notify all nodes, including this one, whether a locally led queue has too few replicas to
+        confirm.
+        """
         self.few_copies(self._nodes.own_id, queue.id, has_few=has_few)
         for link in self._nodes.links.values():
-            self._tell(link.id, protocol.FEW_COPIES, queue.id, i64(has_few))
+            self._send(link.id, protocol.FEW_COPIES, queue.id, i64(has_few))
 
     def stop_taking(self, queue: Queue) -> None:
-        """Take no more publishes to this queue, which another node is to lead. Those that the next
-        leader does not have yet must not count as done."""
+        """Stop accepting publishes for a queue that is moving to another leader.
+
+        Senders are told to resend, so that they do not consider publishes done that the next leader
+        lacks.
+        """
         for node, incoming in self._incoming.items():
             if queue.id in incoming.begun:
                 del incoming.begun[queue.id]
-                self._tell(node, protocol.NOT_TAKEN, queue.id)
+                self._send(node, protocol.NOT_TAKEN, queue.id)
 
-    def _take_theirs(self, node: str, incoming: Incoming, queue: Queue, arrived: Arrived) -> None:
+    def _admit_remote(self, node: str, incoming: Incoming, queue: Queue, arrived: Arrived) -> None:
         message = arrived.message
         flags = flags_of(message.header)
         if flags & EXPIRATION != 0:
@@ -346,31 +366,35 @@ class Forwarding(Publishers):
         taken = self._admit(queue, message, source, number, arrived.flags, NOBODY)
         if taken == REFUSED:
             incoming.begun[arrived.queue_id] = False
-            self._tell(node, protocol.TURNED_AWAY, arrived.number, queue.id)
+            self._send(node, protocol.TURNED_AWAY, arrived.number, queue.id)
         elif taken == LATER:
             del incoming.begun[arrived.queue_id]
-            self._tell(node, protocol.NOT_TAKEN, queue.id)
+            self._send(node, protocol.NOT_TAKEN, queue.id)
         elif arrived.flags & AGAIN != 0 and self._led.has_few_copies(queue):
-            # It came to an earlier leader.
-            self._tell(node, protocol.FEW_COPIES, queue.id, 1)
+            # This is a resend, so the sender may have missed the report of too few replicas.
+            self._send(node, protocol.FEW_COPIES, queue.id, 1)
 
     def _admit(
         self, queue: Queue, message: Message, source: i64, number: i64, flags: i64, publisher: int
     ) -> i64:
-        """Put a publish into a queue that this node leads, once; the position to wait for,
-        REFUSED, LATER or DUPLICATE."""
-        # What a client of this node has just sent is new.
+        """Add a publish to a locally led queue, unless it is a duplicate.
+
+        Return the position to wait for, or REFUSED, `LATER` or DUPLICATE.
+        """
+        # A first attempt from a local client cannot be a duplicate.
         is_new = publisher != NOBODY and flags & AGAIN == 0
         led = self._led.queues.get(queue.id)
         if not is_new and self._numbers.has(queue.id, source, number):
             return _duplicate(led)
-        must = flags & MUST_COME_IN != 0
-        if led is not None and not must:
+        ignore_limits = flags & MUST_COME_IN != 0
+        if led is not None and not ignore_limits:
             if flags & AGAIN != 0 and led.misses_some and (led.is_short or queue.refuses(message)):
-                # A mirror that may lead next may have got it from the leader before this one.
+                # Do not refuse yet: a mirror that could lead next may have it from the previous
+                # leader.
                 return LATER
             if led.is_short:
-                # A duplicate too: the first copy may be on fewer disks than a confirm promises.
+                # Refuse duplicates too, because the original may have fewer replicas than a confirm
+                # promises.
                 return REFUSED
         if queue.seen is not None and queue.seen.drops(message):
             return _duplicate(led)
@@ -379,10 +403,10 @@ class Forwarding(Publishers):
         room_was_known = queue.turn.room_is_known
         queue.turn.room_is_known = flags & HAS_ROOM != 0
         if queue.role == ELSEWHERE:
-            # Its messages are not ready yet: clients of other nodes may have some.
+            # The queue is not being served yet, because claims are still outstanding.
             assert led is not None, queue.name
             position = led.store(message)
-        elif must:
+        elif ignore_limits:
             position = queue.admit_any(message)
         elif flags & AGAIN != 0:
             position = queue.admit(message)
@@ -397,7 +421,7 @@ class Forwarding(Publishers):
             self._numbers.note(queue.id, source, number)
         return position
 
-    def _tell(self, node: str, kind: int, *numbers: i64) -> None:
+    def _send(self, node: str, kind: int, *numbers: i64) -> None:
         packer = Packer()
         for number in numbers:
             packer.number(number)
@@ -405,7 +429,7 @@ class Forwarding(Publishers):
 
 
 def _duplicate(led: LedQueue | None) -> i64:
-    """Answer a publish that the queue has already, once all in-sync replicas have it too."""
+    """Return DUPLICATE, and delay the confirm until all in-sync replicas have the original."""
     if led is not None:
         led.await_mirrors()
     return DUPLICATE

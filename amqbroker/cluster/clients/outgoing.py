@@ -1,22 +1,22 @@
-"""Publishes of this node to mirrored queues, and to queues that another node leads.
+"""Buffers and sends this node's publishes to replicated queues and to queues on other nodes.
 
-A node keeps a message until the queue's leader has answered it: either it is wherever it must be,
-or the queue did not take it. So nothing that is under way is lost with a leader: the next one gets
-it from here. Each queue has the messages of one node in their order, each once: a node numbers what
-it publishes, and a leader leaves out the numbers that it has had (replication/publish_numbers.py).
-On a new link, and for a new leader, a node begins with the oldest message that it keeps for the
-queue, and says so; a leader takes nothing of a node that did not begin. What is sent again goes out
-as redelivered.
+A node keeps each publish until the queue's leader has acknowledged or refused it. If the leader
+fails, the publish is resent to the next leader and marked as redelivered.
 
-A leader that turns a message away takes no later one of that node before the node knows of it.
-Otherwise the next leader would take the message for one that the queue has had.
+Each queue receives a node's publishes in order and exactly once. The node numbers them, and the
+leader skips numbers that it has already seen (replication/publish_numbers.py). On a new link, or
+for a new leader, the node starts with its oldest buffered publish for the queue and flags it as
+OLDEST. The leader accepts nothing from the node before that flag.
 
-Answers are positions, so a message that waits holds up the confirms of all that was published after
-it. If its leader cannot be reached, does not answer for a second or has too few copies, the message
-is answered by itself instead.
+After refusing a publish, the leader accepts no later ones from that node until the node knows of
+the refusal. Otherwise the next leader would mistake the refused publish for a duplicate.
 
-PUBLISH has a number, the queue, flags and the message. With SAME_MESSAGE it is the message of the
-one before, and is not repeated.
+Acknowledgements are cumulative positions, so one stalled publish delays the confirms of all later
+ones. If its leader is unreachable, is silent for a second or has too few replicas, the publish is
+detached from this ordering and confirmed individually.
+
+PUBLISH contains a number, the queue, flags and the message. With SAME_MESSAGE, the message is
+omitted because it is that of the previous PUBLISH.
 """
 
 from __future__ import annotations
@@ -37,27 +37,28 @@ from amqbroker.queues.queue import Queue
 PERSISTENT: Final = 1
 AGAIN: Final = 2
 SAME_MESSAGE: Final = 4
-# A dead letter, or a message whose delay is over: the queue takes it whatever its limits.
+# The queue must accept the message regardless of its limits. Used for dead letters and delayed
+# messages.
 MUST_COME_IN: Final = 8
-# The oldest message that the sender keeps for this queue.
+# This is the sender's oldest buffered publish for the queue.
 OLDEST: Final = 16
-# An administrator moves it. Older nodes know no queue to which that makes a difference.
+# An administrator is moving the message. Older nodes have no queues that this flag affects.
 IS_MOVED: Final = 32
-# The leader has told its transaction that there is room: the length limit does not refuse it.
+# The leader has already confirmed capacity to the transaction, so the length limit is not checked.
 HAS_ROOM: Final = 64
 
 FIXED_BYTES: Final = 17
-# With so much under way to one node, those who publish to its queues wait.
+# Publishers are paused when this many bytes are buffered for one leader.
 KEPT_BYTES_MAX: Final = 32 * 1024 * 1024
-# A leader that has answered nothing for so long is in trouble.
+# A leader that acknowledges nothing for this long is considered stalled.
 TROUBLE_S: Final = 1.0
-# `sent_at` of a message that no leader has.
+# The value of `sent_at` for a publish that has yet to be sent or resent.
 UNSENT: Final = 1 << 62
 
 
 @final
 class Unanswered:
-    """A publish that was not answered yet."""
+    """A buffered publish that its leader has not acknowledged yet."""
 
     __slots__ = (
         "flags",
@@ -87,20 +88,24 @@ class Unanswered:
         self.queue = queue
         self.message = message
         self.flags: i64 = flags
-        # Of our turn in which it was published, which its publisher's confirm waits for, and of the
-        # one that sent it last.
+        # The position of the original publish, which its confirm waits for, and the position at
+        # which it was last sent.
         self.position: i64 = position
         self.sent_at: i64 = UNSENT
-        # Whose it is, and its number among the publishes of that channel; 0 if nobody waits.
+        # The publisher, and the confirm sequence number on its channel (0 if no confirm is
+        # expected).
         self.publisher = publisher
         self.sequence: i64 = sequence
         self.is_refused = False
-        # Whether it is answered by itself; and whether its leader has it, and too few others.
+        # Whether it is confirmed individually, and whether it has reached its leader but too few
+        # replicas.
         self.is_apart = False
         self.has_few_copies = False
 
     def set_apart(self) -> bool:
-        """Answer it by itself from now on; False if that is so, or cannot be."""
+        """Switch to confirming this publish individually. Return False if it is already detached or
+        cannot be.
+        """
         publisher = self.publisher
         if publisher is None or self.sequence == 0 or self.is_apart or self.is_refused:
             return False
@@ -110,38 +115,40 @@ class Unanswered:
 
 
 def number_of(kept: Unanswered) -> int:
-    """The key by which publishes are sorted: numbers and positions grow alike."""
+    """Return the sort key of a publish. Numbers and positions increase in the same order."""
     return kept.number
 
 
 @final
 class Outgoing:
-    """The unanswered publishes of this node to the queues that one node leads."""
+    """This node's unacknowledged publishes to the queues of one leader."""
 
     def __init__(self) -> None:
         self.kept: deque[Unanswered] = deque()
         self.bytes: i64 = 0
-        # How many of them are answered by themselves, and the position of the first other one: 0 if
-        # there is none, -1 if that must be looked up.
-        self._apart: i64 = 0
-        self._awaited: i64 = -1
-        # What `answered_up_to` said last, and since when.
-        self._stands_at: i64 = -1
-        self._stands_since = 0.0
-        # The queues whose publishes have begun with the oldest on the present link.
-        self._begun: dict[int, bool] = {}
-        # The queues of which older publishes are still to be sent.
+        # The number of detached publishes, and the cached position of the first attached one (0 if
+        # there is none, -1 if it must be recomputed).
+        self._detached_count: i64 = 0
+        self._first_attached_position: i64 = -1
+        # The last observed acknowledged position, and when it last changed.
+        self._last_progress: i64 = -1
+        self._last_progress_at = 0.0
+        # The queues for which the OLDEST flag has been sent on the current link.
+        self._started_queues: dict[int, bool] = {}
+        # The queues with unsent publishes, which new publishes must not overtake.
         self._held_back: dict[int, bool] = {}
-        # Queues that turned a message away: no more is sent before the leader has seen all up to
-        # this position of ours.
+        # The queues that refused a publish, each with our position at that time. Sending resumes
+        # once the leader has seen that position.
         self._refused_at: dict[int, int] = {}
-        # The message that the link had last.
-        self._last: Message | None = None
+        # The last message sent on the link, for SAME_MESSAGE.
+        self._last_message: Message | None = None
 
     def add(self, link: Link | None, kept: Unanswered, position: i64) -> None:
-        """Keep and send a message. Without a link it waits for one, and it never overtakes
-        others."""
-        # One answer is for all up to a position, so the order of both must be that of the queue.
+        """Buffer a publish, and send it unless there is no link or older publishes are still
+        unsent.
+        """
+        # Acknowledgements are cumulative, so the buffer must be ordered by both number and
+        # position.
         assert not self.kept or self.kept[-1].number < kept.number, kept.number
         assert not self.kept or self.kept[-1].position <= position, position
         self.kept.append(kept)
@@ -150,19 +157,19 @@ class Outgoing:
             self._send(link, kept, 0, position)
         elif kept.sent_at == UNSENT:
             self._held_back[kept.queue.id] = True
-            self._set_apart(kept)
-        if self._awaited == 0 and not kept.is_apart:
-            self._awaited = kept.position
+            self._detach(kept)
+        if self._first_attached_position == 0 and not kept.is_apart:
+            self._first_attached_position = kept.position
 
-    def _set_apart(self, kept: Unanswered) -> None:
+    def _detach(self, kept: Unanswered) -> None:
         if kept.set_apart():
-            self._apart += 1
-            self._awaited = -1
+            self._detached_count += 1
+            self._first_attached_position = -1
 
     def link_lost(self) -> None:
-        """Keep all for the next link: nobody knows which of them arrived."""
-        self._last = None
-        self._begun = {}
+        """Mark all publishes for resending, because it is unknown which of them arrived."""
+        self._last_message = None
+        self._started_queues = {}
         self._refused_at = {}
         for kept in self.kept:
             self._hold_back(kept)
@@ -173,27 +180,29 @@ class Outgoing:
         kept.sent_at = UNSENT
         kept.has_few_copies = False
         self._held_back[kept.queue.id] = True
-        self._set_apart(kept)
+        self._detach(kept)
 
     def few_copies(self, queue_id: i64, has_few: bool) -> list[Unanswered]:
-        """The leader has all that it was sent for this queue, and too few others have it, or enough
-        do. Returns the publishes that are refused now, as they cannot wait without holding up
-        others: those of transactions."""
+        """Record whether a queue has too few replicas to confirm the publishes already sent to it.
+
+        Return the publishes that must be refused because they cannot be detached, such as those of
+        transactions.
+        """
         refused: list[Unanswered] = []
         for kept in self.kept:
             if kept.queue.id != queue_id or kept.sent_at == UNSENT or kept.is_refused:
                 continue
             if has_few:
-                self._set_apart(kept)
+                self._detach(kept)
             kept.has_few_copies = has_few and kept.is_apart
-            # Dead letters need no more copies than there are.
+            # Dead letters, which have no publisher, make do with the available replicas.
             if has_few and not kept.is_apart and kept.publisher is not None:
                 kept.is_refused = True
                 refused.append(kept)
         return refused
 
     def send_again(self, link: Link, position: i64) -> None:
-        """Send all that no leader has, the oldest first."""
+        """Send all unsent publishes, oldest first."""
         self._held_back = dict.fromkeys(self._refused_at, True)
         for kept in self.kept:
             is_due = kept.sent_at == UNSENT and kept.queue.id not in self._refused_at
@@ -201,47 +210,51 @@ class Outgoing:
                 self._send(link, kept, AGAIN, position)
 
     def has_unsent(self, queue_id: i64) -> bool:
-        """Whether a publish to this queue is still to be sent."""
+        """Return whether a publish to this queue is still unsent."""
         return queue_id in self._held_back and any(
             kept.queue.id == queue_id and kept.sent_at == UNSENT and not kept.is_refused
             for kept in self.kept
         )
 
     def not_taken(self, queue_id: i64) -> None:
-        """Keep what is for this queue: the other node does not lead it, or not yet."""
-        self._begun.pop(queue_id, None)
+        """Mark a queue's publishes for resending, because the peer is not, or not yet, its
+        leader.
+        """
+        self._started_queues.pop(queue_id, None)
         for kept in self.kept:
             if kept.queue.id == queue_id:
                 self._hold_back(kept)
 
     def answered(self, position: i64) -> None:
-        """Forget all that was sent with our turns up to this position: the leader has done it."""
+        """Remove the publishes sent up to `position`, which the leader has acknowledged."""
         kept = self.kept
-        if self._apart == 0:
+        if self._detached_count == 0:
             while kept and (kept[0].sent_at <= position or kept[0].is_refused):
                 self.bytes -= kept.popleft().message.cost
             return
         left: deque[Unanswered] = deque()
         for each in kept:
             if each.is_refused or (each.sent_at <= position and not each.has_few_copies):
-                self._done(each)
+                self._complete(each)
             else:
                 left.append(each)
         self.kept = left
 
-    def _done(self, kept: Unanswered) -> None:
+    def _complete(self, kept: Unanswered) -> None:
         self.bytes -= kept.message.cost
-        self._awaited = -1
+        self._first_attached_position = -1
         if kept.is_apart:
-            self._apart -= 1
+            self._detached_count -= 1
             if kept.publisher is not None and not kept.is_refused:
                 kept.publisher.taken(kept.sequence)
 
     def turned_away(
         self, link: Link, number: i64, queue_id: i64, position: i64
     ) -> Unanswered | None:
-        """Send again what is behind this publish, which the queue did not take. Returns it; None if
-        nobody waits for it any more."""
+        """Mark a publish as refused, and pause sending to its queue.
+
+        Return the publish, or None if it is no longer pending.
+        """
         if queue_id not in self._refused_at:
             self._refused_at[queue_id] = int(position)
             self._held_back[queue_id] = True
@@ -256,61 +269,66 @@ class Outgoing:
         return found
 
     def drop_refused(self) -> None:
-        """Forget the first ones if they were refused."""
+        """Remove refused publishes from the front of the buffer."""
         while self.kept and self.kept[0].is_refused:
-            self._done(self.kept.popleft())
+            self._complete(self.kept.popleft())
 
     def go_on(self, link: Link, position: i64) -> None:
-        """Begin anew with the queues that turned a publish away, once the leader has seen all that
-        was on the way."""
+        """Resume sending to queues that refused a publish, once the leader has seen everything that
+        was in flight.
+        """
         for queue_id, refused_at in list(self._refused_at.items()):
             if refused_at > link.their_seen:
                 continue
             del self._refused_at[queue_id]
             self._held_back.pop(queue_id, None)
-            self._begun.pop(queue_id, None)
+            self._started_queues.pop(queue_id, None)
             for kept in self.kept:
                 if kept.queue.id == queue_id and kept.sent_at == UNSENT and not kept.is_refused:
                     self._send(link, kept, 0, position)
 
     def look_at_progress(self, now: float) -> None:
-        """Let nobody else wait for a leader that does not answer."""
+        """Detach all publishes if the leader has stalled, so that they do not delay other
+        confirms.
+        """
         awaited = self.answered_up_to()
-        if awaited != self._stands_at:
-            self._stands_at = awaited
-            self._stands_since = now
-        elif awaited >= 0 and now - self._stands_since >= TROUBLE_S:
+        if awaited != self._last_progress:
+            self._last_progress = awaited
+            self._last_progress_at = now
+        elif awaited >= 0 and now - self._last_progress_at >= TROUBLE_S:
             for kept in self.kept:
-                self._set_apart(kept)
+                self._detach(kept)
 
     def answered_up_to(self) -> i64:
-        """The position up to which all is answered; -1 for no limit."""
-        if self._apart == 0:
+        """Return the position up to which all attached publishes are acknowledged, or -1 for no
+        limit.
+        """
+        if self._detached_count == 0:
             return self.kept[0].position - 1 if self.kept else -1
-        if self._awaited < 0:
-            self._awaited = 0
+        if self._first_attached_position < 0:
+            self._first_attached_position = 0
             for kept in self.kept:
                 if not kept.is_apart and not kept.is_refused:
-                    self._awaited = kept.position
+                    self._first_attached_position = kept.position
                     break
-        return self._awaited - 1
+        return self._first_attached_position - 1
 
     def forget(self, queue_id: i64) -> None:
-        """Forget a deleted queue: no more is published to it."""
-        self._begun.pop(queue_id, None)
+        """Forget a deleted queue."""
+        self._started_queues.pop(queue_id, None)
 
     def take(self, queues: dict[int, Queue]) -> list[Unanswered]:
-        """Take all that is kept for these queues: they have another leader, or none."""
+        """Remove and return the publishes for queues that have changed leader or were deleted."""
         taken: list[Unanswered] = []
         left: deque[Unanswered] = deque()
         for kept in self.kept:
             if kept.queue.id in queues:
-                self._begun.pop(kept.queue.id, None)
+                self._started_queues.pop(kept.queue.id, None)
                 self._refused_at.pop(kept.queue.id, None)
                 self.bytes -= kept.message.cost
                 if kept.is_apart:
-                    self._apart -= 1
-                self._awaited = -1
+                    self._detached_count -= 1
+                self._first_attached_position = -1
                 kept.sent_at = UNSENT
                 kept.has_few_copies = False
                 if not kept.is_refused:
@@ -322,14 +340,14 @@ class Outgoing:
         return taken
 
     def put(self, taken: list[Unanswered]) -> None:
-        """Keep these: this node leads their queues now."""
+        """Add publishes whose queues have moved to this buffer's leader."""
         for kept in taken:
             self.bytes += kept.message.cost
             self._held_back[kept.queue.id] = True
             if kept.is_apart:
-                self._apart += 1
-            self._awaited = -1
-            self._set_apart(kept)
+                self._detached_count += 1
+            self._first_attached_position = -1
+            self._detach(kept)
         everything = [*self.kept, *taken]
         everything.sort(key=number_of)
         self.kept = deque(everything)
@@ -339,11 +357,11 @@ class Outgoing:
         flags = kept.flags | again
         if message.bits & MOVED != 0:
             flags |= IS_MOVED
-        if kept.queue.id not in self._begun:
-            self._begun[kept.queue.id] = True
+        if kept.queue.id not in self._started_queues:
+            self._started_queues[kept.queue.id] = True
             flags |= OLDEST
         kept.sent_at = position
-        is_same = message is self._last
+        is_same = message is self._last_message
         size: i64 = FIXED_BYTES
         if not is_same:
             size += 8 + len(message.address) + len(message.header) + len(message.body)
@@ -353,13 +371,13 @@ class Outgoing:
         write_i64_be(out, kept.queue.id)
         out.append(int(flags | (SAME_MESSAGE if is_same else 0)))
         if not is_same:
-            self._last = message
+            self._last_message = message
             write_message(out, message)
 
 
 @final
 class Arrived:
-    """A publish of another node, as it came."""
+    """A decoded PUBLISH message."""
 
     __slots__ = ("flags", "message", "number", "queue_id")
 
@@ -371,14 +389,14 @@ class Arrived:
 
 
 def read_arrived(body: bytes, before: Message | None) -> Arrived:
-    """Read PUBLISH, behind the message `before`. Raises PacketError."""
+    """Decode a PUBLISH. `before` is the message of the previous one. Raises PacketError."""
     if len(body) < FIXED_BYTES:
-        raise PacketError("a publish without an address")
+        raise PacketError("truncated PUBLISH message")
     flags = i64(body[16])
     if flags & SAME_MESSAGE == 0:
         message = read_message(body, FIXED_BYTES, flags & PERSISTENT != 0)
     elif before is None:
-        raise PacketError("a publish of a message that did not come")
+        raise PacketError("PUBLISH refers to a previous message, but there is none")
     else:
         message = before
     if flags & IS_MOVED != 0:

@@ -1,9 +1,11 @@
-"""Sessions across nodes: what this one does for clients of others (sessions/proxies.py), and what
-others answer to clients of this one (sessions/remote_sessions.py).
+"""The inter-node messages of remote sessions, in which a proxy runs commands for a client of
+another node.
 
-A session begins with SESSION, which says who the client is. Then frames go both ways as
-SESSION_BYTES, SESSION_ROOM says how much of them the client has taken, and SESSION_END is the end.
-Direct replies need no session.
+The proxy side is in sessions/proxies.py, and the client side in sessions/remote_sessions.py.
+
+SESSION opens a session and identifies the client. SESSION_BYTES carries frames in both directions,
+another message grants credit for the bytes that the client has consumed, and SESSION_END closes the
+session. Direct replies need no session.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ from amqbroker.sessions.reply_to import deliver_reply
 
 @final
 class RemoteSessions:
-    """Both sides of one node. The proxies are known by their own nodes."""
+    """Sends and receives session messages, and tracks this node's proxies by client node."""
 
     def __init__(self, broker: Broker, nodes: Nodes) -> None:
         self._broker = broker
@@ -37,13 +39,13 @@ class RemoteSessions:
         self.reservations = Reservations(broker, nodes)
 
     def proxy(self, node: str, client_id: int) -> Client | None:
-        """The proxy of another node's client."""
+        """Return the proxy for a client of `node`, if there is one."""
         return self._proxies.get(node, {}).get(client_id)
 
-    # Sent.
+    # Outgoing messages.
 
     def open(self, node: str, client_id: int, name: str, host: str, user: str, vhost: str) -> None:
-        """Log a client in there, by this node's word."""
+        """Open a session on `node` for a client that this node has already authenticated."""
         packer = Packer()
         packer.number(client_id)
         for text in (name, host, user, vhost):
@@ -51,7 +53,7 @@ class RemoteSessions:
         self._nodes.tell(node, protocol.SESSION, packer)
 
     def send(self, node: str, client_id: int, data: bytes) -> None:
-        """Send frames, either way."""
+        """Send frames to a client's proxy, or from a proxy to its client."""
         link = self._nodes.links.get(node)
         if link is not None:
             out = link.writer.begin(protocol.SESSION_BYTES, 8 + len(data))
@@ -59,14 +61,14 @@ class RemoteSessions:
             out.write(data)
 
     def give_room(self, node: str, client_id: int, size: i64) -> None:
-        """Tell how many octets the client has taken."""
+        """Grant a proxy credit for the bytes that its client has consumed."""
         packer = Packer()
         packer.number(client_id)
         packer.number(size)
         self._nodes.tell(node, protocol.SESSION_ROOM, packer)
 
     def end(self, node: str, client_id: int) -> None:
-        """Tell that the client is gone."""
+        """Notify `node` that a client's session has ended."""
         packer = Packer()
         packer.number(client_id)
         self._nodes.tell(node, protocol.SESSION_END, packer)
@@ -74,7 +76,7 @@ class RemoteSessions:
     def revoke_entries(
         self, node: str, client_id: int, number: int, entries: list[QueueEntry]
     ) -> None:
-        """Revoke these deliveries of one queue, which a proxy's channel had."""
+        """Revoke deliveries that a proxy's channel held. All entries must be from one queue."""
         proxy = self.proxy(node, client_id)
         channel = None if proxy is None else proxy.channels.get(number)
         if channel is None:
@@ -82,7 +84,7 @@ class RemoteSessions:
         deliveries: list[tuple[int, int, int]] = []
         for entry in entries:
             tag, place = int(entry.delivery_tag), (int(entry.queue_id), int(entry.index))
-            # The client's node does not know the tags that its claims were given.
+            # The client's node does not know the tags assigned to claimed messages.
             is_claimed = channel.claimed.get(place) == tag
             deliveries.append((0 if is_claimed else tag, place[0], place[1]))
         self.revoke(node, client_id, number, entries[0].line.queue, deliveries)
@@ -95,8 +97,10 @@ class RemoteSessions:
         queue: Queue,
         deliveries: list[tuple[int, int, int]],
     ) -> None:
-        """Revoke deliveries, by tag, line and index. This does not wait behind the session's
-        frames, which stop while the client does not read."""
+        """Revoke deliveries, given as (tag, line, index).
+
+        This bypasses the session's frames, which stall while the client is not reading.
+        """
         packer = Packer()
         for field in (client_id, number, int(queue.id), remote_sessions.term_of(queue)):
             packer.number(field)
@@ -106,26 +110,26 @@ class RemoteSessions:
         self._nodes.tell(node, protocol.REVOKED, packer)
 
     def end_turn(self) -> None:
-        """Send what this turn has for the clients of proxies."""
+        """Send this turn's output of each proxy to its client's node."""
         outputs = self._broker.outputs
         if any(client.proxy_for for client in outputs):
             self._broker.outputs = [client for client in outputs if not client.proxy_for]
             for proxy in outputs:
-                # What one was sent before its link broke is not for the session that follows.
+                # Output from before a link failure must not leak into the next session.
                 if proxy.proxy_for and self.proxy(proxy.proxy_for, proxy.id) is proxy:
                     data = proxies.take_output(proxy)
                     if data:
                         self.send(proxy.proxy_for, proxy.id, data)
 
     def reply(self, node: str, key: str, message: Message) -> None:
-        """Send a direct reply to a requester on this node."""
+        """Send a direct reply to a requester connected to `node`."""
         packer = Packer()
         packer.text(key)
         for part in (message.address, message.header, message.body):
             packer.blob(part)
         self._nodes.tell(node, protocol.REPLY, packer)
 
-    # Received.
+    # Incoming messages.
 
     def on_session(self, node: str, unpacker: Unpacker) -> None:
         """Open a proxy for another node's client."""
@@ -139,9 +143,9 @@ class RemoteSessions:
         self._proxies.setdefault(node, {})[client_id] = proxy
 
     def on_session_bytes(self, node: str, body: bytes) -> None:
-        """Pass frames on to a proxy, or to the client whose proxy sent them. Raises PacketError."""
+        """Pass frames to a proxy, or from a proxy to its local client. Raises PacketError."""
         if len(body) < 8:
-            raise PacketError("frames of nobody")
+            raise PacketError("session frames without a client id")
         client_id, data = int(read_i64_be(body, 0)), body[8:]
         proxy = self.proxy(node, client_id)
         if proxy is not None:
@@ -152,7 +156,7 @@ class RemoteSessions:
             remote_sessions.heard(client, node, data)
 
     def on_session_room(self, node: str, unpacker: Unpacker) -> None:
-        """Note how many octets a client has taken."""
+        """Give a proxy credit for the bytes that its client has consumed."""
         proxy = self.proxy(node, unpacker.number())
         if proxy is not None:
             proxies.give_room(proxy, unpacker.number())
@@ -169,18 +173,18 @@ class RemoteSessions:
         if client is None or queue is None:
             return
         if queue.leader != node or remote_sessions.term_of(queue) > term:
-            # They are claimed from the next leader already, which decides.
+            # The deliveries have already been claimed from the next leader, which now decides.
             return
         session, channel = client.remote_sessions.get(node), client.channels.get(number)
         if session is not None and channel is not None and number not in session.closing:
             revoked.on_revoked(channel, queue, deliveries)
 
     def on_session_end(self, node: str, unpacker: Unpacker) -> None:
-        """End a proxy, or the session of this node's client."""
+        """Close a proxy, or the remote session of a local client."""
         self._end(node, unpacker.number())
 
     def break_off(self, proxy: Client) -> None:
-        """End a proxy, so that its client's node does all that has no answer once more."""
+        """Close a proxy, which makes its client's node retry all unanswered commands."""
         self.end(proxy.proxy_for, proxy.id)
         self._end(proxy.proxy_for, proxy.id)
 
@@ -202,8 +206,7 @@ class RemoteSessions:
             deliver_reply(requester, Message(0, address, 0, header, body, False))
 
     def link_lost(self, node: str) -> None:
-        """End all sessions with this node. The messages and consumers of its clients are reserved
-        for them."""
+        """Close all sessions with `node`, and reserve the messages and consumers of its clients."""
         self.reservations.reserve(node, list(self._proxies.get(node, {}).values()))
         for client_id in list(self._proxies.get(node, {})):
             self._end(node, client_id)

@@ -1,12 +1,12 @@
 """Reserves the messages and consumers of another node's clients while the link to it is down.
 
-Those clients know nothing of a broken link, and go on working. If their messages were requeued, a
-second worker would get the same message, or the next one of its group. So the messages stay
-unacknowledged, and a placeholder keeps the position of each consumer: a single active consumer
-stays the active one, and an auto-delete queue stays.
+Those clients are unaware of the broken link and keep working. If their messages were requeued, a
+second worker would get the same message, or the next one in its group. The messages therefore stay
+unacknowledged, and a placeholder stands in for each consumer, so that a single active consumer
+stays active and an auto-delete queue is not deleted.
 
-When the link is back, the node claims what its clients still have (claims.py). The rest is released
-then, or when the node leaves the cluster.
+When the link is restored, the node claims what its clients still hold (claims.py). The rest is
+released at that point, or when the node leaves the cluster.
 """
 
 from __future__ import annotations
@@ -24,13 +24,14 @@ from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.remote_sessions import is_claimed
 
-# Without ZooKeeper no node can be removed. A node that is cut off closes its clients by this time.
+# Reservations need a timeout because no node can be removed while ZooKeeper is down. By this time,
+# a node that is cut off has closed its client connections.
 RESERVED_S_MAX: Final = CUT_OFF_S
 
 
 @final
 class Placeholder(Consumer):
-    """Stands in for a consumer that cannot be reached. It takes no messages."""
+    """Stands in for an unreachable consumer, and accepts no messages."""
 
     __slots__ = ()
 
@@ -41,7 +42,7 @@ class Placeholder(Consumer):
         """Stay blocked."""
 
     def rules_changed(self) -> None:
-        """Ignore the change: the consumer that returns gets the new rules."""
+        """Ignore the change, because the real consumer gets the new rules when it returns."""
 
     def queue_deleted(self) -> None:
         self.queue.consumers.remove(self)
@@ -49,17 +50,17 @@ class Placeholder(Consumer):
 
 @final
 class Reservation(Lender):
-    """The messages and consumers of one node's clients."""
+    """The messages and consumers reserved for one node's clients."""
 
     def __init__(self) -> None:
         self.until = 0.0
-        # By client, channel number, line and index.
+        # Keyed by (client id, channel number, line id, index).
         self.entries: dict[tuple[int, int, int, int], QueueEntry] = {}
-        # By client, channel number and consumer tag.
+        # Keyed by (client id, channel number, consumer tag).
         self.placeholders: dict[tuple[int, int, str], Placeholder] = {}
 
     def take_from(self, channel: Channel) -> None:
-        """Take over from the channel of a proxy that is about to end."""
+        """Take over the messages and consumers of a proxy channel that is about to close."""
         client_id, number = int(channel.client.id), int(channel.number)
         for entry in channel.unacked.entries():
             if is_claimed(entry.line.queue):
@@ -80,7 +81,7 @@ class Reservation(Lender):
                     consumer.arguments,
                 )
                 queue.consumers.add(placeholder)
-                _pass_role(consumer, placeholder)
+                _transfer_active(consumer, placeholder)
                 self.placeholders[(client_id, number, tag)] = placeholder
 
     def held(self) -> list[QueueEntry]:
@@ -103,7 +104,7 @@ class Reservation(Lender):
 
 @final
 class Reservations:
-    """The reservations of this node, by the node whose clients they are for."""
+    """The reservations held on this node, one for each disconnected peer."""
 
     def __init__(self, broker: Broker, nodes: Nodes) -> None:
         self._broker = broker
@@ -111,7 +112,7 @@ class Reservations:
         self._by_node: dict[str, Reservation] = {}
 
     def reserve(self, node: str, proxies: list[Client]) -> None:
-        """Keep the messages and consumers of these proxies, whose link is lost."""
+        """Reserve the messages and consumers of proxies whose link was lost."""
         if not proxies or not self._nodes.is_member(node):
             return
         reservation = self._by_node.get(node)
@@ -127,8 +128,10 @@ class Reservations:
     def take(
         self, node: str, client_id: int, number: int, places: list[tuple[int, int]]
     ) -> dict[tuple[int, int], QueueEntry]:
-        """Take those of these messages that are reserved for this channel, by line and index. They
-        no longer count as unacknowledged."""
+        """Remove the given messages from a channel's reservation, and return them by (line, index).
+
+        They no longer count as unacknowledged.
+        """
         found: dict[tuple[int, int], QueueEntry] = {}
         reservation = self._by_node.get(node)
         if reservation is not None:
@@ -140,23 +143,23 @@ class Reservations:
         return found
 
     def resume(self, node: str, client_id: int, number: int, consumer: Consumer) -> None:
-        """Let a consumer that has just joined its queue again replace its placeholder."""
+        """Replace a placeholder with the consumer that has just rejoined its queue."""
         reservation = self._by_node.get(node)
         key = (client_id, number, consumer.tag)
         placeholder = None if reservation is None else reservation.placeholders.get(key)
         if reservation is not None and placeholder and placeholder.queue is consumer.queue:
             del reservation.placeholders[key]
-            _pass_role(placeholder, consumer)
+            _transfer_active(placeholder, consumer)
             consumer.queue.consumers.remove(placeholder)
 
     def tick(self, now: float) -> None:
-        """Release the reservations of nodes that have left, or do not return."""
+        """Release reservations that have expired or whose nodes have left the cluster."""
         for node, reservation in list(self._by_node.items()):
             if now >= reservation.until or not self._nodes.is_member(node):
                 self.release(node)
 
     def release(self, node: str) -> None:
-        """End the consumers that this node has not claimed, and requeue its other messages."""
+        """Cancel the consumers and requeue the messages that `node` has not claimed."""
         reservation = self._by_node.pop(node, None)
         if reservation is None:
             return
@@ -176,8 +179,8 @@ class Reservations:
             entries[0].line.queue.requeue(entries, True)
 
 
-def _pass_role(old: Consumer, new: Consumer) -> None:
-    """Make the new consumer the active one of its queue, if the old one is."""
+def _transfer_active(old: Consumer, new: Consumer) -> None:
+    """Make `new` the queue's active consumer if `old` currently is."""
     consumers = old.queue.consumers
     if consumers.active is old:
         consumers.active = new

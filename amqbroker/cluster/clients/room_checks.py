@@ -1,11 +1,13 @@
-"""Asks the leader of a queue with `reject-publish` whether it has room for dead letters.
+"""Checks that a remote `reject-publish` queue has capacity before dead letters are sent to it.
 
-A leader takes every dead letter that another node sends: a refusal would come back behind later
-letters, and out of their order. So the letters wait in their source, and go in batches for which
-the leader has said that it has room. The question is that of a transaction (commit_checks.py). It
-follows the previous batch on the link, so the answer takes that batch into account.
+A leader accepts every dead letter that another node sends, because a refusal would arrive after
+later dead letters had been sent and would reorder them. Dead letters therefore wait in their source
+queue, and are sent in batches that the leader has approved. The request is the same as for a
+transaction (commit_checks.py). It follows the previous batch on the link, so the reply accounts for
+that batch.
 
-The answer is yes or no for a whole batch. A batch doubles after a yes, and is halved after a no.
+The leader accepts or refuses a batch as a whole. The batch size doubles after an acceptance and
+halves after a refusal.
 """
 
 from __future__ import annotations
@@ -25,14 +27,15 @@ from amqbroker.releases import release_of
 from amqbroker.sessions.commit_checks import CHECKS_SINCE
 from amqbroker.sessions.transaction_buffer import ACCEPTED, NO_ROOM
 
-# An answer that no letter has used for so long is forgotten.
+# Replies are discarded after this time.
 UNUSED_S: Final = 2.0
 
 
 @final
 class RoomCheck(Committer):
-    """One question about the first letters that wait for a queue. `verdict` is None until the
-    answer comes."""
+    """A capacity check for the first dead letters waiting for a queue. `verdict` is None until the
+    reply arrives.
+    """
 
     def __init__(self, broker: Broker, question: Question) -> None:
         super().__init__(NOBODY, 0)
@@ -43,7 +46,11 @@ class RoomCheck(Committer):
         self.answered_at = 0.0
 
     def decided(self, verdict: int) -> None:
-        """Let the letters go on, or ask for fewer. Otherwise their timer asks again."""
+        """Record the verdict, and wake the dead letters if they can be sent or a smaller batch can
+        be tried.
+
+        Otherwise their retry timer repeats the check.
+        """
         self.verdict = verdict
         self.answered_at = self._broker.now
         if verdict == NO_ROOM and len(self.question.messages) == 1:
@@ -52,14 +59,14 @@ class RoomCheck(Committer):
             self._broker.dead_letters.has_room = True
 
     def next_count(self) -> int:
-        """The number of letters that the next question is about, at most."""
+        """Return the maximum batch size for the next check."""
         count = len(self.question.messages)
         return count * 2 if self.verdict == ACCEPTED else max(count // 2, 1)
 
 
 @final
 class RoomChecks:
-    """The questions of one node."""
+    """This node's capacity checks."""
 
     def __init__(
         self, broker: Broker, nodes: Nodes, checks: CommitChecks, forwarding: Forwarding
@@ -68,11 +75,13 @@ class RoomChecks:
         self._nodes = nodes
         self._checks = checks
         self._forwarding = forwarding
-        # The last question about each queue, by its id.
+        # The latest check for each queue id.
         self._last: dict[int, RoomCheck] = {}
 
     def applies_to(self, queue: Queue) -> bool:
-        """Whether only another node knows if this queue has room, and can be asked."""
+        """Return whether the queue has a `reject-publish` limit and a remote leader that supports
+        checks.
+        """
         rules = queue.rules
         if queue.role != ELSEWHERE or rules.overflow != REJECT_PUBLISH:
             return False
@@ -82,7 +91,9 @@ class RoomChecks:
         return leader is None or leader.version == "" or release_of(leader.version) >= CHECKS_SINCE
 
     def room_for(self, queue: Queue, messages: list[Message]) -> int:
-        """The number of these letters that may be sent now. If none may, the leader is asked."""
+        """Return how many of these dead letters may be sent now. If none, start a check with the
+        leader.
+        """
         last = self._last.get(queue.id)
         if last is not None:
             if last.verdict is None:
@@ -100,7 +111,7 @@ class RoomChecks:
         return 0
 
     def tick(self, now: float) -> None:
-        """Forget old answers."""
+        """Discard old replies."""
         for queue_id, check in list(self._last.items()):
             if check.verdict is not None and now - check.answered_at > UNUSED_S:
                 del self._last[queue_id]

@@ -1,5 +1,7 @@
-"""Changes of definitions that this node has made as the controller, and that may come to nothing:
-another node has become the controller before all had them. Nobody is told that they were made."""
+"""Handles definition changes that were still uncommitted when this node lost the controller role.
+
+The new controller may not have these changes, so they must not be reported as successful.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,7 @@ from amqbroker.sessions.client import Client
 
 @final
 class UncommittedChanges:
-    """The last ones that were given up, by their journal positions."""
+    """The range of journal positions of the most recently abandoned changes."""
 
     def __init__(self, broker: Broker, sessions: RemoteSessions) -> None:
         self._broker = broker
@@ -24,8 +26,11 @@ class UncommittedChanges:
         self._last: i64 = -1
 
     def give_up(self, first: i64) -> None:
-        """Close the clients that wait for changes from this position on. Those of other nodes ask
-        the new controller, unless they would lose consumers or messages with their proxies."""
+        """Close the clients that are waiting for changes from position `first` onward.
+
+        Clients of other nodes retry with the new controller instead, unless closing their proxies
+        would lose consumers or messages.
+        """
         broker = self._broker
         self._first = first
         self._last = broker.journal.position
@@ -37,10 +42,10 @@ class UncommittedChanges:
                 client.force_close(CONTROLLER_CHANGED)
 
     def has(self, position: i64) -> bool:
-        """Whether what was changed at this position was given up."""
+        """Return whether the change at this position was abandoned."""
         return self._first <= position <= self._last
 
 
 def _is_consuming(client: Client) -> bool:
-    """Whether a client has consumers or unacknowledged messages on this node."""
+    """Return whether a client has consumers or unacknowledged messages on this node."""
     return any(each.consumers or each.unacked.count > 0 for each in client.channels.values())

@@ -1,1 +1,1 @@
-"""The definitions that all members share, and how a change of them is committed."""
+"""Replication of the definitions that all members share."""

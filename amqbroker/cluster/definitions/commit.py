@@ -1,7 +1,7 @@
-"""How a change of definitions is committed: by the controller, once all members in sync have it.
+"""The commit protocol for definition changes.
 
-Each member has a log (log.py). The controller sends changes to all of them, and knows from their
-answers which versions they have stored and applied.
+The controller sends each change to the log (log.py) of every member, and tracks which versions each
+member has stored and applied. It commits a version once all in-sync members have stored it.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from amqbroker.store.journal import Journal
 
 @final
 class Progress:
-    """The versions that one member has stored and applied, and the one that it was sent last."""
+    """The latest versions that one member has stored, has applied and has been sent."""
 
     def __init__(self, stored: Version, applied: Version) -> None:
         self.stored = stored
@@ -41,18 +41,18 @@ class Progress:
 
 @final
 class Controller:
-    """The controller's knowledge of the versions that all members have, in one epoch."""
+    """The controller's replication state for one epoch."""
 
     def __init__(self, epoch: int) -> None:
         self.epoch = epoch
         self.members: dict[str, Progress] = {}
-        # The newest committed version, as all members were told.
+        # The newest version that has been announced as committed.
         self.committed = NONE
-        # Changes that not all members have applied yet, each with our journal position.
+        # (version, journal position) of each change that some member has not applied yet.
         self.waiting: deque[tuple[Version, int]] = deque()
 
     def newest_committed(self, in_sync: Iterable[str]) -> Version:
-        """The newest version that all members in sync have stored."""
+        """Return the newest version that all in-sync members have stored."""
         found: Version | None = None
         for member in in_sync:
             progress = self.members.get(member)
@@ -63,12 +63,13 @@ class Controller:
         return self.committed if found is None or found.is_before(self.committed) else found
 
     def answer(self, in_sync: Iterable[str]) -> None:
-        """Forget the changes that all members in sync have applied."""
+        """Stop waiting for the changes that all in-sync members have applied."""
         applied: Version | None = None
         for member in in_sync:
             progress = self.members.get(member)
             if progress is None or progress.applied.epoch != self.epoch:
-                # It does not follow this controller: what it has applied may be another's.
+                # The member is in another epoch, so it may have applied another controller's
+                # changes.
                 return
             if applied is None or progress.applied.is_before(applied):
                 applied = progress.applied
@@ -76,87 +77,89 @@ class Controller:
             self.waiting.popleft()
 
     def applied_up_to(self) -> i64:
-        """The position up to which all members have applied all changes; -1 for no limit."""
+        """Return the position up to which all members have applied all changes, or -1 for no
+        limit.
+        """
         return self.waiting[0][1] - 1 if self.waiting else -1
 
 
 @final
 class Commits:
-    """One node's part: as the controller, or as a member that follows it."""
+    """Runs the commit protocol on one node, as the controller or as a follower."""
 
     def __init__(
-        self, nodes: Nodes, log: DefinitionLog, journal: Journal, surroundings: ClusterHost
+        self, nodes: Nodes, log: DefinitionLog, journal: Journal, host: ClusterHost
     ) -> None:
         self._nodes = nodes
         self._journal = journal
-        self._surroundings = surroundings
+        self._host = host
         self.log = log
-        # Set while this node is the controller.
+        # Set only while this node is the controller.
         self.controller: Controller | None = None
-        # Versions that are on this node's disk once the journal is at this position.
+        # (journal position, version) of each version that is being written to the local disk.
         self._storing: deque[tuple[int, Version]] = deque()
-        # The newest that is; none as long as this node needs all definitions.
+        # The newest version on the local disk, or NONE while this node needs a snapshot.
         self.stored = NONE
 
-    # The change of controllers.
+    # Controller changes.
 
     def follow(self) -> None:
-        """Another node is the controller."""
+        """Become a follower of a new controller."""
         before, self.controller = self.controller, None
         self._nodes.is_controller = False
         self._nodes.is_ready = False
         if before is None:
             return
-        unshared = self._surroundings.take_changes()
-        self._surroundings.share_changes(False)
+        unshared = self._host.take_changes()
+        self._host.share_changes(False)
         if unshared:
-            # Nobody else knows of these: they come to nothing.
+            # No other node has these changes, so they must be rolled back.
             self.log.spoil()
             self.stored = NONE
             self._storing.clear()
         if before.waiting or unshared:
             first = before.waiting[0][1] if before.waiting else int(self._journal.position)
-            self._surroundings.changes_given_up(first)
+            self._host.changes_given_up(first)
 
     def begin(self, epoch: int, *, is_alone: bool) -> bool:
-        """Become the controller; whether this node has founded the cluster, being its only
-        member."""
+        """Become the controller, and return whether this founded a new cluster."""
         position = int(self._journal.position)
         unshared: list[Change] = []
         if self.controller is not None:
-            assert self.controller.epoch < epoch, "an epoch came back"
-            unshared = self._surroundings.take_changes()
+            assert self.controller.epoch < epoch, "the epoch did not increase"
+            unshared = self._host.take_changes()
             if self.controller.waiting:
-                # Not all members have applied the changes of its epoch before.
+                # Some changes from this node's previous epoch are not yet applied on all members.
                 position = self.controller.waiting[0][1]
         self.controller = Controller(epoch)
         self._nodes.is_controller = True
         has_founded = is_alone and self.log.newest.is_same(NONE)
         if has_founded:
-            self._surroundings.found_cluster()
+            self._host.found_cluster()
         self.log.begin_epoch(epoch)
-        self._surroundings.became_controller(epoch)
-        self._surroundings.share_changes(True)
-        self._stores(self._journal.position, self.log.newest)
+        self._host.became_controller(epoch)
+        self._host.share_changes(True)
+        self._await_stored(self._journal.position, self.log.newest)
         self.controller.waiting.append((self.log.newest, position))
         self._nodes.is_ready = True
         if unshared:
             self._announce(self.log.changed(unshared))
-        self._surroundings.applied()
+        self._host.applied()
         return has_founded
 
-    # The controller.
+    # Controller side.
 
     def plan(self, changes: list[Change]) -> None:
-        """Send these changes to all members. The controller, too, applies them only when they are
-        committed."""
+        """Replicate changes that every node, including the controller, applies only once they are
+        committed.
+        """
         if self.controller is not None:
             self.share_changes()
             self._announce(self.log.plan(changes))
 
     def share_changes(self) -> None:
-        """Send all members the changes that the controller has made since the last call."""
-        changes = [] if self.controller is None else self._surroundings.take_changes()
+        """Replicate the changes that the controller has applied locally since the last call."""
+        changes = [] if self.controller is None else self._host.take_changes()
         if changes:
             self._announce(self.log.changed(changes))
 
@@ -164,14 +167,14 @@ class Commits:
         assert self.controller is not None
         position = int(self._journal.position)
         self.controller.waiting.append((pending.version, position))
-        self._stores(position, pending.version)
+        self._await_stored(position, pending.version)
         for link in self._nodes.links.values():
-            self._send_lacking(link)
+            self._send_missing(link)
         self._journal.pass_turn()
 
-    def _send_lacking(self, link: Link) -> None:
-        """Send a member the definitions that it lacks."""
-        # If all definitions go out, their version must cover what this turn has changed so far.
+    def _send_missing(self, link: Link) -> None:
+        """Send a member the definition changes that it is missing."""
+        # If a snapshot is sent, its version must cover the changes made so far in this turn.
         self.share_changes()
         controller = self.controller
         progress = None if controller is None else controller.members.get(link.id)
@@ -190,22 +193,24 @@ class Commits:
             _send_version(link, protocol.COMMITTED, controller.committed)
 
     def greeted(self, link: Link, stored: Version, applied: Version) -> None:
-        """Send a node that has just connected the definitions that it lacks."""
+        """Bring a newly connected node up to date, if this node is the controller."""
         if self.controller is not None:
             self.controller.members[link.id] = Progress(stored, applied)
-            self._send_lacking(link)
+            self._send_missing(link)
             if self.controller.committed.is_same(applied):
-                # It lacks nothing, and does not know that yet.
+                # The node is up to date, but does not know it yet.
                 _send_version(link, protocol.COMMITTED, applied)
 
     def link_lost(self, node: str) -> None:
-        """Forget which versions this node has."""
+        """Forget the replication progress of a disconnected node."""
         if self.controller is not None:
             self.controller.members.pop(node, None)
 
     def ready(self) -> dict[str, Member]:
-        """The nodes that have stored all definitions, and have applied those that clients were told
-        of: they may become members."""
+        """Return the nodes that can be admitted as members.
+
+        They must have stored all changes and applied all committed ones.
+        """
         found: dict[str, Member] = {}
         controller = self.controller
         if controller is not None:
@@ -218,20 +223,20 @@ class Commits:
         return found
 
     def on_stored(self, link: Link, unpacker: Unpacker) -> None:
-        """Note which version a member has on its disk."""
+        """Record the version that a member has stored."""
         controller = self.controller
         progress = None if controller is None else controller.members.get(link.id)
         if controller is None or progress is None:
             return
         progress.stored = read_version(unpacker)
         if progress.stored.epoch != controller.epoch:
-            # It refused what was sent: it needs all definitions.
+            # The member rejected the change and needs a snapshot.
             progress.sent = progress.stored
-            self._send_lacking(link)
+            self._send_missing(link)
         self.commit()
 
     def on_applied(self, link: Link, unpacker: Unpacker) -> None:
-        """Note which version a member has applied."""
+        """Record the version that a member has applied."""
         controller = self.controller
         progress = None if controller is None else controller.members.get(link.id)
         if progress is not None:
@@ -239,34 +244,35 @@ class Commits:
             self.commit()
 
     def commit(self) -> None:
-        """Tell all members if more changes are committed."""
-        # What this turn has deleted must not come back by a change that was planned before.
+        """Commit the newest version that all in-sync members have stored, and announce it."""
+        # Log this turn's deletions first, so that an earlier planned change cannot undo them.
         self.share_changes()
         controller, in_sync = self.controller, self._nodes.election.in_sync
         if controller is None or in_sync is None:
             return
         committed = controller.newest_committed(in_sync.all())
-        assert not committed.is_before(controller.committed), "a commit was taken back"
+        assert not committed.is_before(controller.committed), "the committed version decreased"
         if controller.committed.is_before(committed):
             controller.committed = committed
             for link in self._nodes.links.values():
                 _send_version(link, protocol.COMMITTED, committed)
             if self.log.commit(committed):
-                self._surroundings.applied()
+                self._host.applied()
             own = controller.members.get(self._nodes.own_id)
             if own is not None:
                 own.applied = self.log.applied_up_to()
         controller.answer(in_sync.all())
 
     def applied_up_to(self) -> i64:
-        """The position up to which all members have applied this controller's changes; -1 for no
-        limit."""
+        """Return the position up to which all members have applied this controller's changes, or -1
+        for no limit.
+        """
         return -1 if self.controller is None else self.controller.applied_up_to()
 
-    # A member.
+    # Follower side.
 
     def on_change(self, link: Link, unpacker: Unpacker) -> None:
-        """Store a change of the controller as pending."""
+        """Store a change from the controller as pending."""
         if link.id != self._nodes.follows or self.controller is not None:
             return
         before, version = read_version(unpacker), read_version(unpacker)
@@ -276,37 +282,37 @@ class Commits:
         is_whole = unpacker.number() == 1
         position = self.log.take(before, Pending(version, unpacker.blob(), is_whole))
         if position < 0:
-            # It came twice, or something before it is missing: say so, as far as the disk is.
+            # The change is a duplicate or follows a gap. Report our version once it is on disk.
             position = self._storing[-1][0] if self._storing else 0
-        self._stores(position, self.log.known())
+        self._await_stored(position, self.log.known())
 
     def on_committed(self, link: Link, unpacker: Unpacker) -> None:
-        """Apply this version, which all members in sync have stored."""
+        """Apply all changes up to the committed version."""
         version, epoch = read_version(unpacker), self._nodes.epoch
         if link.id != self._nodes.follows or version.epoch != epoch:
             return
         if self.log.newest.epoch != epoch:
-            # Pending changes of an earlier controller may have come to nothing.
+            # Pending changes from an earlier controller may have been abandoned.
             return
         if self.log.commit(version):
-            self._surroundings.applied()
+            self._host.applied()
         _send_version(link, protocol.APPLIED, self.log.applied)
         if not self._nodes.is_ready and self.log.applied.epoch == epoch and self.log.is_complete():
             self._nodes.is_ready = True
-            self._surroundings.ask_again()
+            self._host.ask_again()
 
-    # The disk of either.
+    # Local storage, in both roles.
 
-    def _stores(self, position: i64, version: Version) -> None:
+    def _await_stored(self, position: i64, version: Version) -> None:
         self._storing.append((int(position), version))
         self.look_at_disk()
 
     def has_stored_all(self) -> bool:
-        """Whether all definitions that this node knows are on its disk."""
+        """Return whether all definitions known to this node are on its disk."""
         return not self._storing
 
     def look_at_disk(self) -> None:
-        """Tell the controller which version has come to this node's disk."""
+        """Report newly stored versions to the controller."""
         version: Version | None = None
         while self._storing and self._storing[0][0] <= self._journal.synced_position:
             version = self._storing.popleft()[1]

@@ -1,5 +1,4 @@
-"""Queues that this node wants to be deleted: it asks the controller, which deletes the definition
-and with it the queue."""
+"""Queue deletion requests. Only the controller can delete a queue, by deleting its definition."""
 
 from __future__ import annotations
 
@@ -18,8 +17,7 @@ from amqbroker.queues.queue import Queue
 
 @final
 class Asked:
-    """A queue that the controller was asked to delete, and that may still be there. `link` is the
-    one by which it was asked, None if there was none."""
+    """A pending request to delete a queue. `link` is the link it was sent on, if any."""
 
     __slots__ = ("link", "position", "queue_id", "sent_at")
 
@@ -32,61 +30,66 @@ class Asked:
 
 @final
 class Deletions:
-    """The questions of this node, and its answers as the controller.
+    """Sends deletion requests to the controller, and executes them if this node is the controller.
 
-    An answer counts only if it came by the link of the question, and the queue is gone here. Any
-    other node answers the same way to what it is asked by mistake.
+    A request is complete only when it has been acknowledged on the link it was sent on and the
+    queue is gone locally. An acknowledgement alone proves nothing, because a node that is not the
+    controller also acknowledges the packet.
     """
 
     def __init__(self, broker: Broker, nodes: Nodes) -> None:
         self._broker = broker
         self._nodes = nodes
-        self._asked: deque[Asked] = deque()
+        self._requests: deque[Asked] = deque()
 
     def ask(self, queue: Queue) -> i64:
-        """Ask for the end of this queue; the journal position to wait for."""
+        """Request the deletion of a queue, and return the journal position to wait for."""
         position = self._broker.journal.position
-        asked = Asked(queue.id, position)
-        self._asked.append(asked)
-        self._send(asked)
+        request = Asked(queue.id, position)
+        self._requests.append(request)
+        self._send(request)
         return position
 
     def is_asked(self, queue: Queue) -> bool:
-        """Whether the answer for this queue is still to come."""
-        return any(asked.queue_id == queue.id for asked in self._asked)
+        """Return whether a deletion request for this queue is pending."""
+        return any(request.queue_id == queue.id for request in self._requests)
 
     def answered_up_to(self) -> i64:
-        """The position up to which all questions are answered; -1 for no limit."""
-        return self._asked[0].position - 1 if self._asked else -1
+        """Return the position up to which all requests are complete, or -1 if none is pending."""
+        return self._requests[0].position - 1 if self._requests else -1
 
     def look_at_link(self, controller: Link | None, own_position: i64) -> None:
-        """Forget the questions that are answered. The link to the controller says how far that has
-        come; if this node is the controller, it has come to `own_position`."""
-        while self._asked:
-            asked = self._asked[0]
+        """Remove completed requests.
+
+        Progress is read from the link to the controller, or from `own_position` if this node is the
+        controller.
+        """
+        while self._requests:
+            request = self._requests[0]
             done = own_position
             if not self._nodes.is_controller:
-                if controller is None or asked.link is not controller:
+                if controller is None or request.link is not controller:
                     return
                 done = controller.their_done
-            if asked.sent_at > done or asked.queue_id in self._broker.queues_by_id:
+            if request.sent_at > done or request.queue_id in self._broker.queues_by_id:
                 return
-            self._asked.popleft()
+            self._requests.popleft()
 
     def ask_again(self) -> None:
-        """Ask the new controller."""
-        for each in self._asked:
+        """Resend all pending requests to the new controller."""
+        for each in self._requests:
             self._send(each)
 
     def tick(self) -> None:
-        """Ask anew what was not heard: by a link that broke, or by a node that did not know yet
-        that it is the controller."""
-        if not self._asked:
+        """Resend requests that were lost with a link, or reached a node before it knew that it is
+        the controller.
+        """
+        if not self._requests:
             return
         controller = self._nodes.link_to(self._nodes.controller())
         if controller is None:
             return
-        for each in self._asked:
+        for each in self._requests:
             is_answered = each.sent_at <= controller.their_done
             if each.link is not controller or (
                 is_answered and each.queue_id in self._broker.queues_by_id
@@ -94,7 +97,7 @@ class Deletions:
                 self._send(each)
 
     def on_ask_delete(self, _node: str, unpacker: Unpacker) -> None:
-        """Delete a queue for another node."""
+        """Handle another node's request to delete a queue."""
         self._delete(unpacker.number())
 
     def _delete(self, queue_id: i64) -> None:
@@ -103,10 +106,10 @@ class Deletions:
         if queue is not None and queue.vhost is not None and self._nodes.is_controller:
             self._broker.drop_queue(self._broker.vhosts[queue.vhost.name], queue)
 
-    def _send(self, asked: Asked) -> None:
-        asked.sent_at = self._broker.journal.position
-        asked.link = self._nodes.link_to(self._nodes.election.controller())
+    def _send(self, request: Asked) -> None:
+        request.sent_at = self._broker.journal.position
+        request.link = self._nodes.link_to(self._nodes.election.controller())
         if self._nodes.is_controller:
-            self._delete(asked.queue_id)
-        elif asked.link is not None:
-            asked.link.send(protocol.ASK_DELETE, packed(asked.queue_id))
+            self._delete(request.queue_id)
+        elif request.link is not None:
+            request.link.send(protocol.ASK_DELETE, packed(request.queue_id))

@@ -1,20 +1,21 @@
-"""The log of the definitions that all members share, and how a change of them comes to be.
+"""The replicated log of definition changes.
 
-The controller applies a change at once and sends it to all members. Each of them writes it to disk
-as pending, beside its definitions, and says so. Once all who count have stored the change, it is
-committed: the controller says so, and every member applies it. When all have, the client gets its
-answer.
+The controller applies a change immediately and sends it to all members. Each member writes it to
+disk as pending, separately from its definitions, and acknowledges it. Once all in-sync members have
+stored the change, the controller announces the commit and every member applies it. The client gets
+its reply when all members have done so.
 
     controller     CHANGE ──────────────► members      pending, on disk
                           ◄── STORED ────
                    COMMITTED ───────────►              applied
                           ◄── APPLIED ───
-                   answer to the client
+                   reply to the client
 
-The version of a change is the controller's epoch and a number that grows. A member that has the
-version before a change gets the change alone. All others get all definitions, and drop whatever
-they have beyond those. So a change that a dead controller had sent to some members only is applied
-by all members or by none."""
+A change's version is the controller's epoch plus an increasing number. A member that has the
+preceding version receives only the change. Any other member receives a snapshot of all definitions
+and discards whatever is not in it. A change that a failed controller sent to only some members is
+therefore applied by all members or by none.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +28,7 @@ from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.register import GIVEN_UP_EPOCHS
 from amqbroker.core.older_nodes import first_unknown
 
-# So many changes are kept for members whose link broke for a moment.
+# The number of recent changes kept for members that reconnect after a brief outage.
 TAIL_MAX: Final = 1_000
 
 THERE: Final = 1
@@ -36,7 +37,9 @@ TRANSIENT: Final = 2
 
 @final
 class Version:
-    """One version of the definitions: `epoch` is the controller's, `number` grows with changes."""
+    """A version of the definitions: the controller's epoch and a number that increases with each
+    change.
+    """
 
     __slots__ = ("epoch", "number")
 
@@ -45,15 +48,14 @@ class Version:
         self.number = number
 
     def is_same(self, other: Version) -> bool:
-        """Whether both are the same definitions."""
         return self.epoch == other.epoch and self.number == other.number
 
     def is_before(self, other: Version) -> bool:
-        """Whether the other one is newer."""
+        """Return whether this version is older than `other`."""
         return (self.epoch, self.number) < (other.epoch, other.number)
 
     def pack(self, packer: Packer) -> None:
-        """Write it for another node, or for the disk."""
+        """Encode the version for a message or a disk record."""
         packer.number(self.epoch)
         packer.number(self.number)
 
@@ -62,20 +64,23 @@ class Version:
 
 
 NONE: Final = Version(0, 0)
-# Of a node that is no new one, but has definitions that nobody else has.
+# The version of a node whose definitions have diverged. Unlike NONE, it does not indicate a new
+# node.
 SPOILED: Final = Version(0, 1)
 
 
 def read_version(unpacker: Unpacker) -> Version:
-    """The version that `pack` wrote."""
+    """Decode a version written by `Version.pack`."""
     epoch = unpacker.number()
     return Version(epoch, unpacker.number())
 
 
 @final
 class Change:
-    """A definition that is made, replaced or (with no value) deleted. A transient one is on no
-    disk."""
+    """The creation, replacement or deletion (`value` is None) of one definition.
+
+    Transient definitions are never written to disk.
+    """
 
     __slots__ = ("is_transient", "key", "value")
 
@@ -86,7 +91,7 @@ class Change:
 
 
 def pack_changes(changes: list[Change]) -> bytes:
-    """Changes for another node, or for the disk."""
+    """Encode changes for a message or a disk record."""
     packer = Packer()
     for change in changes:
         flags = (0 if change.value is None else THERE) | (TRANSIENT if change.is_transient else 0)
@@ -98,7 +103,7 @@ def pack_changes(changes: list[Change]) -> bytes:
 
 
 def read_changes(data: bytes) -> list[Change]:
-    """Changes as they were packed. Raises PacketError."""
+    """Decode the output of `pack_changes`. Raises PacketError."""
     unpacker = Unpacker(data)
     changes: list[Change] = []
     while unpacker.has_more():
@@ -111,8 +116,7 @@ def read_changes(data: bytes) -> list[Change]:
 
 @final
 class Pending:
-    """Changes to apply once they are committed. With `is_whole` they are all definitions that there
-    are."""
+    """Encoded changes to apply once their version is committed: a delta, or a full snapshot."""
 
     __slots__ = ("changes", "is_whole", "version")
 
@@ -124,55 +128,60 @@ class Pending:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Definitions:
-    """The definitions themselves, as the broker has them."""
+    """The broker's definitions, as seen by the log."""
 
-    # Whether the changes that are applied are committed for sure. A controller that has just begun
-    # does not know: then it applies all changes that it can take back.
+    # Whether the changes being applied are known to be committed. A new controller cannot know this
+    # for its pending changes, so it applies only those that it can undo.
     is_sure = True
 
     def carry_out(self, changes: list[Change]) -> None:
-        """Apply these changes."""
+        """Apply the changes to the broker."""
         raise NotImplementedError
 
     def replace(self, changes: list[Change]) -> None:
-        """Have these definitions, and no others."""
+        """Replace all definitions with a snapshot."""
         raise NotImplementedError
 
     def all(self) -> list[Change]:
-        """All definitions."""
+        """Return a snapshot of all definitions."""
         raise NotImplementedError
 
     def remember(self, name: str, value: bytes | None, *, can_wait: bool = False) -> i64:
-        """Keep something of this node's own on its disk; the journal position to wait for. With
-        `can_wait` nobody waits for it."""
+        """Write a node-local record, or delete it if `value` is None. Return the journal position
+        to wait for.
+
+        With `can_wait`, the write is not urgent and can be deferred.
+        """
         raise NotImplementedError
 
     def promised(self, changes: list[Change], is_whole: bool) -> None:
-        """Hear of pending changes, which will be applied unless the controller fails; with
-        `is_whole` no others will."""
+        """React to pending changes, which will be applied unless the controller fails.
+
+        A snapshot supersedes all earlier pending changes.
+        """
 
 
 @final
 class DefinitionLog:
-    """One node's log: which definitions it has applied, and which are pending."""
+    """One node's log: the applied version and the pending changes."""
 
     def __init__(self, definitions: Definitions, applied: Version, pending: list[Pending]) -> None:
         self._definitions = definitions
         self.applied = applied
-        # No disk has what is transient: a node that starts gets all definitions once.
-        self._needs_all = True
+        # Transient definitions are not on disk, so a node needs one snapshot after each start.
+        self._needs_snapshot = True
         self.pending: deque[Pending] = deque(pending)
         self.newest = applied
         if pending and applied.is_before(pending[-1].version):
             self.newest = pending[-1].version
-        # Definitions that were newer than this controller's were given up by an operator's word.
+        # Whether an operator forced this controller to take over, abandoning any newer definitions.
         self.has_given_up = False
-        # The controller's last changes, each with the version before it.
+        # The controller's recent changes, each paired with its preceding version.
         self.tail: deque[tuple[Version, Pending]] = deque()
 
     @staticmethod
     def recover(definitions: Definitions, records: dict[str, bytes]) -> DefinitionLog:
-        """The log of a node that starts, from the records that it was to remember."""
+        """Rebuild the log from the node-local records at startup."""
         pending: list[Pending] = []
         for name, value in records.items():
             if name.startswith(PENDING):
@@ -180,55 +189,60 @@ class DefinitionLog:
                 version = read_version(unpacker)
                 is_whole = unpacker.number() == 1
                 changes = read_changes(unpacker.blob())
-                # What is transient ended with this node's last process.
-                lasting = pack_changes([each for each in changes if not each.is_transient])
-                pending.append(Pending(version, lasting, is_whole))
-        pending.sort(key=_age)
+                # Transient definitions ended with the previous process.
+                durable = pack_changes([each for each in changes if not each.is_transient])
+                pending.append(Pending(version, durable, is_whole))
+        pending.sort(key=_version_key)
         applied = read_version(Unpacker(records[VERSION])) if VERSION in records else NONE
         return DefinitionLog(definitions, applied, pending)
 
-    # Of every member.
+    # Operations of every member.
 
     def is_sure(self) -> bool:
-        """Whether the changes that are applied now are committed, whatever becomes of the
-        controller."""
+        """Return whether the changes now being applied are known to be committed."""
         return self._definitions.is_sure
 
     def take(self, after: Version, pending: Pending) -> i64:
-        """Store a change of the controller; the journal position after which it is on disk, or -1
-        if this node lacks the version before it."""
+        """Store a change from the controller, and return the journal position to wait for.
+
+        Return -1 if the change does not directly follow this node's newest version.
+        """
         if pending.is_whole:
             for old in self.pending:
-                self._definitions.remember(_name(old), None)
+                self._definitions.remember(_record_name(old), None)
             self.pending.clear()
-            self._needs_all = False
-        elif self._needs_all or not self.newest.is_same(after):
+            self._needs_snapshot = False
+        elif self._needs_snapshot or not self.newest.is_same(after):
             return -1
         self.newest = pending.version
-        return self._keep(pending)
+        return self._add_pending(pending)
 
     def known(self) -> Version:
-        """The newest definitions, if this node has got all of them since it started."""
-        return NONE if self._needs_all else self.newest
+        """Return the newest version, or NONE if this node still needs a snapshot."""
+        return NONE if self._needs_snapshot else self.newest
 
     def is_complete(self) -> bool:
-        """Whether all definitions are applied here, those on no disk among them."""
-        return not self._needs_all and not (self.pending and self.pending[0].is_whole)
+        """Return whether this node has applied a full set of definitions, including the transient
+        ones.
+        """
+        return not self._needs_snapshot and not (self.pending and self.pending[0].is_whole)
 
-    def _keep(self, pending: Pending) -> i64:
+    def _add_pending(self, pending: Pending) -> i64:
         self.pending.append(pending)
         self._definitions.promised(read_changes(pending.changes), pending.is_whole)
-        return self._write_down(pending)
+        return self._persist(pending)
 
-    def _write_down(self, pending: Pending) -> i64:
+    def _persist(self, pending: Pending) -> i64:
         packer = Packer()
         pending.version.pack(packer)
         packer.number(1 if pending.is_whole else 0)
         packer.blob(pending.changes)
-        return self._definitions.remember(_name(pending), packer.take())
+        return self._definitions.remember(_record_name(pending), packer.take())
 
     def commit(self, version: Version) -> bool:
-        """Apply all changes up to this version, which is committed; whether there were any."""
+        """Apply the pending changes up to a committed version, and return whether there were
+        any.
+        """
         done = False
         while self.pending and not version.is_before(self.pending[0].version):
             pending = self.pending.popleft()
@@ -237,98 +251,104 @@ class DefinitionLog:
                 self._definitions.replace(changes)
             else:
                 self._definitions.carry_out(changes)
-            self._definitions.remember(_name(pending), None, can_wait=True)
+            self._definitions.remember(_record_name(pending), None, can_wait=True)
             if self.applied.is_before(pending.version):
                 self.applied = pending.version
             done = True
         if done:
-            self._remember_version(can_wait=True)
+            self._persist_version(can_wait=True)
         return done
 
-    # Of the controller.
+    # Operations of the controller.
 
     def begin_epoch(self, epoch: int) -> None:
-        """Begin to decide, as the controller of this epoch: this node's newest definitions are the
-        cluster's."""
+        """Start an epoch as the controller. This node's newest definitions become the cluster's."""
         before = self.newest
-        assert before.epoch < epoch, "an epoch came back"
+        assert before.epoch < epoch, "the epoch did not increase"
         self.has_given_up = epoch - before.epoch >= GIVEN_UP_EPOCHS
         self._definitions.is_sure = False
         self.commit(before)
         self._definitions.is_sure = True
         self.tail.clear()
-        # Whoever has what is transient must let go of it if this node does not.
-        after = NONE if self._needs_all else before
-        self._needs_all = False
+        # If this node lacks the transient definitions, force a snapshot so that all members drop
+        # them too.
+        after = NONE if self._needs_snapshot else before
+        self._needs_snapshot = False
         self._add(after, Version(epoch, before.number + 1), b"")
 
     def changed(self, changes: list[Change]) -> Pending:
-        """The controller changed these, for all members."""
-        ended = [change.key for change in changes if change.value is None]
-        if ended and self.pending:
-            self._give_up(ended)
+        """Log changes that the controller has already applied, and return the log entry."""
+        deleted_keys = [change.key for change in changes if change.value is None]
+        if deleted_keys and self.pending:
+            self._cancel_planned(deleted_keys)
         before = self.newest
         return self._add(before, Version(before.epoch, before.number + 1), pack_changes(changes))
 
-    def _give_up(self, ended: list[bytes]) -> None:
-        """Drop the planned changes of definitions that are deleted here at once: they must not come
-        back."""
-        gone = dict.fromkeys(ended, True)
+    def _cancel_planned(self, deleted_keys: list[bytes]) -> None:
+        """Remove pending changes to definitions that were just deleted, so that they are not
+        recreated.
+        """
+        gone = dict.fromkeys(deleted_keys, True)
         pending, self.pending = self.pending, deque()
         for each in pending:
             planned = read_changes(each.changes)
             left = [change for change in planned if change.key not in gone]
             if len(left) < len(planned):
                 each = Pending(each.version, pack_changes(left), each.is_whole)
-                self._write_down(each)
+                self._persist(each)
             self.pending.append(each)
 
     def plan(self, changes: list[Change]) -> Pending:
-        """The controller wants these changes, and applies them like all members, once they are
-        committed. Nothing else changes these definitions, but their end."""
+        """Log changes that the controller, like every member, applies only once they are committed.
+
+        The only other way in which these definitions can change is deletion.
+        """
         before = self.newest
         pending = Pending(Version(before.epoch, before.number + 1), pack_changes(changes), False)
         self.newest = pending.version
-        self._note(before, pending)
-        self._keep(pending)
+        self._append_to_tail(before, pending)
+        self._add_pending(pending)
         return pending
 
     def applied_up_to(self) -> Version:
-        """The newest version up to which all changes are applied here."""
+        """Return the newest version up to which all changes are applied locally."""
         if not self.pending:
             return self.applied
         first = self.pending[0].version
         return Version(first.epoch, first.number - 1) if first.number > 0 else NONE
 
     def spoil(self) -> None:
-        """The definitions here are those of no version: this node needs all of them anew."""
+        """Mark the local definitions as diverged, so that this node gets a snapshot."""
         self.newest = SPOILED
         self.applied = SPOILED
-        self._needs_all = True
-        self._remember_version()
+        self._needs_snapshot = True
+        self._persist_version()
 
     def since(self, version: Version) -> list[tuple[Version, Pending]]:
-        """The changes after this version, each behind the version before it; if they are not known
-        any more, all definitions."""
+        """Return the changes after `version` as (preceding version, change) pairs.
+
+        Return a snapshot instead if these changes are no longer in the log.
+        """
         if version.is_same(self.newest):
             return []
-        # Whoever has nothing needs what was there before the first change as well.
-        place = -1 if version.is_same(NONE) else len(self.tail) - 1
-        while place >= 0:
-            # Most lack the last change only.
-            if self.tail[place][0].is_same(version):
-                return [self.tail[at] for at in range(place, len(self.tail))]
-            place -= 1
-        return [(NONE, Pending(self.newest, pack_changes(self._all()), True))]
+        # A node without a version always needs a snapshot, since definitions can predate the log.
+        index = -1 if version.is_same(NONE) else len(self.tail) - 1
+        while index >= 0:
+            # Search backwards, because most members lack only the latest change.
+            if self.tail[index][0].is_same(version):
+                return [self.tail[at] for at in range(index, len(self.tail))]
+            index -= 1
+        return [(NONE, Pending(self.newest, pack_changes(self._snapshot()), True))]
 
     def first_unknown(self, release: int) -> str:
-        """The first definition that a node of this release would not carry out, in words; empty if
-        there is none."""
-        found = [(each.key, each.value) for each in self._all() if each.value is not None]
+        """Describe the first definition that `release` does not support, or return an empty
+        string.
+        """
+        found = [(each.key, each.value) for each in self._snapshot() if each.value is not None]
         return first_unknown(found, release)
 
-    def _all(self) -> list[Change]:
-        """All definitions as they will be."""
+    def _snapshot(self) -> list[Change]:
+        """Return all definitions, with the pending changes to them applied."""
         found = {change.key: change for change in self._definitions.all()}
         for pending in self.pending:
             for change in read_changes(pending.changes):
@@ -340,29 +360,29 @@ class DefinitionLog:
         pending = Pending(version, changes, False)
         self.newest = version
         self.applied = version
-        self._note(before, pending)
-        self._remember_version()
+        self._append_to_tail(before, pending)
+        self._persist_version()
         return pending
 
-    def _note(self, before: Version, pending: Pending) -> None:
+    def _append_to_tail(self, before: Version, pending: Pending) -> None:
         self.tail.append((before, pending))
         if len(self.tail) > TAIL_MAX:
             self.tail.popleft()
 
-    def _remember_version(self, *, can_wait: bool = False) -> None:
+    def _persist_version(self, *, can_wait: bool = False) -> None:
         packer = Packer()
         self.applied.pack(packer)
         self._definitions.remember(VERSION, packer.take(), can_wait=can_wait)
 
 
-# How this node's own records are named.
+# The names of the log's node-local records.
 VERSION: Final = "cluster.mark"
 PENDING: Final = "cluster.pending."
 
 
-def _age(pending: Pending) -> tuple[int, int]:
+def _version_key(pending: Pending) -> tuple[int, int]:
     return pending.version.epoch, pending.version.number
 
 
-def _name(pending: Pending) -> str:
+def _record_name(pending: Pending) -> str:
     return f"{PENDING}{pending.version}"

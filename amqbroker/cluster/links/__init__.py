@@ -1,1 +1,1 @@
-"""The links between nodes: which messages there are, and how they travel. They know no broker."""
+"""The inter-node protocol: message types, encoding and acknowledgements."""

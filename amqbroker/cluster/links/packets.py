@@ -1,18 +1,17 @@
-"""Packets: at the end of a turn a node sends each other node one, with all that the turn has for
-it.
+"""Packet framing. At the end of a turn, a node sends each peer its messages in a single packet.
 
-A packet is carried out whole or not at all. It says which position the sender's turn has, and how
-far the sender has come with what it got:
+A packet is processed completely or not at all. Its header carries the sender's position and
+acknowledges the receiver's positions at three levels:
 
-    4 octets   size of what follows
-    8 octets   position of the sender's turn
-    8 octets   seen: the receiver's turns up to this position were carried out
-    8 octets   stored: and are on the sender's disk
-    8 octets   done: and are wherever else they must be
-    then for each message: 1 octet kind, 4 octets size, the body
+    4 bytes   size of the rest of the packet
+    8 bytes   position of the sender's turn
+    8 bytes   seen: the sender has processed the receiver's turns up to this position
+    8 bytes   stored: their effects are on the sender's disk
+    8 bytes   done: their effects are also on all other nodes that must have them
+    then for each message: 1 byte type, 4 bytes size, the body
 
-Links carry two answers, as two nodes that forward to each other would wait for ever with one: a
-mirror counts by `stored`, what was forwarded by `done`.
+Replication waits for `stored` and forwarding waits for `done`. With a single level, two nodes that
+forward to each other would deadlock.
 """
 
 from __future__ import annotations
@@ -25,17 +24,17 @@ from mypy_extensions import i32, i64, u8
 from amqbroker.cluster.links.packing import PacketError
 
 HEADER_BYTES: Final = 36
-# What a message takes besides its body.
+# The size of a message's type and length prefix.
 MESSAGE_BYTES: Final = 5
-# What a link keeps of the memory that a packet took.
+# A write buffer that has grown beyond this size is discarded instead of reused.
 BUFFER_BYTES_MAX: Final = 1024 * 1024
-# A packet is at most as large as the largest message, and what else a turn has.
+# Large enough for the largest client message plus the rest of a turn's output.
 PACKET_BYTES_MAX: Final = 1 << 30
 
 
 @final
 class Packet:
-    """One packet as it came, and its size. `messages` are kinds and bodies."""
+    """A decoded packet. `messages` holds (type, body) pairs, and `size` is the encoded size."""
 
     __slots__ = ("done", "messages", "position", "seen", "size", "stored")
 
@@ -50,89 +49,90 @@ class Packet:
 
 @final
 class PacketWriter:
-    """The messages of one turn for one node."""
+    """Collects one turn's messages for one peer."""
 
     def __init__(self) -> None:
-        self._out = _begun()
+        self._out = _new_buffer()
 
     def add(self, kind: int, body: bytes) -> None:
-        """Add a message."""
         self.begin(kind, len(body)).write(body)
 
     def begin(self, kind: int, size: i64) -> BytesWriter:
-        """Add a message, of which the caller writes exactly so many octets."""
+        """Start a message. The caller must write exactly `size` body bytes to the returned
+        buffer.
+        """
         self._out.append(kind)
         write_i32_be(self._out, i32(size))
         return self._out
 
     def size(self) -> int:
-        """The number of bytes that wait."""
+        """Return the number of buffered bytes, excluding the packet header."""
         return len(self._out) - HEADER_BYTES
 
     def take(self, position: i64, seen: i64, stored: i64, done: i64) -> bytes:
-        """Make the packet; the writer is empty afterwards."""
+        """Return the finished packet and reset the writer."""
         out = self._out
         size: i64 = len(out)
-        _put(out, 0, 4, size - 4)
-        _put(out, 4, 8, position)
-        _put(out, 12, 8, seen)
-        _put(out, 20, 8, stored)
-        _put(out, 28, 8, done)
+        _patch_int(out, 0, 4, size - 4)
+        _patch_int(out, 4, 8, position)
+        _patch_int(out, 12, 8, seen)
+        _patch_int(out, 20, 8, stored)
+        _patch_int(out, 28, 8, done)
         packet = out.getvalue()
         if size > BUFFER_BYTES_MAX:
-            self._out = _begun()
+            self._out = _new_buffer()
         else:
-            # It has grown, and need not do so again.
+            # Reuse the buffer so that it does not have to grow again.
             out.truncate(HEADER_BYTES)
         return packet
 
 
-def _begun() -> BytesWriter:
-    """Make a buffer with room for the numbers that a packet begins with."""
+def _new_buffer() -> BytesWriter:
+    """Return a buffer with space reserved for the packet header."""
     out = BytesWriter()
     out.write(bytes(HEADER_BYTES))
     return out
 
 
-def _put(out: BytesWriter, place: i64, size: i64, value: i64) -> None:
-    """Write a number over the octets at this place."""
+def _patch_int(out: BytesWriter, offset: i64, size: i64, value: i64) -> None:
+    """Overwrite `size` bytes at `offset` with a big-endian integer."""
     while size > 0:
         size -= 1
-        out[place + size] = u8(value & 0xFF)
+        out[offset + size] = u8(value & 0xFF)
         value >>= 8
 
 
 @final
 class PacketReader:
-    """Puts packets together from what a socket gives."""
+    """Reassembles packets from a byte stream."""
 
     def __init__(self) -> None:
         self._chunks: list[bytes] = []
         self._size: i64 = 0
 
     def receive(self, data: bytes) -> list[Packet]:
-        """Return the packets that are complete by now. Raises PacketError for other bytes."""
+        """Add received bytes and return the complete packets. Raises PacketError if malformed."""
         self._chunks.append(data)
         self._size += len(data)
         packets: list[Packet] = []
-        if self._size < HEADER_BYTES or self._size < self._wanted():
+        if self._size < HEADER_BYTES or self._size < self._next_packet_size():
             return packets
         data = self._chunks[0] if len(self._chunks) == 1 else b"".join(self._chunks)
-        place: i64 = 0
+        offset: i64 = 0
         end: i64 = len(data)
-        while end - place >= HEADER_BYTES:
-            size = _size(data, place)
-            if end - place < size:
+        while end - offset >= HEADER_BYTES:
+            size = _size(data, offset)
+            if end - offset < size:
                 break
-            packets.append(_read(data, place, place + size))
-            place += size
-        rest = data[place:]
+            packets.append(_decode_packet(data, offset, offset + size))
+            offset += size
+        rest = data[offset:]
         self._chunks = [rest] if rest else []
         self._size = len(rest)
         return packets
 
-    def _wanted(self) -> i64:
-        """The size of the first packet, as far as it is known."""
+    def _next_packet_size(self) -> i64:
+        """Return the size of the first buffered packet."""
         first = self._chunks[0]
         if len(first) < 4:
             first = b"".join(self._chunks)
@@ -140,15 +140,15 @@ class PacketReader:
         return _size(first, 0)
 
 
-def _size(data: bytes, place: i64) -> i64:
-    """The size of the packet that begins here."""
-    size = 4 + i64(read_i32_be(data, place))
+def _size(data: bytes, offset: i64) -> i64:
+    """Return the size of the packet that starts at `offset`."""
+    size = 4 + i64(read_i32_be(data, offset))
     if size < HEADER_BYTES or size > PACKET_BYTES_MAX:
-        raise PacketError(f"a packet of {size} octets")
+        raise PacketError(f"invalid packet size: {size} bytes")
     return size
 
 
-def _read(data: bytes, start: i64, end: i64) -> Packet:
+def _decode_packet(data: bytes, start: i64, end: i64) -> Packet:
     packet = Packet(
         read_i64_be(data, start + 4),
         read_i64_be(data, start + 12),
@@ -156,14 +156,14 @@ def _read(data: bytes, start: i64, end: i64) -> Packet:
         read_i64_be(data, start + 28),
     )
     packet.size = end - start
-    place = start + HEADER_BYTES
-    while place < end:
-        if place + MESSAGE_BYTES > end:
-            raise PacketError("a message without a size")
-        body = place + MESSAGE_BYTES
-        after = body + i64(read_i32_be(data, place + 1))
+    offset = start + HEADER_BYTES
+    while offset < end:
+        if offset + MESSAGE_BYTES > end:
+            raise PacketError("truncated message header")
+        body = offset + MESSAGE_BYTES
+        after = body + i64(read_i32_be(data, offset + 1))
         if after < body or after > end:
-            raise PacketError("a message that is longer than its packet")
-        packet.messages.append((data[place], data[body:after]))
-        place = after
+            raise PacketError("message is longer than its packet")
+        packet.messages.append((data[offset], data[body:after]))
+        offset = after
     return packet

@@ -1,5 +1,6 @@
-"""How nodes write values to each other: whole numbers of eight octets, octets behind their length,
-and the messages of clients."""
+"""Encodes the fields of inter-node messages: 8-byte integers, length-prefixed byte strings and
+client messages.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +13,12 @@ from amqbroker.message import Message
 
 
 class PacketError(ValueError):
-    """Another node sent octets that cannot be read."""
+    """Data received from another node is malformed."""
 
 
 @final
 class Packer:
-    """Writes values one after the other."""
+    """Encodes a sequence of values."""
 
     __slots__ = ("out",)
 
@@ -25,27 +26,27 @@ class Packer:
         self.out = BytesWriter()
 
     def number(self, value: i64) -> None:
-        """Write a whole number."""
+        """Write a signed 64-bit integer."""
         write_i64_be(self.out, value)
 
     def blob(self, value: bytes) -> None:
-        """Write octets."""
+        """Write a length-prefixed byte string."""
         write_i32_be(self.out, i32(len(value)))
         self.out.write(value)
 
     def text(self, value: str) -> None:
-        """Write a text."""
+        """Write a length-prefixed UTF-8 string."""
         self.blob(value.encode("utf-8", "surrogateescape"))
 
     def take(self) -> bytes:
-        """Return all that was written; the packer is empty afterwards."""
+        """Return the encoded bytes and reset the packer."""
         data = self.out.getvalue()
         self.out.truncate(0)
         return data
 
 
 def packed(*numbers: i64) -> bytes:
-    """Write whole numbers, as a message."""
+    """Encode a message body that consists only of integers."""
     out = BytesWriter()
     for number in numbers:
         write_i64_be(out, number)
@@ -53,7 +54,7 @@ def packed(*numbers: i64) -> bytes:
 
 
 def packed_ranges(queue_id: i64, priority: i64, ranges: list[tuple[int, int]]) -> bytes:
-    """Write ranges of indexes of one line, as a message."""
+    """Encode a message body that lists index ranges of one line."""
     out = BytesWriter()
     write_i64_be(out, queue_id)
     write_i64_be(out, priority)
@@ -65,41 +66,41 @@ def packed_ranges(queue_id: i64, priority: i64, ranges: list[tuple[int, int]]) -
 
 @final
 class Unpacker:
-    """Reads values back. Raises PacketError where there is nothing more."""
+    """Decodes values written by `Packer`. Raises PacketError if the data is truncated."""
 
-    __slots__ = ("_data", "_place")
+    __slots__ = ("_data", "_offset")
 
     def __init__(self, data: bytes) -> None:
         self._data = data
-        self._place: i64 = 0
+        self._offset: i64 = 0
 
     def number(self) -> int:
-        """Read a whole number."""
+        """Read a signed 64-bit integer."""
         return read_i64_be(self._take(8), 0)
 
     def blob(self) -> bytes:
-        """Read octets."""
+        """Read a length-prefixed byte string."""
         return self._take(int.from_bytes(self._take(4), "big"))
 
     def text(self) -> str:
-        """Read a text."""
+        """Read a length-prefixed UTF-8 string."""
         return self.blob().decode("utf-8", "surrogateescape")
 
     def has_more(self) -> bool:
-        """Whether anything is left."""
-        return self._place < len(self._data)
+        """Return whether unread bytes remain."""
+        return self._offset < len(self._data)
 
     def _take(self, size: i64) -> bytes:
-        end = self._place + size
+        end = self._offset + size
         if end > len(self._data):
-            raise PacketError(f"{end - len(self._data)} octets are missing")
-        data = self._data[self._place : end]
-        self._place = end
+            raise PacketError(f"truncated message: {end - len(self._data)} bytes are missing")
+        data = self._data[self._offset : end]
+        self._offset = end
         return data
 
 
 def write_message(out: BytesWriter, message: Message) -> None:
-    """Write address and header, each behind its length, then the body up to the end."""
+    """Write a client message: length-prefixed address and header, followed by the raw body."""
     write_i32_be(out, i32(len(message.address)))
     out.write(message.address)
     write_i32_be(out, i32(len(message.header)))
@@ -108,10 +109,10 @@ def write_message(out: BytesWriter, message: Message) -> None:
 
 
 def read_message(body: bytes, start: i64, persistent: bool) -> Message:
-    """Read what `write_message` wrote, from there to the end. Raises PacketError."""
+    """Decode the client message in `body[start:]`. Raises PacketError."""
     size: i64 = len(body)
-    address_end = _end(body, start, size)
-    header_end = _end(body, address_end, size)
+    address_end = _field_end(body, start, size)
+    header_end = _field_end(body, address_end, size)
     return Message(
         0,
         body[start + 4 : address_end],
@@ -122,11 +123,11 @@ def read_message(body: bytes, start: i64, persistent: bool) -> Message:
     )
 
 
-def _end(body: bytes, start: i64, size: i64) -> i64:
-    """The end of the octets whose length is at `start`."""
+def _field_end(body: bytes, start: i64, size: i64) -> i64:
+    """Return the end offset of the length-prefixed field at `start`."""
     if start + 4 > size:
-        raise PacketError("a message that is cut short")
+        raise PacketError("truncated client message")
     end = start + 4 + (i64(read_i32_be(body, start)) & 0xFFFFFFFF)
     if end > size:
-        raise PacketError("a message that is cut short")
+        raise PacketError("truncated client message")
     return end

@@ -1,8 +1,10 @@
-"""All messages between two nodes, with their fields. The numbers are part of the protocol.
+"""The inter-node message types and their fields. The numeric values are part of the protocol.
 
-A node never gets a message whose number its version does not know, unless it may leave it out.
-Numbers have eight octets; texts and octets stand behind their length (packing.py). What is in
-braces may come several times. A version is an epoch and a number (definitions/log.py).
+The comment above each type lists its fields.
+
+A node is never sent a type that its release does not know, unless the message is safe to ignore.
+Integers are 8 bytes; strings and byte strings are length-prefixed (packing.py). Fields in braces
+can repeat. A definitions version is an epoch and a number (definitions/log.py).
 """
 
 from __future__ import annotations
@@ -10,82 +12,135 @@ from __future__ import annotations
 from typing import Final
 
 # Membership (cluster.py).
-HELLO: Final = 1  # protocol, version of the broker, cluster, name, address, life, time of day,
-#                   epoch, versions that are stored and applied, whether it has all definitions,
-#                   {former id}
-REFUSED: Final = 2  # why: the receiver cannot be in the cluster
-STUCK: Final = 7  # nothing: the controller cannot write the register, and must
-MISSES: Final = 11  # {member that the sender does not hear}
-REGISTER: Final = 12  # version, register: the receiver may not reach ZooKeeper
-ASK_TIME: Final = 13  # member → controller: number of the question. Older nodes do not answer
-TIME: Final = 14  # that number, time of day
+
+# protocol version, broker version, cluster id, name, address, incarnation, wall-clock time, epoch,
+# stored version, applied version, whether it has all definitions, {former id}
+HELLO: Final = 1
+# reason why the receiver may not join the cluster
+REFUSED: Final = 2
+# no fields: the controller is unable to update the register
+STUCK: Final = 7
+# {member that the sender cannot reach}
+MISSES: Final = 11
+# version, register: for nodes that cannot reach ZooKeeper
+REGISTER: Final = 12
+# member → controller: request number. Ignored by older nodes
+ASK_TIME: Final = 13
+# request number, wall-clock time
+TIME: Final = 14
 
 # Definitions (definitions/commit.py).
-CHANGE: Final = 3  # controller → member: version before it, version, whether these are all, changes
-STORED: Final = 4  # member → controller: version
-COMMITTED: Final = 5  # controller → member: version
-APPLIED: Final = 6  # member → controller: version
-ASK_DELETE: Final = 8  # → controller: queue (definitions/deletions.py)
 
-# Facts that need no controller (membership/status.py).
-STATUS: Final = 9  # alarms, numbers of queues and connections
+# controller → member: previous version, version, is snapshot, changes
+CHANGE: Final = 3
+# member → controller: version
+STORED: Final = 4
+# controller → member: version
+COMMITTED: Final = 5
+# member → controller: version
+APPLIED: Final = 6
+# → controller: queue (definitions/deletions.py)
+ASK_DELETE: Final = 8
 
-# No fields: is all that was sent up to here on your disk?
+# Node status, broadcast without involving the controller (membership/status.py).
+
+# alarms, queue counts and connection counts
+STATUS: Final = 9
+
+# No fields. Requests an acknowledgement once everything sent so far is stored.
 ASK_STORED: Final = 10
 
-# Sessions of clients whose commands another node carries out (clients/remote_sessions.py).
-SESSION: Final = 16  # client, its name, host, user and virtual host
-SESSION_BYTES: Final = 17  # client, frames, either way
-SESSION_ROOM: Final = 18  # client, number of octets that it has taken
-SESSION_END: Final = 19  # client
-SESSION_DELAY: Final = 20  # client, milliseconds for which its next command has waited (since 0.4)
-REVOKED: Final = 23  # client, channel, queue, term, {tag, line, index}: the client no longer has
-#                      these deliveries (sessions/revoked.py). Older nodes leave it out
-REPLY: Final = 34  # key, address, header, body: a direct reply to a requester
+# Sessions of clients whose commands run on another node (clients/remote_sessions.py).
 
-# Publishes to queues of other nodes (clients/outgoing.py).
-PUBLISH: Final = 32  # number, queue, flags, message
-TURNED_AWAY: Final = 33  # number, queue: it has no room for this publish
-NOT_TAKEN: Final = 35  # queue: the sender does not lead it, or the receiver did not begin anew
-FEW_COPIES: Final = 52  # queue, whether: too few nodes have the receiver's publishes, or enough do.
-#                         Older nodes do not know it, and confirm those
+# client, its name, host, user and virtual host
+SESSION: Final = 16
+# client, AMQP frames; sent in both directions
+SESSION_BYTES: Final = 17
+# client, number of bytes that it has consumed
+SESSION_ROOM: Final = 18
+# client
+SESSION_END: Final = 19
+# client, milliseconds that its next command has waited (since 0.4)
+SESSION_DELAY: Final = 20
+# client, channel, queue, term, {tag, line, index}: deliveries that the client no longer holds
+# (sessions/revoked.py). Ignored by older nodes
+REVOKED: Final = 23
+# key, address, header, body: a direct reply to a requester
+REPLY: Final = 34
 
-# Before a transaction is committed (clients/commit_checks.py), since 0.4.
-CHECK_COMMIT: Final = 21  # number, client, channel, {queue, term, deliveries, messages}
-COMMIT_CHECKED: Final = 22  # number, verdict
+# Forwarded publishes (clients/outgoing.py).
 
-# What clients have of a queue that another node begins to lead (claims.py).
-CLAIM: Final = 36  # queue, term, client, channel, consumer, {place of a message that it holds}
-SETTLE: Final = 37  # queue, client, channel, outcome, place, whether it has failed, term
-CLAIMED: Final = 38  # version: I have said all about queues as of these definitions
-UNHEARD: Final = 51  # queue, position, term: the sender heard all up to that turn of the receiver
+# number, queue, flags, message
+PUBLISH: Final = 32
+# number, queue: the queue refused this publish
+TURNED_AWAY: Final = 33
+# queue: the sender is not its leader, or needs a resend from the oldest
+NOT_TAKEN: Final = 35
+# queue, whether it has too few in-sync replicas to confirm the receiver's publishes. Older nodes
+# ignore this and confirm them anyway
+FEW_COPIES: Final = 52
 
-# To the controller: which nodes have all messages of a queue (replication/placement.py).
-IN_SYNC: Final = 39  # queue, version of its placement, {node}
-LACKS: Final = 40  # queue: the sender has lost its messages
+# Checks that precede a transaction commit (clients/commit_checks.py), since 0.4.
 
-# Between the leader of a queue and its mirrors (replication/leader.py, mirror.py).
-FOLLOW: Final = 41  # leader → mirror: queue, term: what do you have?
-HAVE: Final = 42  # mirror → leader: queue, term, {priority, number of ranges, ranges of indexes}
-LEFT: Final = 43  # mirror → leader: queue: I do not follow
-NUMBERS: Final = 44  # queue, whether the mirror is complete, {source, number of its last publish}
-APPEND: Final = 45  # a message (replication/append.py)
-SETTLED: Final = 46  # queue, priority, {range of indexes}
-COUNT: Final = 47  # queue, priority, index, deliveries
-IDS: Final = 53  # queue, records of ids that it remembers (queues/deduplication.py)
-WITHDRAWN: Final = 54  # queue, priority, {range of indexes}: the leader knows no ids of these, and
-#                        SETTLED follows. Older nodes leave it out
-FED: Final = 48  # queue, priority, index: older messages are still to come, in order; 0 for none
+# number, client, channel, {queue, term, deliveries, messages}
+CHECK_COMMIT: Final = 21
+# number, verdict
+COMMIT_CHECKED: Final = 22
 
-# Between the controller and a leader that hands its queue over (handover.py).
-RESIGN: Final = 49  # queue, version of its placement
-RESIGNED: Final = 50  # the same
+# Client state reported to a queue's new leader (claims.py).
 
-# Commands of administrators, which the edge carries out; LOST never leaves a node.
+# queue, term, client, channel, consumer, {line, index of a held message}
+CLAIM: Final = 36
+# queue, client, channel, outcome, line, index, whether it failed, term
+SETTLE: Final = 37
+# version: all claims have been sent for this version of the definitions
+CLAIMED: Final = 38
+# queue, position, term: the sender ignores settlements after this position
+UNHEARD: Final = 51
+
+# Updates to a queue's in-sync set, sent to the controller (replication/placement.py).
+
+# queue, placement version, {node}
+IN_SYNC: Final = 39
+# queue: the sender has lost its replica
+LACKS: Final = 40
+
+# Replication between a queue's leader and its mirrors (replication/leader.py, mirror.py).
+
+# leader → mirror: queue, term. Requests the mirror's index ranges
+FOLLOW: Final = 41
+# mirror → leader: queue, term, {priority, range count, index ranges}
+HAVE: Final = 42
+# mirror → leader: queue. The sender is not following this leader
+LEFT: Final = 43
+# queue, whether the mirror has caught up, {source, last publish number}
+NUMBERS: Final = 44
+# a message (replication/append.py)
+APPEND: Final = 45
+# queue, priority, {index range}
+SETTLED: Final = 46
+# queue, priority, index, delivery count
+COUNT: Final = 47
+# queue, deduplication records (queues/deduplication.py)
+IDS: Final = 53
+# queue, priority, {index range}: drop these messages and their deduplication ids, which the leader
+# does not know. `SETTLED` follows. Ignored by older nodes
+WITHDRAWN: Final = 54
+# queue, priority, index: earlier messages will follow in order; 0 if none
+FED: Final = 48
+
+# Leadership handover, between the controller and a leader (handover.py).
+
+# queue, placement version
+RESIGN: Final = 49
+# queue, placement version
+RESIGNED: Final = 50
+
+# Control commands, handled by the I/O layer. The last is a local event, never sent.
 CALL: Final = 64
 ANSWER: Final = 65
 LOST: Final = 66
 
-# The senders of these wait until the receiver says how far it has come. For all others that may
-# come later, with the next packet (links/link.py).
+# Message types whose senders wait for an acknowledgement. For all other types, the acknowledgement
+# can be deferred to the next packet (links/link.py).
 AWAITED: Final = frozenset((PUBLISH, APPEND, ASK_STORED, ASK_DELETE, SETTLE))

@@ -1,1 +1,1 @@
-"""The members of the cluster, their controller, and the status of each."""
+"""Cluster membership, controller election and node status."""

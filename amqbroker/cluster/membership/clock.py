@@ -1,54 +1,55 @@
-"""Estimates the controller's time of day, by which messages expire on all nodes.
+"""Estimates the controller's wall-clock time, which all nodes use for message expiry.
 
-A message from the controller only shows what its clock said at some earlier moment, and a busy
-machine may read it much later. So a node asks for the time, and notes its own clock at the question
-and at the answer. The controller's reading must lie between the two. If it does not, the node moves
-its clock by the least that makes it so. Clocks that agree are therefore never changed, and others
-end up within the shortest round trip.
+A timestamp from the controller is already old when it arrives, and a busy machine may read it much
+later. A node therefore requests the time and records its own clock at the request and at the
+response. The controller's reading must lie between the two. If it does not, the node adjusts its
+clock by the smallest amount that makes it so. Clocks that agree are never adjusted, and others
+converge to within the shortest round-trip time.
 """
 
 from __future__ import annotations
 
 from typing import Final, final
 
-# The questions end when so short a round trip needs no correction, or after this number of them.
+# Polling stops when a round trip this short needs no correction, or after the maximum number of
+# requests.
 GOOD_ROUND_TRIP_S: Final = 0.01
 QUESTIONS_MAX: Final = 50
 
 
 @final
 class ClockComparison:
-    """One node's comparison of its clock with the controller's."""
+    """Measures the offset between the local clock and the controller's."""
 
     def __init__(self) -> None:
-        self._questions_left = 0
-        # The number of the last question, and the own time of day at which it was asked.
+        self._requests_left = 0
+        # The number of the latest request, and the local wall-clock time at which it was sent.
         self._number = 0
         self._asked_at: float | None = None
 
     def begin(self) -> None:
-        """Start over: there is another controller, or another link to it."""
-        self._questions_left = QUESTIONS_MAX
+        """Restart the measurement for a new controller or a new link to it."""
+        self._requests_left = QUESTIONS_MAX
         self._asked_at = None
 
     def is_due(self) -> bool:
-        """Whether the controller should be asked now."""
-        return self._questions_left > 0 and self._asked_at is None
+        """Return whether another time request should be sent now."""
+        return self._requests_left > 0 and self._asked_at is None
 
     def ask(self, own_s: float) -> int:
-        """Note the own time of day at a question; returns the question's number."""
-        self._questions_left -= 1
+        """Record a request sent at local time `own_s`, and return its number."""
+        self._requests_left -= 1
         self._number += 1
         self._asked_at = own_s
         return self._number
 
     def correction_s(self, number: int, controller_s: float, own_s: float) -> float:
-        """Take the answer to a question, and return the seconds to add to the own clock."""
+        """Process a response, and return the number of seconds to add to the local clock."""
         asked_at = self._asked_at
         if asked_at is None or number != self._number:
             return 0.0
         self._asked_at = None
         correction_s = controller_s - min(max(controller_s, asked_at), own_s)
         if correction_s == 0 and own_s - asked_at <= GOOD_ROUND_TRIP_S:
-            self._questions_left = 0
+            self._requests_left = 0
         return correction_s

@@ -1,10 +1,10 @@
-"""The coordinator keeps the register of a cluster: one value that is compared and set.
+"""The coordinator interface: compare-and-set storage for the cluster's register.
 
-Two implementations pass the same tests: zookeeper.py, and in_memory.py for tests and for a cluster
-within one process.
+Two implementations pass the same tests: zookeeper.py, and in_memory.py for tests and single-process
+clusters.
 
-A read or write that gets no answer says nothing: a write may still arrive, even after a read that
-did not show it. Only a newer version ends the doubt.
+The outcome of a write that gets no response is unknown. It may still take effect, even after a read
+that did not show it. Only a newer version rules that out.
 """
 
 from __future__ import annotations
@@ -13,34 +13,31 @@ from typing import NamedTuple
 
 
 class Found(NamedTuple):
-    """A value, and its version: 1 for the first, and one more with each write."""
+    """A stored value and its version, which starts at 1 and increases with each write."""
 
     data: bytes
     version: int
 
 
 class CoordinatorError(Exception):
-    """No answer, or none that helps; the text says why."""
+    """A coordinator request failed or timed out."""
 
 
 class Coordinator:
-    """One value that several nodes share. No method blocks the event loop."""
+    """Stores one value shared by all nodes. No method blocks the event loop."""
 
     async def open(self) -> None:
-        """Begin to connect; returns at once."""
+        """Start connecting, without waiting for the connection."""
         raise NotImplementedError
 
     async def read(self) -> Found | None:
-        """The value that was written last; None if there is none.
-
-        Raises CoordinatorError if there is no answer.
-        """
+        """Return the latest value, or None if there is none. Raises CoordinatorError."""
         raise NotImplementedError
 
     async def write(self, data: bytes, version: int) -> bool:
-        """Make this the value with this version, if it is the next one; whether it is.
+        """Store `data` if `version` is the next version, and return whether it was stored.
 
-        Raises CoordinatorError if there is no answer: then it may be, or come to be.
+        Raises CoordinatorError if there is no response. The write may then still take effect.
         """
         raise NotImplementedError
 

@@ -1,19 +1,21 @@
-"""One node's part in the election of members and of the controller.
+"""Membership decisions and controller election, as run by each node.
 
-The register says both (register.py). It is read every second and whenever a node is in doubt, and
-written by compare and set. Links between the nodes tell who lives.
+The register (register.py) lists the members and the controller. A node reads it every second and
+whenever its copy may be stale, and updates it by compare-and-set. Traffic on the links shows which
+nodes are alive. A node is in one of these states:
 
-    follower     hears the controller, and acts on what that says
-    controller   tells all members the definitions, lets nodes in, takes silent ones out
-    outsider     no member: it asks to be let in
-    cut off      a member that has not heard the controller for LAPSE_S: it answers no client
+    follower     is in contact with the controller and applies its decisions
+    controller   distributes definitions, admits nodes and removes unresponsive members
+    outsider     is not a member, and waits to be admitted
+    cut off      is a member without controller contact for `LAPSE_S`; it serves no clients
 
-Whoever must be taken out is taken out by the register first; until then it counts (in_sync.py). A
-member that does not hear the controller becomes it, and takes the silent one out with the same
-write: two that do not hear each other would else take turns.
+A failed member stays in sync until the register records its removal (in_sync.py). A member that
+loses contact with the controller takes over and removes the old controller in the same write.
+Otherwise two nodes that cannot reach each other would keep replacing each other.
 
-If the controller hears two members that do not hear each other, it takes one of them out until they
-do."""
+If the controller can reach two members that cannot reach each other, it removes one of them until
+they reconnect.
+"""
 
 from __future__ import annotations
 
@@ -22,66 +24,69 @@ from typing import Final, final
 from amqbroker.cluster.membership.in_sync import InSync
 from amqbroker.cluster.membership.register import GIVEN_UP_EPOCHS, UNKNOWN_EPOCHS, Member, Register
 
-# A member answers clients only while it heard the controller within this time.
+# A member serves clients only if it has heard from the controller within this time.
 LAPSE_S: Final = 2.0
-# The controller lets a silent member count for so long, and a member a silent controller.
+# A member or controller that is silent for this long is considered failed.
 SILENT_S: Final = 3.0
-# A node that is cut off for so long closes its connections. If a machine dies on which ZooKeeper's
-# leader runs, too, ZooKeeper with its own defaults needs 11 s for another one.
+# A node that is cut off for this long closes its client connections. If the failed machine also ran
+# the ZooKeeper leader, ZooKeeper needs 11 s with its default settings to elect another.
 CUT_OFF_S: Final = 20.0
-# How often the register is read without cause, and while somebody waits to be let in.
+# Polling intervals for the register: normally, and while a node is waiting to join.
 READ_S: Final = 1.0
 READ_SOON_S: Final = 0.1
-# Members stand for election one after the other, so that few writes meet.
+# Candidates are staggered by this delay per rank, so that their writes rarely conflict.
 RANK_S: Final = 0.1
-# Who has just started waits so much longer for one that has all definitions, or may have them.
+# Extra election delay for a newly started node, which favors nodes that have all definitions.
 BEHIND_S: Final = 1.0
-# Who hears fewer members than it misses waits so much longer: the others are to go on.
+# Extra delay for a node that reaches only a minority of members, so that the majority acts first.
 MINORITY_S: Final = 1.5
-# A wish that got no answer is made again after this time.
+# The time to wait for a proposed register to be written before checking for a stall.
 WISH_S: Final = 0.5
 
 
 @final
 class Neighbour:
-    """Another node, as this one knows it by their link."""
+    """What this node knows about a peer from their link."""
 
     def __init__(self, member: Member, now: float) -> None:
         self.member = member
         self.is_linked = False
-        # Its port refuses connections: the process is dead, or a firewall is between.
+        # Whether its port refuses connections, which indicates a dead process or a firewall.
         self.is_refused = False
-        # It answers, and nothing comes to its disk.
+        # Whether it responds but its disk has stopped completing writes.
         self.disk_hangs = False
-        # It had all definitions when the link was made.
+        # Whether it had all definitions when the link was established.
         self.has_definitions = False
         self.heard_at = now
         self.life = 0
-        # The version of the broker that it runs, as it said last.
+        # The broker version that it last reported.
         self.version = ""
-        # The nodes whose data it has (replication/replacements.py).
+        # The ids of the nodes whose data it has inherited (replication/replacements.py).
         self.former_ids: list[str] = []
-        # The members that it does not hear, as it says.
+        # The members that it reports as unreachable.
         self.misses: frozenset[str] = frozenset()
 
     def is_gone(self, now: float) -> bool:
-        """Whether it counts as dead, hung or disconnected."""
+        """Return whether the peer is considered dead, hung or disconnected."""
         if not self.is_linked and self.is_refused and now >= self.heard_at:
             return True
         return self.is_silent(now)
 
     def is_silent(self, now: float) -> bool:
-        """Whether nothing came from it, or came to its disk, for long."""
+        """Return whether the peer has timed out or its disk hangs."""
         return self.disk_hangs or now - self.heard_at > SILENT_S
 
 
 @final
 class Election:
-    """One node's part in choosing members and the controller."""
+    """One node's state machine for membership changes and controller election."""
 
     def __init__(self, me: Member, life: int, remembered: Register | None, now: float) -> None:
-        """`remembered` is the register as the data folder has it: None for a node that never was in
-        a cluster."""
+        """Initialize the election.
+
+        `remembered` is the register saved in the data directory, or None if the node has never been
+        in a cluster.
+        """
         self.me = me
         self.life = life
         self.former_ids: list[str] = []
@@ -89,47 +94,50 @@ class Election:
         self.cluster_id = "" if remembered is None else remembered.cluster_id
         self.register: Register | None = None
         self.neighbours: dict[str, Neighbour] = {}
-        # Set while this node is the controller.
+        # The in-sync members. Set only while this node is the controller.
         self.in_sync: InSync | None = None
-        # The register that this node wants to have written, after it was read once more.
+        # The register value that this node proposes. The I/O layer rereads the register, then
+        # writes it.
         self.wish: Register | None = None
-        # The controller could not write the register, and must.
+        # Whether this node is the controller and is unable to make a required register update.
         self.is_stuck = False
         self.controller_is_stuck = False
-        # This node's own disk.
+        # Whether the local disk has stopped completing writes.
         self.disk_hangs = False
-        # It has just started: no disk has what is transient.
+        # Whether this node has just started and so lacks the transient definitions, which are not
+        # on disk.
         self.lacks_definitions = False
-        # Whom this node was told to take out, or to leave in peace.
+        # The nodes that are to be removed permanently and must not be readmitted.
         self.leaving: dict[str, bool] = {}
         self._read_at = -READ_S
-        self._sure_at = now
-        # The latest `heard_at`, which itself falls back when this node is removed or changes roles.
-        self._in_touch_at = now
-        self._wished_at = now
-        self._free_since = -1.0
-        self._somebody_joins = True
+        self._verified_at = now
+        # The maximum of `heard_at` so far. That value can decrease when this node is removed or
+        # changes role.
+        self._last_contact_at = now
+        self._proposed_at = now
+        self._vacant_since = -1.0
+        self._join_pending = True
 
-    # What others ask.
+    # Queries.
 
     def is_controller(self) -> bool:
-        """Whether this life of this node is the controller."""
+        """Return whether this incarnation of the node is the controller."""
         return self.in_sync is not None
 
     def is_member(self) -> bool:
-        """Whether the register names this node."""
+        """Return whether the register lists this node as a member."""
         return self.register is not None and self.me.id in self.register.members
 
     def controller(self) -> str:
-        """The controller's id, as far as this node knows; empty if there is none."""
+        """Return the id of the last known controller, or an empty string if there is none."""
         return self.register.controller if self.register is not None else ""
 
     def epoch(self) -> int:
-        """The epoch of the controller."""
+        """Return the current controller's epoch."""
         return self.register.epoch if self.register is not None else 0
 
     def is_forgotten(self) -> bool:
-        """Whether this node was in the cluster, and may not return."""
+        """Return whether this node has been permanently removed from the cluster."""
         before, register = self.remembered, self.register
         return (
             before is not None
@@ -139,52 +147,53 @@ class Election:
         )
 
     def is_lost(self, node: str) -> bool:
-        """Whether this node cannot return, as its disk is lost."""
+        """Return whether `node` can never return because its disk is lost."""
         register = self.register
         if register is None or node == "" or node in register.members:
             return False
         return node not in register.away or register.away[node].number == 0
 
     def former_of(self, node: str) -> list[str]:
-        """The nodes whose data this one has."""
+        """Return the ids of the nodes whose data `node` has inherited."""
         if node == self.me.id:
             return self.former_ids
         found = self.neighbours.get(node)
         return [] if found is None else found.former_ids
 
     def heard_at(self, now: float) -> float:
-        """When this node last knew who the controller is."""
+        """Return the last time at which this node was certain who the controller is."""
         register = self.register
         if register is None or not self.is_member():
-            return self._sure_at
+            return self._verified_at
         if self.in_sync is None:
             found = self.neighbours.get(register.controller)
-            return self._sure_at if found is None else found.heard_at
+            return self._verified_at if found is None else found.heard_at
         if all(not self._is_silent(member, now) for member in self.in_sync.all()):
             return now
-        return self._sure_at
+        return self._verified_at
 
     def is_cut_off(self, now: float) -> bool:
-        """Whether clients must wait, as others may have gone on without this node."""
+        """Return whether clients must wait because the cluster may have continued without this
+        node.
+        """
         return not self.is_member() or now - self.heard_at(now) > LAPSE_S
 
     def must_close(self, now: float) -> bool:
-        """Whether clients are to be sent away: this node has been cut off for long, without a
-        break."""
-        return now - max(self.heard_at(now), self._in_touch_at) > CUT_OFF_S
+        """Return whether this node has been cut off for long enough to close client connections."""
+        return now - max(self.heard_at(now), self._last_contact_at) > CUT_OFF_S
 
     def wants_read(self, now: float) -> bool:
-        """Whether the register should be read."""
-        return now - self._read_at >= (READ_SOON_S if self._somebody_joins else READ_S)
+        """Return whether it is time to read the register."""
+        return now - self._read_at >= (READ_SOON_S if self._join_pending else READ_S)
 
     def doubt(self) -> None:
-        """Let the register be read at once: it may know more."""
+        """Request an immediate read of the register, because the local copy may be stale."""
         self._read_at = -READ_S
 
-    # What the links tell.
+    # Link events.
 
     def neighbour(self, member: Member, now: float) -> Neighbour:
-        """Another node; it is a new one if nothing is known of it."""
+        """Return the record for a peer, creating it if necessary."""
         found = self.neighbours.get(member.id)
         if found is None:
             found = Neighbour(member, now)
@@ -192,33 +201,35 @@ class Election:
         return found
 
     def heard(self, member_id: str, now: float) -> None:
-        """Note that a packet came from this node."""
+        """Record that a packet arrived from a peer."""
         found = self.neighbours.get(member_id)
         if found is not None:
             found.heard_at = now
             found.is_refused = False
 
     def unlinked(self, member_id: str) -> None:
-        """The connection is gone; the edge tries at once whether its port refuses another."""
+        """Record a lost connection. The I/O layer reconnects at once, to detect a closed port."""
         found = self.neighbours.get(member_id)
         if found is not None:
             found.is_linked = False
 
     def note_disk(self, member_id: str, hangs: bool) -> None:
-        """Note whether a node's disk finishes its writes."""
+        """Record whether a peer's disk has stopped completing writes."""
         found = self.neighbours.get(member_id)
         if found is not None:
             found.disk_hangs = hangs
 
     def refused(self, member_id: str, now: float) -> None:
-        """Note that a node's address refuses connections, as that of a process that has just died.
-        After a long silence it may be a firewall."""
+        """Record a refused connection, which usually means that the peer's process has just died.
+
+        A refusal after a long silence is ignored because it may come from a firewall.
+        """
         found = self.neighbours.get(member_id)
         if found is not None and not found.is_linked and not found.is_silent(now):
             found.is_refused = True
 
     def missed(self, now: float) -> frozenset[str]:
-        """The members that this node has not heard for long, though others may."""
+        """Return the members that have timed out as seen from this node."""
         register = self.register
         if register is None:
             return frozenset()
@@ -231,22 +242,22 @@ class Election:
             ]
         )
 
-    # What the register says.
+    # Register updates.
 
     def read(self, register: Register, now: float) -> None:
-        """The register as it was just read."""
+        """Process a register that was just read from the coordinator."""
         self._read_at = now
         self.learn(register, now)
         if self.in_sync is not None and self.register is register:
-            self._sure_at = now
+            self._verified_at = now
 
     def learn(self, register: Register, now: float) -> None:
-        """The register as it was at some time: there may be a newer one."""
+        """Process a register that may already be out of date."""
         before = self.register
         if before is not None and register.count < before.count:
             return
         if before is not None and before.epoch != register.epoch:
-            # The one that was stuck is the controller no more.
+            # The stalled controller has been replaced.
             self.controller_is_stuck = False
         self.register = register
         self.cluster_id = register.cluster_id
@@ -269,115 +280,128 @@ class Election:
             self.is_stuck = False
 
     def found_nothing(self, now: float) -> None:
-        """Act on that there is no register: a node that never was in a cluster makes one. A wish to
-        replace the lost one must not replace another."""
+        """Handle a read that found no register.
+
+        A pending proposal based on the lost register is dropped, because it could overwrite the
+        register of a newly created cluster.
+        """
         self._read_at = now
         if self.wish is not None and self.wish.version > 1:
             self.wish = None
 
     def make(self, cluster_id: str) -> None:
-        """Be the first member of a new cluster."""
+        """Propose a new cluster with this node as its only member."""
         me = self.me.numbered(1)
         self.wish = Register(1, cluster_id, 1, me.id, self.life, {me.id: me}, 2)
 
     def restore(self, now: float) -> None:
-        """The register is gone, and an operator says that this node's knowledge is the
-        cluster's."""
+        """Recreate a lost register from this node's copy, at an operator's request."""
         register = self.register or self.remembered
         assert register is not None
         members = dict(register.members)
         is_copy = not register.knows(self.me.id)
         if is_copy:
-            # It was restored from a backup, as all disks are lost.
+            # This node was restored from a backup, and all original disks are lost.
             members = {}
         members.setdefault(self.me.id, self.me.numbered(register.next_number))
-        made = register.next(members, self.me.id, self.life)
-        made.leap(GIVEN_UP_EPOCHS if self.is_cut_off(now) else UNKNOWN_EPOCHS)
-        made.version = 1
+        proposal = register.next(members, self.me.id, self.life)
+        proposal.leap(GIVEN_UP_EPOCHS if self.is_cut_off(now) else UNKNOWN_EPOCHS)
+        proposal.version = 1
         if is_copy:
-            made.away = {each.id: each.numbered(0) for each in register.known()}
-        self._wish(made, now)
+            proposal.away = {each.id: each.numbered(0) for each in register.known()}
+        self._propose(proposal, now)
 
     def take_over(self, now: float) -> None:
-        """Let this node go on alone, by an operator's word: those that know more do not return."""
+        """Propose this node as the only member, at an operator's request.
+
+        Nodes with newer definitions are assumed not to return.
+        """
         register = self.register
         assert register is not None
         me = register.members.get(self.me.id) or self.me.numbered(register.next_number)
-        made = register.next({me.id: me}, me.id, self.life)
-        made.leap(GIVEN_UP_EPOCHS)
-        self._wish(made, now)
+        proposal = register.next({me.id: me}, me.id, self.life)
+        proposal.leap(GIVEN_UP_EPOCHS)
+        self._propose(proposal, now)
 
-    # What to do.
+    # Decisions.
 
     def tick(self, now: float, ready: dict[str, Member]) -> None:
-        """Look who is gone, and who may come: `ready` are nodes that have all definitions."""
-        self._in_touch_at = max(self._in_touch_at, self.heard_at(now))
+        """Propose any due change of members or controller.
+
+        `ready` holds the nodes that have all definitions and can be admitted.
+        """
+        self._last_contact_at = max(self._last_contact_at, self.heard_at(now))
         register = self.register
         if register is None or not self.is_member():
-            self._somebody_joins = True
+            self._join_pending = True
             return
-        self._somebody_joins = any(
+        self._join_pending = any(
             known.is_linked and known.member.id not in register.members
             for known in self.neighbours.values()
         )
         if self.disk_hangs:
-            # Others must go on, and this node cannot follow.
+            # Another node must take over, because this one cannot store changes.
             self.is_stuck = self.in_sync is not None
             return
         self.is_stuck = self.is_stuck and self.wish is not None
         if self.wish is not None:
-            if now - self._wished_at > WISH_S:
-                self.is_stuck = self.is_stuck or now - self._wished_at > LAPSE_S
+            if now - self._proposed_at > WISH_S:
+                self.is_stuck = self.is_stuck or now - self._proposed_at > LAPSE_S
             return
         if self.in_sync is not None:
-            self._tend_members(register, self.in_sync, now, ready)
+            self._update_members(register, self.in_sync, now, ready)
         elif self._must_become_controller(register, now):
             self._become_controller(register, now)
 
-    def _tend_members(
+    def _update_members(
         self, register: Register, in_sync: InSync, now: float, ready: dict[str, Member]
     ) -> None:
         members = dict(register.members)
-        heard, silent = self._count_heard(register, now)
-        # If this node is the one that nobody hears, most members are to go on without it.
+        heard, silent = self._count_reachable(register, now)
+        # If this node is the isolated one, give the majority time to remove it first.
         since = now - MINORITY_S if silent > heard else now
         for member_id in list(members):
             if member_id != self.me.id and (
                 self.neighbours[member_id].is_gone(since) or member_id in self.leaving
             ):
                 del members[member_id]
-        self._part(members, now)
-        has_moved = self._look_where_they_are(members)
+        self._resolve_partitions(members, now)
+        has_moved = self._update_addresses(members)
         number = register.next_number
         for member in ready.values():
             if (
                 member.id not in register.members
                 and member.id not in self.leaving
                 and not self.neighbours[member.id].disk_hangs
-                and not self._count_parted(member.id, members, now)
+                and not self._count_partitioned(member.id, members, now)
             ):
-                # From now on it counts, whatever becomes of the question.
+                # Commits must wait for this node from now on, even if the register write fails.
                 members[member.id] = Member(member.id, member.name, member.address, number)
                 number += 1
         is_forgotten = any(member_id in self.leaving for member_id in register.away)
         if has_moved or is_forgotten or members.keys() != register.members.keys():
             in_sync.ask(frozenset(members))
-            self._wish(register.next(members, forgotten=self.leaving), now)
+            self._propose(register.next(members, forgotten=self.leaving), now)
 
-    def _part(self, members: dict[str, Member], now: float) -> None:
-        """Leave out the fewest, so that all members hear each other; of two the newer one."""
+    def _resolve_partitions(self, members: dict[str, Member], now: float) -> None:
+        """Remove members until the rest can all reach each other.
+
+        The worst-connected member is removed first, and the newer member in a tie.
+        """
         while True:
-            parted = [
-                (self._count_parted(member.id, members, now), member.number, member.id)
+            partitioned = [
+                (self._count_partitioned(member.id, members, now), member.number, member.id)
                 for member in members.values()
             ]
-            count, _, worst = max(parted)
+            count, _, worst = max(partitioned)
             if count == 0:
                 return
             del members[worst]
 
-    def _count_parted(self, member_id: str, members: dict[str, Member], now: float) -> int:
-        """How many members do not reach this node, though the controller hears both."""
+    def _count_partitioned(self, member_id: str, members: dict[str, Member], now: float) -> int:
+        """Count the members that are partitioned from `member_id` but reachable by the
+        controller.
+        """
         if member_id == self.me.id or self._is_silent(member_id, now):
             return 0
         misses = self.neighbours[member_id].misses
@@ -387,8 +411,8 @@ class Election:
                 count += other in misses or member_id in self.neighbours[other].misses
         return count
 
-    def _look_where_they_are(self, members: dict[str, Member]) -> bool:
-        """Nodes may start again with another name or address; whether one did."""
+    def _update_addresses(self, members: dict[str, Member]) -> bool:
+        """Update names and addresses that changed in a restart, and return whether any did."""
         has_moved = False
         for known in list(members.values()):
             now = self.me if known.id == self.me.id else self.neighbours[known.id].member
@@ -398,40 +422,44 @@ class Election:
         return has_moved
 
     def _must_become_controller(self, register: Register, now: float) -> bool:
-        """Whether there is no controller, or one that cannot do what it must."""
+        """Return whether the controller has failed or stalled, and this node's election delay has
+        elapsed.
+        """
         controller = self.neighbours.get(register.controller)
-        is_free = (
+        is_vacant = (
             register.controller == self.me.id
             or controller is None
             or controller.is_gone(now)
             or controller.life not in (0, register.life)
             or self.controller_is_stuck
         )
-        if not is_free:
-            self._free_since = -1.0
+        if not is_vacant:
+            self._vacant_since = -1.0
             return False
-        if self._free_since < 0:
-            self._free_since = now
-        patience = sorted(register.members).index(self.me.id) * RANK_S
-        heard, silent = self._count_heard(register, now)
+        if self._vacant_since < 0:
+            self._vacant_since = now
+        delay = sorted(register.members).index(self.me.id) * RANK_S
+        heard, silent = self._count_reachable(register, now)
         if silent >= heard:
-            patience += MINORITY_S
+            delay += MINORITY_S
         if self.lacks_definitions and any(
             self._may_have_definitions(member_id, now) for member_id in register.members
         ):
-            patience += BEHIND_S
-        return now - self._free_since >= patience
+            delay += BEHIND_S
+        return now - self._vacant_since >= delay
 
     def _may_have_definitions(self, member_id: str, now: float) -> bool:
-        """Whether another member has all definitions, or lives and has not said it yet."""
+        """Return whether a peer has all definitions, or is alive and has not reported yet."""
         if member_id == self.me.id:
             return False
         found = self.neighbours[member_id]
         return found.has_definitions if found.is_linked else not found.is_gone(now)
 
-    def _count_heard(self, register: Register, now: float) -> tuple[int, int]:
-        """How many members this node hears, itself included, and how many are silent. A process
-        that has just died is neither; if several have, a firewall may refuse their connections.
+    def _count_reachable(self, register: Register, now: float) -> tuple[int, int]:
+        """Return the numbers of reachable members (including this node) and of silent members.
+
+        A single member that refuses connections has probably just died, and counts as neither.
+        Several such members suggest a firewall, and count as silent.
         """
         heard = 1
         silent = 0
@@ -453,13 +481,13 @@ class Election:
         controller = self.neighbours.get(register.controller)
         if register.controller != self.me.id and (controller is None or controller.is_gone(now)):
             members.pop(register.controller, None)
-        self._free_since = -1.0
+        self._vacant_since = -1.0
         self.controller_is_stuck = False
-        self._wish(register.next(members, self.me.id, self.life), now)
+        self._propose(register.next(members, self.me.id, self.life), now)
 
-    def _wish(self, register: Register, now: float) -> None:
+    def _propose(self, register: Register, now: float) -> None:
         self.wish = register
-        self._wished_at = now
+        self._proposed_at = now
 
     def _is_silent(self, member_id: str, now: float) -> bool:
         if member_id == self.me.id:

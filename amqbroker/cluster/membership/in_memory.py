@@ -1,4 +1,4 @@
-"""A coordinator in memory, for tests and for a cluster within one process."""
+"""An in-memory coordinator for tests and single-process clusters."""
 
 from __future__ import annotations
 
@@ -8,51 +8,47 @@ from amqbroker.cluster.membership.coordinator import Coordinator, CoordinatorErr
 
 
 class Shelf:
-    """The value that several coordinators share. While it `is_away` nobody gets an answer."""
+    """The value shared by in-memory coordinators. Setting `is_away` simulates an outage."""
 
     def __init__(self) -> None:
         self.found: Found | None = None
         self.is_away = False
-        # Nodes of one process have threads of their own.
+        # Nodes in the same process run in separate threads.
         self.lock = Lock()
 
     def ask(self) -> None:
-        """Raise CoordinatorError if nobody gets an answer."""
+        """Raise CoordinatorError during a simulated outage."""
         if self.is_away:
             raise CoordinatorError("the coordinator does not answer")
 
 
 class CoordinatorInMemory(Coordinator):
-    """One node's access to a shelf."""
+    """One node's connection to the shared in-memory value."""
 
-    def __init__(self, shelf: Shelf) -> None:
-        self._shelf = shelf
+    def __init__(self, store: Shelf) -> None:
+        self._store = store
         self._is_open = False
 
     async def open(self) -> None:
-        """There is nothing to connect to."""
         self._is_open = True
 
     async def read(self) -> Found | None:
-        """The value that was written last."""
         self._check()
-        return self._shelf.found
+        return self._store.found
 
     async def write(self, data: bytes, version: int) -> bool:
-        """Compare and set."""
         self._check()
-        with self._shelf.lock:
-            found = self._shelf.found
+        with self._store.lock:
+            found = self._store.found
             if version != (1 if found is None else found.version + 1):
                 return False
-            self._shelf.found = Found(data, version)
+            self._store.found = Found(data, version)
             return True
 
     async def close(self) -> None:
-        """No more answers from here."""
         self._is_open = False
 
     def _check(self) -> None:
         if not self._is_open:
             raise CoordinatorError("the connection is closed")
-        self._shelf.ask()
+        self._store.ask()

@@ -1,9 +1,9 @@
-"""The nodes in sync: those that must have something before it is safe.
+"""The in-sync set: the nodes that must store a change before it is committed.
 
-The rule is the same for the members of a cluster, whose authority is the register, and for the
-mirrors of a queue, whose authority is the controller: those whom the authority has written count,
-and so does everybody it was asked for since. A question may still be granted after its answer was
-lost; so only a newer version ends the doubt.
+The same rule applies to cluster members, where the register is the authority, and to queue
+replicas, where the controller is. The set consists of the nodes that the authority has recorded,
+plus every node proposed since then. A proposal may take effect even if its response is lost, so
+proposed nodes are dropped only when a newer version arrives.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import final
 
 @final
 class InSync:
-    """The nodes that are written down as in sync, and those that the authority was asked for."""
+    """The nodes recorded as in sync, and the nodes proposed since."""
 
     __slots__ = ("asked", "version", "written")
 
@@ -23,11 +23,11 @@ class InSync:
         self.asked: frozenset[str] = frozenset()
 
     def ask(self, members: frozenset[str]) -> None:
-        """The authority is about to be asked for this set."""
+        """Add nodes that are about to be proposed to the authority."""
         self.asked |= members
 
     def learn(self, version: int, written: frozenset[str]) -> bool:
-        """The authority's set of this version; whether that is news."""
+        """Adopt the authority's set if its version is newer, and return whether it was."""
         if version <= self.version:
             return False
         self.version = version
@@ -36,5 +36,5 @@ class InSync:
         return True
 
     def all(self) -> frozenset[str]:
-        """All nodes that must have something before it is safe."""
+        """Return all nodes that must store a change before it is committed."""
         return self.written | self.asked

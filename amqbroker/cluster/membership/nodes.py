@@ -1,4 +1,4 @@
-"""The nodes of the cluster as one of them sees them: who is a member, and who can be reached."""
+"""One node's view of the cluster: which nodes are members and which are reachable."""
 
 from __future__ import annotations
 
@@ -12,52 +12,52 @@ from amqbroker.releases import release_of
 
 @final
 class Nodes:
-    """All nodes, this one among them, by their ids."""
+    """Looks up the membership, names and links of all nodes, including the local one, by id."""
 
     def __init__(self, election: Election) -> None:
         self.election = election
         self.own_id = election.me.id
         self.links: dict[str, Link] = {}
-        # The controller that this node follows, and its epoch.
+        # The id and epoch of the controller that this node follows.
         self.follows = ""
         self.epoch = 0
-        # Whether this node decides about definitions.
         self.is_controller = False
-        # Whether this node has applied all committed definitions: from then on it serves clients.
+        # Whether this node has applied all committed definitions and can serve clients.
         self.is_ready = False
 
     # Members.
 
     def members(self) -> list[str]:
-        """The ids of all members, in one order on all nodes."""
+        """Return the ids of all members, sorted so that the order is the same on every node."""
         register = self.election.register
         return [] if register is None else sorted(register.members)
 
     def is_member(self, node: str) -> bool:
-        """Whether this node is in the cluster; there may be no way to it for the moment."""
+        """Return whether `node` is a member, even if it is currently unreachable."""
         register = self.election.register
         return register is not None and node in register.members
 
     def absent(self) -> list[str]:
-        """The ids of the nodes that have left the cluster and were not forgotten, sorted."""
+        """Return the sorted ids of the former members that may rejoin."""
         register = self.election.register
         away = [] if register is None else sorted(register.away)
         return [node for node in away if self.is_known(node)]
 
     def is_known(self, node: str) -> bool:
-        """Whether a node that is no member may come back."""
+        """Return whether a node that is not a member may rejoin."""
         election = self.election
         return node not in election.leaving and (
             election.register is None or node in election.register.away
         )
 
     def forget(self, node: str) -> None:
-        """Let a node never come back."""
+        """Mark a node for permanent removal."""
         self.election.leaving[node] = True
 
     def controller(self) -> str:
-        """The id of the controller; empty if it cannot be asked. One that has started again is
-        none yet."""
+        """Return the controller's id, or an empty string if it is unreachable or has restarted
+        since its election.
+        """
         register = self.election.register
         if (
             register is None
@@ -68,14 +68,15 @@ class Nodes:
         return register.controller
 
     def lacks_release(self, release: int) -> str:
-        """Why no feature of this release can be used: a node may run an earlier one. Empty if all
-        know it."""
+        """Return why features of `release` cannot be used yet, or an empty string if all nodes
+        support them.
+        """
         for node, found in self.election.neighbours.items():
             is_in = found.is_linked or self.is_member(node)
             if node == self.own_id or not is_in:
                 continue
             if found.version == "":
-                return f"node '{found.member.name}' did not say yet which release it runs"
+                return f"node '{found.member.name}' has not reported its version yet"
             if release_of(found.version) < release:
                 return f"node '{found.member.name}' runs the older version {found.version}"
         return ""
@@ -83,7 +84,7 @@ class Nodes:
     # Names.
 
     def name_of(self, node: str) -> str:
-        """The name of a node for people."""
+        """Return a node's display name."""
         election = self.election
         found = election.neighbours.get(node)
         if found is not None:
@@ -93,14 +94,17 @@ class Nodes:
         return election.me.name if node == self.own_id else node
 
     def is_named(self, node: str, names: list[str]) -> bool:
-        """Whether this node is among those that a policy names, with or without `rabbit@`."""
+        """Return whether `node` is in a policy's list of names, with or without a `rabbit@`
+        prefix.
+        """
         name = self.name_of(node)
         return any(each in (name, node) or each.partition("@")[2] == name for each in names)
 
     def member_named(self, name: str, *, is_running: bool) -> str:
-        """The id of a node of the cluster by the name or the id that people use; empty if there is
-        none. After a disk was replaced two nodes have one name: `is_running` says which is
-        meant."""
+        """Return the id of the node with this name or id, or an empty string if there is none.
+
+        After a disk replacement, two nodes share a name. `is_running` selects between them.
+        """
         register = self.election.register
         known = [] if register is None else register.known()
         found = [each.id for each in known if name in (each.name, each.id)]
@@ -110,23 +114,23 @@ class Nodes:
     # Links.
 
     def link_to(self, node: str) -> Link | None:
-        """The link to a node that has said who it is."""
+        """Return the link to `node` if its handshake is complete."""
         link = self.links.get(node)
         return link if link is not None and link.is_greeted else None
 
     def is_up(self, node: str) -> bool:
-        """Whether this node can be asked now."""
+        """Return whether `node` is the local node or is currently reachable."""
         return node == self.own_id or self.link_to(node) is not None
 
     def life_of(self, node: str) -> int:
-        """The life that a node's process is in; 0 if it cannot be reached."""
+        """Return the incarnation number of `node`, or 0 if it is unreachable."""
         if node == self.own_id:
             return self.election.life
         found = self.election.neighbours.get(node)
         return found.life if found is not None and self.link_to(node) is not None else 0
 
     def tell(self, node: str, kind: int, packer: Packer) -> None:
-        """Send a message at the end of the turn, if there is a way to this node."""
+        """Send a message at the end of the turn. It is dropped if there is no link to `node`."""
         link = self.links.get(node)
         if link is not None:
             link.send(kind, packer.take())

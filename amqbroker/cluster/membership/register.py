@@ -1,11 +1,11 @@
-"""The register: all that ZooKeeper holds of a cluster.
+"""The register: the cluster's only state in ZooKeeper, which lists the members and the controller.
 
-It names the members and which of them is the controller. It is written by compare and set only, so
-its version grows by one with each write; `count` does so too, and goes on when the register had to
-be made anew. A member is a disk, not a name: its id lies in its data folder, and a node with
-another disk is another member.
+It is updated only by compare-and-set, so `version` increases by one with each write. `count` does
+too, but unlike `version` it continues when a lost register is recreated.
 
-The controller is one life of one process: `epoch` and `life` say which.
+A member is identified by the id in its data directory, not by its name, so a node with a new disk
+is a new member. The controller is one specific incarnation of a member, and each election starts a
+new epoch.
 """
 
 from __future__ import annotations
@@ -15,22 +15,23 @@ from collections.abc import Container
 from typing import Final, final
 
 FORMAT: Final = 1
-# An operator lets a node go on that may not know the last registers. So that no epoch is given
-# twice it leaves out many, and more if it may not know the last definitions either.
+# How many epochs to skip when an operator forces a node to continue, so that no epoch is reused.
+# The first applies if the node may have missed register updates, the second if it may also have
+# missed definition changes.
 UNKNOWN_EPOCHS: Final = 1 << 10
 GIVEN_UP_EPOCHS: Final = 1 << 16
 
 
 class RegisterError(ValueError):
-    """The value in ZooKeeper is no register of this version."""
+    """The value in ZooKeeper is not a register that this broker version can read."""
 
 
 @final
 class Member:
-    """One node of the cluster.
+    """A node as listed in the register.
 
-    `address` is where other nodes reach it. `number` tells it apart in connection ids, and is never
-    given twice; it is 0 for a node whose disk is lost.
+    `address` is where peers connect to it. `number` distinguishes the node in connection ids and is
+    never reused. It is 0 for a node whose disk is lost.
     """
 
     def __init__(self, member_id: str, name: str, address: str, number: int) -> None:
@@ -40,13 +41,13 @@ class Member:
         self.number = number
 
     def numbered(self, number: int) -> Member:
-        """The same node with the number that the register gives it."""
+        """Return a copy of this member with the given number."""
         return Member(self.id, self.name, self.address, number)
 
 
 @final
 class Register:
-    """One version of the register. Those that are `away` were members, and may return."""
+    """One version of the register. `away` holds former members that may rejoin."""
 
     def __init__(
         self,
@@ -71,7 +72,7 @@ class Register:
         self.next_number = next_number
 
     def encode(self) -> bytes:
-        """Write it for ZooKeeper, which has the version apart."""
+        """Encode the register as JSON, without the version, which ZooKeeper tracks itself."""
         value = {
             "format": FORMAT,
             "cluster": self.cluster_id,
@@ -80,8 +81,8 @@ class Register:
             "controller": self.controller,
             "life": self.life,
             "next_number": self.next_number,
-            "members": _shown(self.members),
-            "away": _shown(self.away),
+            "members": _encode_members(self.members),
+            "away": _encode_members(self.away),
         }
         return json.dumps(value, indent=1).encode()
 
@@ -92,7 +93,7 @@ class Register:
         life: int = 0,
         forgotten: Container[str] = (),
     ) -> Register:
-        """The next version with these members; with a controller, in that one's new election."""
+        """Return the next version of the register. Passing `controller` starts a new epoch."""
         is_elected = controller is not None
         away = {
             member_id: member
@@ -112,16 +113,16 @@ class Register:
         )
 
     def leap(self, epochs: int) -> None:
-        """Go on behind all that others may have written meanwhile."""
+        """Skip ahead, past any epochs and counts that other nodes may have used meanwhile."""
         self.epoch += epochs
         self.count += epochs
 
     def knows(self, member_id: str) -> bool:
-        """Whether this node is a member, or may return."""
+        """Return whether a node is a member or may rejoin."""
         return member_id in self.members or member_id in self.away
 
     def known(self) -> list[Member]:
-        """All members, and those that are away, by their names."""
+        """Return the current and absent members, sorted by name."""
         return sorted([*self.members.values(), *self.away.values()], key=_name)
 
 
@@ -129,62 +130,62 @@ def _name(member: Member) -> str:
     return member.name
 
 
-def _shown(members: dict[str, Member]) -> dict[str, dict[str, object]]:
+def _encode_members(members: dict[str, Member]) -> dict[str, dict[str, object]]:
     return {
         member.id: {"name": member.name, "address": member.address, "number": member.number}
         for member in members.values()
     }
 
 
-def _read(members: dict[str, dict[str, object]]) -> dict[str, Member]:
+def _decode_members(members: dict[str, dict[str, object]]) -> dict[str, Member]:
     return {
-        _text(member_id): Member(
-            _text(member_id),
-            _text(member["name"]),
-            _text(member["address"]),
-            _number(member["number"]),
+        _require_string(member_id): Member(
+            _require_string(member_id),
+            _require_string(member["name"]),
+            _require_string(member["address"]),
+            _require_count(member["number"]),
         )
         for member_id, member in members.items()
     }
 
 
 def decode(data: bytes, version: int) -> Register:
-    """Read the value in ZooKeeper. Raises RegisterError."""
+    """Decode a register read from ZooKeeper. Raises RegisterError."""
     try:
         value = json.loads(data)
         found = value["format"]
         if found != FORMAT:
             raise RegisterError(
-                f"the register has format {found}, this version of the broker knows {FORMAT}"
+                f"the register has format {found}, but this broker supports format {FORMAT}"
             )
-        members = _read(value["members"])
+        members = _decode_members(value["members"])
         register = Register(
             version,
-            _text(value["cluster"]),
-            _number(value["epoch"]),
-            _text(value["controller"]),
-            _number(value["life"]),
+            _require_string(value["cluster"]),
+            _require_count(value["epoch"]),
+            _require_string(value["controller"]),
+            _require_count(value["life"]),
             members,
-            _number(value["next_number"]),
-            _number(value["count"]),
-            _read(value["away"]),
+            _require_count(value["next_number"]),
+            _require_count(value["count"]),
+            _decode_members(value["away"]),
         )
     except RegisterError:
         raise
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise RegisterError(f"the register cannot be read: {error!r}") from None
     if register.controller not in members:
-        raise RegisterError("the register names a controller that is no member")
+        raise RegisterError("the register names a controller that is not a member")
     return register
 
 
-def _text(value: object) -> str:
+def _require_string(value: object) -> str:
     if not isinstance(value, str) or not value:
-        raise ValueError(f"expected a text, found {value!r}")
+        raise ValueError(f"expected a non-empty string, found {value!r}")
     return value
 
 
-def _number(value: object) -> int:
+def _require_count(value: object) -> int:
     if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-        raise ValueError(f"expected a whole number, found {value!r}")
+        raise ValueError(f"expected a non-negative integer, found {value!r}")
     return value

@@ -1,7 +1,7 @@
-"""The status that nodes tell each other, without the controller: alarms, how many connections there
-are, whether a node is being drained, and how many queues it leads.
+"""The status that each node broadcasts: alarms, connection counts, drain state and queue counts.
 
-Alarms and limits hold for the whole cluster."""
+Nodes exchange it directly, without the controller, to enforce alarms and limits cluster-wide.
+"""
 
 from __future__ import annotations
 
@@ -17,29 +17,29 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
 from amqbroker.queues.placement import ELSEWHERE
 
-# How often queues are counted: that takes a microsecond for each.
+# The interval for recounting queues, which takes about a microsecond per queue.
 COUNT_S: Final = 1.0
 
 
 @final
 class Status:
-    """The status of one node, as it was told last."""
+    """The most recently reported status of one node."""
 
     def __init__(self) -> None:
         self.memory_is_low = False
         self.disk_is_short = False
         self.is_draining = False
-        # Its disk has not finished a write for seconds.
+        # Whether its disk has not completed a write for several seconds.
         self.disk_hangs = False
         self.leads = 0
-        # Of the queues that it leads: how many lack copies.
+        # The number of queues that it leads and that are under-replicated.
         self.lacking = 0
-        # Connections by virtual host, connections and channels by user.
+        # Connection counts by virtual host, and (connection, channel) counts by user.
         self.vhosts: dict[str, int] = {}
         self.users: dict[str, tuple[int, int]] = {}
 
     def pack(self) -> bytes:
-        """Write the status for another node."""
+        """Encode the status as the body of a STATUS message."""
         packer = Packer()
         packer.number(int(self.memory_is_low))
         packer.number(int(self.disk_is_short))
@@ -59,7 +59,7 @@ class Status:
 
 
 def read_status(body: bytes) -> Status:
-    """Read the status of another node. Raises PacketError."""
+    """Decode the body of a STATUS message. Raises PacketError."""
     unpacker = Unpacker(body)
     status = Status()
     status.memory_is_low = unpacker.number() != 0
@@ -79,7 +79,7 @@ def read_status(body: bytes) -> Status:
 
 
 def own_status(broker: Broker, is_draining: bool) -> Status:
-    """Make the status of this broker, without its queues."""
+    """Return the local broker's status, without the queue counts."""
     status = Status()
     status.memory_is_low = broker.alarms.memory_is_low
     status.disk_is_short = broker.alarms.disk_is_short()
@@ -94,8 +94,11 @@ def own_status(broker: Broker, is_draining: bool) -> Status:
 
 
 def apply_statuses(broker: Broker, by_name: dict[str, Status], out: dict[str, Status]) -> None:
-    """Let alarms and limits hold for all nodes together. Nodes that are `out` of the cluster block
-    nobody, but a client may wait for them."""
+    """Apply the alarms and connection counts of other nodes to the local broker.
+
+    The nodes in `out` are not members. Their alarms block no publishers, but clients may be waiting
+    for these nodes.
+    """
     alarms = broker.alarms
     alarms.nodes_low_on_memory = [name for name, status in by_name.items() if status.memory_is_low]
     alarms.nodes_low_on_disk = [name for name, status in by_name.items() if status.disk_is_short]
@@ -115,52 +118,54 @@ def apply_statuses(broker: Broker, by_name: dict[str, Status], out: dict[str, St
 
 @final
 class Statuses:
-    """This node's status, and those that the others have told."""
+    """Broadcasts the local status and tracks the statuses of other nodes."""
 
     def __init__(self, broker: Broker, nodes: Nodes) -> None:
         self._broker = broker
         self._nodes = nodes
-        self._those_of: dict[str, Status] = {}
-        self._told = b""
-        # How far the disk was, and since when.
+        self._by_node: dict[str, Status] = {}
+        self._last_sent = b""
+        # The last observed synced journal position, and when the disk last made progress.
         self._synced_before: i64 = 0
         self._synced_at = broker.now
-        # How many queues this node leads, and how many of these lack copies; and when that was so.
-        self._leads = 0
-        self._lacking = 0
+        # Cached counts of locally led and under-replicated queues, and when they were taken.
+        self._leader_count = 0
+        self._under_replicated_count = 0
         self._counted_at = broker.now
 
     def of(self, node: str) -> Status:
-        """The last status that a node told; an empty one if it is not there."""
-        return self._those_of.get(node) or Status()
+        """Return a node's last reported status, or an empty status if there is none."""
+        return self._by_node.get(node) or Status()
 
     def tell(self, *, is_draining: bool, lacking: int) -> None:
-        """Tell the others this node's status if it is new. `lacking` is the number of its queues
-        that lack copies."""
+        """Broadcast the local status if it has changed. `lacking` is the number of under-replicated
+        queues.
+        """
         status = own_status(self._broker, is_draining)
         status.disk_hangs = self._disk_hangs()
         if self._broker.now - self._counted_at >= COUNT_S:
             self._counted_at = self._broker.now
             queues = self._broker.queues_by_id.values()
-            self._leads = sum(queue.role != ELSEWHERE for queue in queues)
-            self._lacking = lacking
-        status.leads = self._leads
-        status.lacking = self._lacking
-        self._those_of[self._nodes.own_id] = status
-        told = status.pack()
-        if told != self._told:
-            self._told = told
+            self._leader_count = sum(queue.role != ELSEWHERE for queue in queues)
+            self._under_replicated_count = lacking
+        status.leads = self._leader_count
+        status.lacking = self._under_replicated_count
+        self._by_node[self._nodes.own_id] = status
+        encoded = status.pack()
+        if encoded != self._last_sent:
+            self._last_sent = encoded
             for link in self._nodes.links.values():
-                link.send(protocol.STATUS, told)
+                link.send(protocol.STATUS, encoded)
 
     def greet(self, link: Link) -> None:
-        """Tell a node that has just connected."""
-        if self._told:
-            link.send(protocol.STATUS, self._told)
+        """Send the local status to a newly connected peer."""
+        if self._last_sent:
+            link.send(protocol.STATUS, self._last_sent)
 
     def _disk_hangs(self) -> bool:
-        """Whether a write has been under way, or has waited for room, for so long that others are
-        to go on without this node."""
+        """Return whether a write has been stalled, or out of space, for long enough to fail this
+        node.
+        """
         journal, now = self._broker.journal, self._broker.now
         is_idle = journal.is_idle() and not journal.is_full()
         if is_idle or journal.synced_position != self._synced_before:
@@ -171,20 +176,20 @@ class Statuses:
         return hangs
 
     def hear(self, node: str, status: Status | None) -> None:
-        """Note the status that a node tells; None if it is gone."""
+        """Record a peer's status, or forget it if `status` is None."""
         if status is None:
-            self._those_of.pop(node, None)
+            self._by_node.pop(node, None)
         else:
-            self._those_of[node] = status
+            self._by_node[node] = status
         self._nodes.election.note_disk(node, status is not None and status.disk_hangs)
         self.apply()
 
     def apply(self) -> None:
-        """Let the alarms and connections of other members count here as well."""
+        """Apply the alarms and connection counts of the other members to the local broker."""
         nodes = self._nodes
         members: dict[str, Status] = {}
         out: dict[str, Status] = {}
-        for node, status in self._those_of.items():
+        for node, status in self._by_node.items():
             if node != nodes.own_id:
                 (members if nodes.is_member(node) else out)[nodes.name_of(node)] = status
         apply_statuses(self._broker, members, out)

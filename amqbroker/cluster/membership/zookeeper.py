@@ -1,10 +1,11 @@
-"""The coordinator that a cluster of several machines has: one node of ZooKeeper.
+"""The coordinator for multi-machine clusters, which stores the register in one znode.
 
-A server that does not answer in time is left for another one, and so is every other trouble: the
-next question begins a new session.
+After a timeout or any other connection failure, the next request opens a new session on another
+server.
 
-With a user the node belongs to that user. ZooKeeper lets everybody who may change the parent delete
-a node, but never one that has another below it. So there is one, which only the user can delete.
+If a user is configured, that user owns the znode. ZooKeeper lets anyone with delete permission on
+the parent delete a znode, but only if it has no children. The register therefore gets a guard child
+that only its owner can delete.
 """
 
 from __future__ import annotations
@@ -39,25 +40,33 @@ logger = logging.getLogger("amqbroker.cluster")
 
 T = TypeVar("T")
 
-# An answer that takes longer is none. It is shorter than the time after which a silent node is
-# taken out.
+# The request timeout. It is shorter than the time after which a silent member is removed.
 ANSWER_S: Final = 2.0
-# A server that was silent is asked again after this time, or if no other answers.
+# A server that timed out is skipped for this long, unless all servers have timed out.
 AVOID_S: Final = 5.0
-# The name below the register that keeps it from being deleted.
+# The name of the child znode that protects the register from deletion.
 GUARD: Final = "guard"
 
-# Refusals that say something of the node. After all others another session may do better.
-_ANSWERS: Final = (NoNodeError, NoAuthError, BadVersionError, NodeExistsError)
-# A session that broke: the server says nothing with these.
-_LOST: Final = (OSError, ValueError, ConnectionLoss, ConnectionClosedError, SessionExpiredError)
-# Clusters of all users have their registers below one parent.
-_SHARED: Final = make_acl("world", "anyone", read=True, create=True, delete=True)
+# Errors that report the state of the znode. Any other error may be resolved by a new session.
+_ZNODE_ERRORS: Final = (NoNodeError, NoAuthError, BadVersionError, NodeExistsError)
+# Errors that indicate a broken session and say nothing about the znode.
+_SESSION_ERRORS: Final = (
+    OSError,
+    ValueError,
+    ConnectionLoss,
+    ConnectionClosedError,
+    SessionExpiredError,
+)
+# The ACL of the parent znode, which is shared by the clusters of all users.
+_SHARED_ACL: Final = make_acl("world", "anyone", read=True, create=True, delete=True)
 
 
 class ZooKeeperAccess:
-    """How to reach ZooKeeper: `hosts` as `host:port,host:port`, a user with a password, and what
-    makes a context for TLS, called for each connection."""
+    """Connection settings for ZooKeeper.
+
+    `hosts` has the form `host:port,host:port`. `tls` is called for each connection to create an SSL
+    context.
+    """
 
     def __init__(
         self,
@@ -84,7 +93,7 @@ class _Server(NamedTuple):
 
 
 class ZooKeeper(Coordinator):
-    """One node's access to ZooKeeper."""
+    """A coordinator backed by ZooKeeper."""
 
     def __init__(self, access: ZooKeeperAccess) -> None:
         self._access = access
@@ -93,35 +102,34 @@ class ZooKeeper(Coordinator):
         self._is_open = False
         self._session: Session | None = None
         self._server: _Server | None = None
-        # Until when others are asked instead of a server that was silent.
-        self._silent: dict[_Server, float] = {}
-        # This node has written the register, and others may still change it.
+        # Servers that timed out, each with the time until which it is skipped.
+        self._skip_until: dict[_Server, float] = {}
+        # Whether this node has written the register and has yet to restrict its ACL.
         self._must_protect = False
 
     async def open(self) -> None:
-        """The first question connects."""
+        """Allow requests. The first request opens the connection."""
         self._is_open = True
 
     async def read(self) -> Found | None:
-        """The value, from the server that this node is connected to, once that is up to date."""
+        """Read the latest value, after syncing the connected server with the ZooKeeper leader."""
 
-        async def look(session: Session) -> Found:
-            # A server may be behind the others: the leader's word on all writes before comes first.
+        async def sync_and_get(session: Session) -> Found:
+            # This server may lag behind the leader, so sync before reading.
             await session.answer(session.client.sync_async(self._path))
             data, stat = await session.answer(session.client.get_async(self._path))
             return Found(data, stat.version + 1)
 
         try:
-            found = await self._ask(look)
+            found = await self._request(sync_and_get)
         except NoNodeError:
             return None
         except NoAuthError:
-            raise self._refusal() from None
+            raise self._access_error() from None
         await self._protect()
         return found
 
     async def write(self, data: bytes, version: int) -> bool:
-        """Compare and set."""
 
         async def write(session: Session) -> None:
             if version == 1:
@@ -131,17 +139,16 @@ class ZooKeeper(Coordinator):
                 await session.answer(set_async)
 
         try:
-            await self._ask(write)
+            await self._request(write)
         except (BadVersionError, NodeExistsError, NoNodeError):
             return False
         except NoAuthError:
-            raise (self._refusal() if version > 1 else self._refusal_to_create()) from None
+            raise (self._access_error() if version > 1 else self._create_error()) from None
         self._must_protect = bool(self._access.login)
         await self._protect()
         return True
 
     async def close(self) -> None:
-        """Disconnect."""
         self._is_open = False
         session, self._session = self._session, None
         if session is not None:
@@ -149,8 +156,10 @@ class ZooKeeper(Coordinator):
 
     # Sessions.
 
-    async def _ask(self, question: Callable[[Session], Awaitable[T]]) -> T:
-        """Ask a server. Raises one of _ANSWERS, or CoordinatorError."""
+    async def _request(self, operation: Callable[[Session], Awaitable[T]]) -> T:
+        """Run a request in the current or a new session. Raises CoordinatorError or one of
+        `_ZNODE_ERRORS`.
+        """
         session = self._session
         if session is not None and not session.client.connected:
             session.drop()
@@ -159,23 +168,23 @@ class ZooKeeper(Coordinator):
             session = self._session = await self._connect()
         try:
             async with asyncio.timeout(ANSWER_S):
-                return await question(session)
-        except _ANSWERS:
+                return await operation(session)
+        except _ZNODE_ERRORS:
             raise
         except BaseException as error:
             self._session = None
             session.drop()
-            if isinstance(error, _LOST):
+            if isinstance(error, _SESSION_ERRORS):
                 self._avoid(error)
-                raise self._silence() from None
+                raise self._unreachable_error() from None
             if isinstance(error, KazooException):
                 raise CoordinatorError(
-                    f"ZooKeeper refuses to serve {self._path}: {type(error).__name__}"
+                    f"ZooKeeper rejected a request for {self._path}: {type(error).__name__}"
                 ) from None
             raise
 
     async def _connect(self) -> Session:
-        """A session with the first server that gives one."""
+        """Open a session on the first server that accepts one."""
         if not self._is_open:
             raise CoordinatorError("the connection to ZooKeeper is closed")
         reasons = []
@@ -192,19 +201,19 @@ class ZooKeeper(Coordinator):
                     reasons.append(f"cluster.zookeeper.{error}")
                 elif isinstance(error, ssl.SSLError):
                     reasons.append(
-                        f"no TLS with ZooKeeper at {server} (cluster.zookeeper.tls): {error}"
+                        f"TLS failed with ZooKeeper at {server} (cluster.zookeeper.tls): {error}"
                     )
                 elif isinstance(error, AuthFailedError):
-                    reasons.append(f"ZooKeeper at {server} refuses cluster.zookeeper.user")
+                    reasons.append(f"ZooKeeper at {server} rejected cluster.zookeeper.user")
                 elif not isinstance(error, Exception):
                     raise
             else:
                 return session
-        # One of them, always the same: each change is a line in the log.
-        raise CoordinatorError(min(reasons)) if reasons else self._silence()
+        # Always report the same reason, because every change of reason is logged.
+        raise CoordinatorError(min(reasons)) if reasons else self._unreachable_error()
 
     async def _servers(self) -> list[_Server]:
-        """All servers, beginning with the one after that which was asked last."""
+        """Return the servers to try, starting after the one used last."""
         loop = asyncio.get_running_loop()
         found: set[_Server] = set()
         for each in self._access.hosts.split(","):
@@ -221,59 +230,62 @@ class ZooKeeper(Coordinator):
             begin = random.randrange(len(servers) or 1)
         servers = servers[begin:] + servers[:begin]
         now = loop.time()
-        self._silent = {each: until for each, until in self._silent.items() if until > now}
-        return [each for each in servers if each not in self._silent] or servers
+        self._skip_until = {each: until for each, until in self._skip_until.items() if until > now}
+        return [each for each in servers if each not in self._skip_until] or servers
 
     def _avoid(self, error: BaseException) -> None:
-        """Try this server last from now on: a machine that is gone costs a second each time."""
+        """Skip the current server for a while if it timed out, as each attempt costs a second."""
         if isinstance(error, TimeoutError) and self._server is not None:
-            self._silent[self._server] = asyncio.get_running_loop().time() + AVOID_S
+            self._skip_until[self._server] = asyncio.get_running_loop().time() + AVOID_S
 
-    def _silence(self) -> CoordinatorError:
-        by_tls = " by TLS" if self._access.tls is not None else ""
+    def _unreachable_error(self) -> CoordinatorError:
+        over_tls = " over TLS" if self._access.tls is not None else ""
         return CoordinatorError(
-            f"ZooKeeper does not answer at {self._access.hosts}{by_tls}: is "
-            "cluster.zookeeper.hosts right, and do more than half of its servers run?"
+            f"ZooKeeper does not answer at {self._access.hosts}{over_tls}: check "
+            "cluster.zookeeper.hosts, and that a majority of the servers are running"
         )
 
-    def _refusal(self) -> CoordinatorError:
+    def _access_error(self) -> CoordinatorError:
         return CoordinatorError(
-            f"ZooKeeper does not let this node use {self._path}: are cluster.zookeeper.user "
-            "and password those of the other nodes?"
+            f"ZooKeeper denied access to {self._path}: check that cluster.zookeeper.user "
+            "and password are the same on all nodes"
         )
 
-    def _refusal_to_create(self) -> CoordinatorError:
+    def _create_error(self) -> CoordinatorError:
         return CoordinatorError(
             f"{self._parent} in ZooKeeper belongs to the user of another cluster, so "
             f"{self._path} cannot be created: restart the nodes of that cluster with this "
             "version, or see docs/CLUSTER.md"
         )
 
-    # Who may use the register.
+    # Access control.
 
     async def _create(self, session: Session, data: bytes) -> None:
-        """The first value; also the parent, if this is the first cluster."""
+        """Create the register's znode, and its parent if this is the first cluster."""
         client, own = session.client, self._access.acl
         with suppress(NoNodeError):
             await session.answer(client.create_async(self._path, data, own))
             return
         with suppress(NodeExistsError):
-            await session.answer(client.create_async(self._parent, b"", self._shared()))
+            await session.answer(client.create_async(self._parent, b"", self._parent_acl()))
         await session.answer(client.create_async(self._path, data, own))
 
-    def _shared(self) -> list[ACL]:
-        return [_SHARED, *self._access.acl] if self._access.login else OPEN_ACL_UNSAFE
+    def _parent_acl(self) -> list[ACL]:
+        return [_SHARED_ACL, *self._access.acl] if self._access.login else OPEN_ACL_UNSAFE
 
     async def _protect(self) -> None:
-        """After this node has written the register, it is this node's user's. So a register stays
-        open until a node with a user is the controller, and all nodes can be given one in turn."""
+        """Restrict the register to the configured user after this node has written it.
+
+        The register stays open until a node with a user becomes the controller, so credentials can
+        be rolled out one node at a time.
+        """
         if not self._must_protect:
             return
         try:
-            await self._ask(self._close_to_others)
+            await self._request(self._restrict_acl)
         except CoordinatorError:
-            return  # Again after the next answer.
-        except _ANSWERS as error:
+            return  # Retried after the next successful request.
+        except _ZNODE_ERRORS as error:
             logger.warning(
                 "cluster.zookeeper.user cannot protect %s in ZooKeeper: %s",
                 self._path,
@@ -281,7 +293,7 @@ class ZooKeeper(Coordinator):
             )
         self._must_protect = False
 
-    async def _close_to_others(self, session: Session) -> None:
+    async def _restrict_acl(self, session: Session) -> None:
         client, own = session.client, self._access.acl
         found, _ = await session.answer(client.get_acls_async(self._path))
         if any(each.id.scheme == "world" and each.perms != Permissions.READ for each in found):
@@ -290,5 +302,5 @@ class ZooKeeper(Coordinator):
             await session.answer(client.create_async(f"{self._path}/{GUARD}", b"", own))
         found, _ = await session.answer(client.get_acls_async(self._parent))
         if found == own:
-            # So the first versions made it: no other user could have a cluster.
-            await session.answer(client.set_acls_async(self._parent, self._shared()))
+            # Early releases made the parent private, which locked out the clusters of other users.
+            await session.answer(client.set_acls_async(self._parent, self._parent_acl()))

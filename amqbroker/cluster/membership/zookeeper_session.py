@@ -1,8 +1,8 @@
-"""One session with one server of ZooKeeper.
+"""A single session with a single ZooKeeper server.
 
-By itself a client of kazoo connects again and again, to any server and with its own patience, until
-an answer that it does not expect ends its thread. Here it lives as long as its one connection, and
-the next session has another client.
+By default a kazoo client keeps reconnecting, to any server and with its own timeouts, until an
+unexpected response kills its thread. Here a client lives only as long as its first connection, and
+each session gets a new client.
 """
 
 from __future__ import annotations
@@ -22,77 +22,77 @@ from kazoo.interfaces import IAsyncResult
 from kazoo.retry import KazooRetry
 
 CONNECT_S: Final = 1.0
-# The register is read more often, so sessions last.
+# The session timeout. The register is polled more often than this, which keeps the session alive.
 SESSION_S: Final = 6.0
 
 
 @final
-class _Reasons(logging.Handler):
-    """Why a connection ended: kazoo only writes it into its log."""
+class _ErrorCapture(logging.Handler):
+    """Captures why a connection ended, which kazoo reports only in its log."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.last: BaseException = ConnectionError("there is no session")
+        self.last: BaseException = ConnectionError("no session was established")
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Keep the exception that a line is about, or rather the one that led to it."""
-        told = [*(record.exc_info or ()), *(record.args or ())]
-        for each in told:
+        """Save the exception in a log record, preferring its underlying cause."""
+        candidates = [*(record.exc_info or ()), *(record.args or ())]
+        for each in candidates:
             if isinstance(each, BaseException):
                 self.last = each.__context__ or each
 
 
-def _give_up(_seconds: float) -> None:
-    """Let a client never connect again."""
+def _abort_retry(_seconds: float) -> None:
+    """Abort kazoo's retry loop, so that the client never reconnects."""
     raise InterruptedError
 
 
 @final
 class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
-    """Makes the socket and the threads of a client. `tell` is called when one of them has ended."""
+    """Creates a kazoo client's socket and threads. Calls `notify` when a thread exits."""
 
-    sleep_func = staticmethod(_give_up)
+    sleep_func = staticmethod(_abort_retry)
 
     def __init__(
-        self, host: str, tls: Callable[[], ssl.SSLContext] | None, tell: Callable[..., None]
+        self, host: str, tls: Callable[[], ssl.SSLContext] | None, notify: Callable[..., None]
     ) -> None:
         super().__init__()
         self._host = host
         self._tls = tls
-        self._tell = tell
+        self._notify = notify
         self._socket: socket.socket | None = None
-        self._is_cut = False
+        self._is_aborted = False
 
     def create_connection(self, address: tuple[str, int], **_: object) -> socket.socket:
-        """A connection to the server."""
-        made = socket.create_connection(address, CONNECT_S)
+        """Connect to the server, with TLS if it is configured."""
+        sock = socket.create_connection(address, CONNECT_S)
         try:
-            made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if self._tls is not None:
-                # Files may have been renewed since the last connection.
-                made = self._tls().wrap_socket(made, server_hostname=self._host)
+                # Create a new context, because the certificates may have been renewed.
+                sock = self._tls().wrap_socket(sock, server_hostname=self._host)
         except BaseException:
-            made.close()
+            sock.close()
             raise
-        self._socket = made
-        if self._is_cut:
+        self._socket = sock
+        if self._is_aborted:
             self.cut()
-        return made
+        return sock
 
-    def spawn(self, func: Callable[..., None], *args: object, **named: object) -> Any:
-        """Run this in a thread."""
+    def spawn(self, func: Callable[..., None], *args: object, **kwargs: object) -> Any:
+        """Run `func` in a new thread."""
 
         def run() -> None:
-            # The client has logged what it is.
+            # kazoo has already logged the exception.
             with suppress(Exception):
-                func(*args, **named)
-            self._tell()
+                func(*args, **kwargs)
+            self._notify()
 
         return super().spawn(run)
 
     def cut(self) -> None:
-        """Break the connection, also one that is not made yet."""
-        self._is_cut = True
+        """Shut down the connection, or make it fail if it is still being established."""
+        self._is_aborted = True
         if self._socket is not None:
             with suppress(OSError):
                 socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
@@ -100,53 +100,56 @@ class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
 
 @final
 class Session:
-    """A session. `answer` waits for the results of `client`."""
+    """An asyncio wrapper around a kazoo client that connects only once."""
 
     def __init__(
         self, host: str, address: str, port: int, tls: Callable[[], ssl.SSLContext] | None
     ) -> None:
-        """`address` is one that the name `host` has."""
+        """Prepare a session with the server at `address`, one of the IP addresses of `host`."""
         self._loop = asyncio.get_running_loop()
-        self._decided: asyncio.Future[None] = self._loop.create_future()
-        tell = _in_loop(self._loop, self._decided)
-        self._handler = _Handler(host, tls, tell)
-        self._reasons = _Reasons()
+        self._connect_done: asyncio.Future[None] = self._loop.create_future()
+        notify = _threadsafe_resolver(self._loop, self._connect_done)
+        self._handler = _Handler(host, tls, notify)
+        self._errors = _ErrorCapture()
         logger = logging.Logger("kazoo", logging.WARNING)
-        logger.addHandler(self._reasons)
+        logger.addHandler(self._errors)
         self.client = KazooClient(
             hosts=f"[{address}]:{port}" if ":" in address else f"{address}:{port}",
             timeout=SESSION_S,
             handler=self._handler,
-            connection_retry=KazooRetry(max_tries=-1, sleep_func=_give_up),
+            connection_retry=KazooRetry(max_tries=-1, sleep_func=_abort_retry),
             logger=logger,
         )
-        self.client.add_listener(tell)
+        self.client.add_listener(notify)
 
     async def begin(self, login: str) -> None:
-        """Connect, and log in with `user:password` if there is one. Raises what went wrong."""
+        """Connect, and authenticate if `login` (`user:password`) is set. Raises the cause of a
+        failure.
+        """
         self.client.start_async()
-        await self._decided
+        await self._connect_done
         if not self.client.connected:
-            raise self._reasons.last
+            raise self._errors.last
         if login:
             await self.answer(self.client.add_auth_async("digest", login))
 
     async def answer(self, result: IAsyncResult) -> Any:
-        """Wait for the server's answer. Raises KazooException, or ConnectionError if it makes no
-        sense."""
+        """Await a kazoo result. Raises KazooException, or ConnectionError for a malformed
+        response.
+        """
         answered: asyncio.Future[None] = self._loop.create_future()
-        result.rawlink(_in_loop(self._loop, answered))
+        result.rawlink(_threadsafe_resolver(self._loop, answered))
         await answered
         try:
             return result.get_nowait()
         except KazooException:
             raise
         except Exception as error:
-            # kazoo's decoder raises whatever comes of bytes that make no sense.
-            raise ConnectionError(f"an answer that cannot be read: {error}") from None
+            # kazoo's decoder raises arbitrary exceptions on malformed data.
+            raise ConnectionError(f"malformed response: {error}") from None
 
     async def end(self) -> None:
-        """Let the server forget it, if it answers at once."""
+        """Close the session gracefully, but do not wait long for the server."""
         try:
             async with asyncio.timeout(CONNECT_S):
                 await asyncio.to_thread(self._stop)
@@ -156,7 +159,7 @@ class Session:
             self._handler.cut()
 
     def drop(self) -> None:
-        """End it without a word. Threads may need a moment."""
+        """Abort the session without notifying the server. Its threads exit in the background."""
         self._handler.cut()
         self._loop.run_in_executor(None, self._stop)
 
@@ -166,16 +169,18 @@ class Session:
             self.client.close()
 
 
-def _in_loop(loop: asyncio.AbstractEventLoop, decided: asyncio.Future[None]) -> Callable[..., None]:
-    """Make a function that threads call when something is decided."""
+def _threadsafe_resolver(
+    loop: asyncio.AbstractEventLoop, future: asyncio.Future[None]
+) -> Callable[..., None]:
+    """Return a thread-safe callback that completes a future on `loop`."""
 
     def finish() -> None:
-        if not decided.done():
-            decided.set_result(None)
+        if not future.done():
+            future.set_result(None)
 
-    def tell(*_: object) -> None:
-        # If the loop is closed nobody waits any more.
+    def notify(*_: object) -> None:
+        # If the loop is closed, nothing is waiting for the future.
         with suppress(RuntimeError):
             loop.call_soon_threadsafe(finish)
 
-    return tell
+    return notify

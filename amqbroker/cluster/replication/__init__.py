@@ -1,1 +1,1 @@
-"""Mirrored queues: which nodes have copies, and how these stay the same."""
+"""Queue replication: replica placement, and keeping mirrors in sync with their leaders."""

@@ -1,10 +1,9 @@
-"""One message of a queue as its leader sends it to the mirrors.
+"""The APPEND message, in which a leader replicates one client message to a mirror.
 
     APPEND   queue, priority, index, deadline, deliveries, source, number, flags, then the message
 
-`source` is the process that published it, and `number` that one's number (publish_numbers.py); both
-are 0 where nobody can ask for it once more. Flags say whether it is one that the mirror lacked, and
-not a new one.
+`source` and `number` identify the original publish (publish_numbers.py). Both are 0 if that publish
+can no longer be resent.
 """
 
 from __future__ import annotations
@@ -21,13 +20,13 @@ from amqbroker.message import Message
 
 PERSISTENT: Final = 1
 FIXED_BYTES: Final = 57
-# A message that the mirror lacked.
+# The message is part of a catch-up, not a new publish.
 FED: Final = 2
 
 
 @final
 class Append:
-    """A message for a mirror, as it came."""
+    """A decoded APPEND message."""
 
     __slots__ = (
         "deliveries",
@@ -42,9 +41,9 @@ class Append:
     )
 
     def __init__(self, body: bytes) -> None:
-        """Raises PacketError."""
+        """Decode the body of an APPEND. Raises PacketError."""
         if len(body) < FIXED_BYTES:
-            raise PacketError("a message for a mirror that is cut short")
+            raise PacketError("truncated APPEND message")
         self.queue_id: i64 = read_i64_be(body, 0)
         self.priority: i64 = read_i64_be(body, 8)
         self.index: i64 = read_i64_be(body, 16)
@@ -57,13 +56,13 @@ class Append:
 
 
 def begin_append(link: Link, message: Message) -> BytesWriter:
-    """The caller writes the first five numbers, then `end_append`."""
+    """Start an APPEND. The caller writes the first five fields, then calls `end_append`."""
     size = FIXED_BYTES + 8 + len(message.address) + len(message.header) + len(message.body)
     return link.writer.begin(protocol.APPEND, size)
 
 
 def end_append(out: BytesWriter, message: Message, source: i64, number: i64, flags: i64) -> None:
-    """Write all that follows those."""
+    """Write the remaining fields of an APPEND."""
     write_i64_be(out, source)
     write_i64_be(out, number)
     out.append(int(flags | (PERSISTENT if message.persistent else 0)))

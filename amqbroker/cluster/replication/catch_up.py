@@ -1,10 +1,11 @@
-"""Gives a mirror the messages that it lacks, while its queue goes on.
+"""Sends a mirror its missing messages while the queue stays in service.
 
-All that changes in the queue goes to the mirror at once. Its catch-up adds what was there before,
-in the order of the indexes, from memory or from segments. It keeps no messages itself: it leaves
-out those that were settled before their turn came, and reads those that went to a segment there. At
-most a few MiB are under way to one node. So neither node needs memory for a long queue, and the
-queue's clients have most of each turn."""
+New changes are replicated to the mirror immediately. The catch-up adds the older messages in index
+order, from memory or from segments. It buffers no messages: it skips those that are settled before
+it reaches them, and reads paged-out ones from their segments. At most a few MiB are in flight to
+one node. A long queue therefore needs no extra memory on either node, and clients get most of each
+turn.
+"""
 
 from __future__ import annotations
 
@@ -33,15 +34,15 @@ if TYPE_CHECKING:
     from amqbroker.queues.turn import Turn
     from amqbroker.store.segment import Segment
 
-# What is under way to one node and not on its disk.
+# The limit on catch-up bytes that a node has been sent but has not stored yet.
 UNDER_WAY_BYTES: Final = 4 * 1024 * 1024
-# What one catch-up may do in a turn: bytes that it sends, and indexes that it looks at.
+# Limits on the bytes sent and the indexes examined by one catch-up in one turn.
 STEP_BYTES: Final = 256 * 1024
 STEP_INDEXES: Final = 4096
 
 
 class Receiver:
-    """A mirror that lacks messages of one queue, as the queue's leader sees it."""
+    """The leader's handle on a mirror that is catching up."""
 
     __slots__ = ("link", "node", "queue_id")
 
@@ -51,33 +52,39 @@ class Receiver:
         self.queue_id: i64 = queue_id
 
     def is_wanted(self) -> bool:
-        """Whether it still follows."""
+        """Return whether the mirror is still following this leader."""
         raise NotImplementedError
 
     def origin_of(self, line: Line, index: i64) -> tuple[int, int]:
-        """The process that published this message, and its number; 0 if nobody can ask for it."""
+        """Return a message's (source, publish number), or zeros if its publish cannot be resent."""
         raise NotImplementedError
 
     def tell_missing(self, line: Line, missing_until: i64) -> None:
-        """Tell it that messages before this index are still to come; none if that is 0."""
+        """Tell the mirror that messages before `missing_until` will follow, or that none will if it
+        is 0.
+        """
         raise NotImplementedError
 
     def caught_up(self) -> None:
-        """Note that it has got all messages that the queue had when it came."""
+        """Handle the completion of all transfers to this mirror."""
         raise NotImplementedError
 
 
 def tell_withdrawn(mirror: Receiver, queue: Queue, has: dict[int, list[tuple[int, int]]]) -> None:
-    """Let a mirror that has these messages, by line, take back those of earlier terms of which the
-    leader has neither the message nor the id. Their publishers send them again, and the mirror may
-    lead by then. All other ids stay: their messages were consumed."""
+    """Tell a mirror to withdraw messages of earlier terms that the leader has no record of.
+
+    `has` holds the mirror's index ranges by line. If the leader has neither a message nor its
+    deduplication id, the publisher will resend it, and the mirror must not drop it as a duplicate
+    if it has become the leader by then. All other ids are kept, because their messages were
+    consumed.
+    """
     seen, placement = queue.seen, queue.placement
     if seen is None or placement is None:
         return
     own = {int(line.id): attach(line, queue.copier).indexes() for line in queue.lines()}
     for line_id, ranges in has.items():
         priority = line_id - queue.id
-        # A leader has had all messages of its own term.
+        # A leader has seen every message of its own term.
         earlier = split(ranges, placement.term << TERM_BITS)[0]
         gone = difference(earlier, own.get(line_id, []))
         unknown = seen.unknown_among(priority, gone) if gone else gone
@@ -86,7 +93,7 @@ def tell_withdrawn(mirror: Receiver, queue: Queue, has: dict[int, list[tuple[int
 
 
 class Feed(Reader):
-    """Sends one mirror something that it lacks, in pieces."""
+    """An incremental transfer of missing data to one mirror."""
 
     __slots__ = ("mirror",)
 
@@ -94,21 +101,24 @@ class Feed(Reader):
         self.mirror = mirror
 
     def is_done(self) -> bool:
-        """Whether the mirror has all of it."""
+        """Return whether everything has been sent."""
         raise NotImplementedError
 
     def step(self) -> i64:
-        """Send more; the number of bytes that went out since the last step."""
+        """Send the next part, and return the number of bytes sent since the previous step."""
         raise NotImplementedError
 
     def end(self) -> None:
-        """Tell the mirror that it has all of it."""
+        """Notify the mirror that the transfer is complete."""
 
 
 @final
 class IdFeed(Feed):
-    """Sends the ids that a queue remembers (queues/deduplication.py). The mirror has all messages
-    by then: an id without its message would turn away the publisher who sends that again."""
+    """Sends a queue's deduplication ids (queues/deduplication.py).
+
+    This runs after all messages are sent, because an id without its message would cause a resent
+    publish to be dropped.
+    """
 
     __slots__ = ("_records",)
 
@@ -133,8 +143,11 @@ class IdFeed(Feed):
 
 @final
 class Missing:
-    """Indexes of one line that a mirror lacks, and those of messages that it has, and that may have
-    come back while it was away."""
+    """What a mirror is missing from one line.
+
+    `ranges` holds the missing indexes. `returned` lists messages that the mirror has, but that may
+    have been requeued while it was disconnected.
+    """
 
     __slots__ = ("copy", "ranges", "returned")
 
@@ -146,24 +159,24 @@ class Missing:
 
 @final
 class CountFeed(Feed):
-    """Sends how often messages came back that the mirror has."""
+    """Sends the delivery counts of requeued messages that the mirror already has."""
 
-    __slots__ = ("_copy", "_indexes")
+    __slots__ = ("_indexes", "_replica")
 
     def __init__(self, mirror: Receiver, copy: Replica, indexes: list[int]) -> None:
         super().__init__(mirror)
-        self._copy = copy
+        self._replica = copy
         self._indexes = deque(indexes)
 
     def is_done(self) -> bool:
         return not self._indexes
 
     def step(self) -> i64:
-        queue_id, priority = self.mirror.queue_id, self._copy.line.id - self.mirror.queue_id
+        queue_id, priority = self.mirror.queue_id, self._replica.line.id - self.mirror.queue_id
         sent: i64 = 0
         while self._indexes and sent < STEP_BYTES:
             index = self._indexes.popleft()
-            data = packed(queue_id, priority, index, self._copy.deliveries_of(index))
+            data = packed(queue_id, priority, index, self._replica.deliveries_of(index))
             self.mirror.link.send(protocol.COUNT, data)
             sent += len(data)
         return sent
@@ -171,47 +184,47 @@ class CountFeed(Feed):
 
 @final
 class CatchUp(Feed):
-    """Sends one mirror the messages that it lacks of one line."""
+    """Sends a mirror the missing messages of one line."""
 
     __slots__ = (
-        "_copy",
         "_is_reading",
         "_missing",
         "_offset",
+        "_replica",
         "_segment",
         "_sent",
     )
 
     def __init__(self, mirror: Receiver, copy: Replica, missing: list[tuple[int, int]]) -> None:
         super().__init__(mirror)
-        self._copy = copy
+        self._replica = copy
         self._missing = Ranges()
         for first, last in missing:
             self._missing.add(first, last)
         self._is_reading = False
-        # Where reading goes on, if it does so in the same segment.
+        # The segment being read, and the offset at which to continue.
         self._segment: Segment | None = None
         self._offset: i64 = 0
-        # Bytes that went out since the last step.
+        # The bytes sent since the previous step.
         self._sent: i64 = 0
 
     def is_done(self) -> bool:
         return self._missing.total == 0
 
     def step(self) -> i64:
-        log = self._copy.line.log
+        log = self._replica.line.log
         if not self._is_reading and log is not None:
             log.look_ahead()
-            self._go_on(log.backlog)
+            self._advance(log.backlog)
         sent, self._sent = self._sent, 0
         return sent
 
-    def _go_on(self, backlog: Backlog) -> None:
-        looked_at: i64 = 0
-        while self._missing.total > 0 and self._sent < STEP_BYTES and looked_at < STEP_INDEXES:
-            looked_at += 1
+    def _advance(self, backlog: Backlog) -> None:
+        examined: i64 = 0
+        while self._missing.total > 0 and self._sent < STEP_BYTES and examined < STEP_INDEXES:
+            examined += 1
             index = self._missing.first()
-            entry = self._copy.entries.get(index)
+            entry = self._replica.entries.get(index)
             if entry is None:
                 segment = backlog.segment_of(index)
                 if segment is not None and not segment.settled.contains(index):
@@ -224,57 +237,61 @@ class CatchUp(Feed):
     def _send(self, message: Message, index: i64, expires_at: i64, deliveries: i64) -> None:
         queue_id = self.mirror.queue_id
         out = begin_append(self.mirror.link, message)
-        for number in (queue_id, self._copy.line.id - queue_id, index, expires_at, deliveries):
+        for number in (queue_id, self._replica.line.id - queue_id, index, expires_at, deliveries):
             write_i64_be(out, number)
-        source, number = self.mirror.origin_of(self._copy.line, index)
+        source, number = self.mirror.origin_of(self._replica.line, index)
         end_append(out, message, source, number, FED)
         self._sent += message.cost
 
     def end(self) -> None:
-        self.mirror.tell_missing(self._copy.line, 0)
+        self.mirror.tell_missing(self._replica.line, 0)
 
-    # From segments.
+    # Reading from segments.
 
     def _read(self, segment: Segment) -> None:
         if segment is not self._segment:
             self._segment = segment
             self._offset = FILE_HEADER_BYTES
-        memory = self._copy.line.memory
+        memory = self._replica.line.memory
         length = min(READ_BYTES, segment.readable - self._offset)
         if length <= 0:
-            # It is on its way to disk.
+            # This part of the segment is not on disk yet.
             return
-        self._ask(segment, memory.outbox.read_length(segment.name, self._offset, length))
+        self._request_read(segment, memory.outbox.read_length(segment.name, self._offset, length))
 
-    def _ask(self, segment: Segment, length: i64) -> None:
-        request = ReadRequest(self._copy.line, SegmentPiece(segment.name, self._offset, length, 0))
+    def _request_read(self, segment: Segment, length: i64) -> None:
+        request = ReadRequest(
+            self._replica.line, SegmentPiece(segment.name, self._offset, length, 0)
+        )
         request.reader = self
-        self._copy.line.memory.reads.append(request)
+        self._replica.line.memory.reads.append(request)
         self._is_reading = True
 
     def wants(self, request: ReadRequest) -> bool:
-        """Whether this piece is still worth another attempt."""
-        log, segment = self._copy.line.log, self._segment
+        """Return whether a failed read is still worth retrying."""
+        log, segment = self._replica.line.log, self._segment
         if not self.mirror.is_wanted() or log is None or segment is None:
             return False
         return log.backlog.segment_of(segment.first) is segment
 
     def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
-        """Send on a piece that was read, or could not be for this reason."""
+        """Send the missing messages in a chunk read from a segment. `data` is None if the read
+        failed.
+        """
         self._is_reading = False
         segment = self._segment
         if not self.mirror.is_wanted() or segment is None:
             return
         if data is None:
-            # What cannot be read here is lost here: the mirror will not have it either.
+            # Unreadable messages are lost on the leader, so the mirror skips them too.
             self._send_journal(segment.last + 1)
             return
-        log = self._copy.line.log
+        log = self._replica.line.log
         if log is None:
             return
         log.look_ahead()
         if log.backlog.segment_of(segment.first) is not segment:
-            # All its messages were settled meanwhile, and it does not know of any by now.
+            # The segment was dropped because all its messages were settled meanwhile.
             return
         reader = SegmentReader(data, request.offset, segment.readable, segment.crc)
         while reader.next_block():
@@ -285,15 +302,15 @@ class CatchUp(Feed):
         if is_stuck or self._offset >= segment.size:
             self._send_journal(segment.last + 1)
         elif reader.wanted > len(data) and reader.offset == request.offset:
-            self._ask(segment, min(reader.wanted, segment.readable - self._offset))
+            self._request_read(segment, min(reader.wanted, segment.readable - self._offset))
 
     def _send_block(self, segment: Segment, reader: SegmentReader, counts: DeliveryCounts) -> None:
-        """Send the messages of a block in the order of indexes, with those of the journal between
-        them."""
+        """Send a block's missing messages in index order, merged with those from the journal."""
         while (message := reader.next_record()) is not None:
             index = reader.index
-            # One that the segment had, and that came again, is in the journal as well.
-            self._send_journal(index + 1 if index in self._copy.entries else index)
+            # A message that was paged out and then stored again is also in the journal, which takes
+            # precedence.
+            self._send_journal(index + 1 if index in self._replica.entries else index)
             if self._missing.total == 0 or self._missing.first() != index:
                 continue
             self._missing.take_until(index)
@@ -302,11 +319,12 @@ class CatchUp(Feed):
                 self._send(message, index, reader.expires_at, deliveries)
 
     def _send_journal(self, until: i64) -> None:
-        """Send the messages before this index that are in the journal. All others are settled, or
-        lost."""
+        """Send the missing messages before `until` that are in the journal. The others are settled
+        or lost.
+        """
         while self._missing.total > 0 and self._missing.first() < until:
             index = self._missing.first()
-            entry = self._copy.entries.get(index)
+            entry = self._replica.entries.get(index)
             if entry is not None:
                 self._send(entry.message, index, entry.expires_at, entry.deliveries)
             self._missing.take_until(index)
@@ -314,46 +332,45 @@ class CatchUp(Feed):
 
 @final
 class CatchUps:
-    """All that one node gives to mirrors of its queues."""
+    """Schedules all catch-up transfers from this node."""
 
     def __init__(self) -> None:
-        self._all: list[Feed] = []
-        # By node: positions of ours with so many bytes each.
-        self._under_way: dict[str, deque[tuple[int, int]]] = {}
+        self._transfers: list[Feed] = []
+        # For each peer, (position, size) of the catch-up data that it has not stored yet.
+        self._in_flight: dict[str, deque[tuple[int, int]]] = {}
 
     def begin(self, mirror: Receiver, missing: list[Missing]) -> None:
-        """Give a mirror the messages that it lacks."""
+        """Start sending a mirror its missing messages and delivery counts."""
         for each in missing:
             if each.returned:
-                self._all.append(CountFeed(mirror, each.copy, each.returned))
+                self._transfers.append(CountFeed(mirror, each.copy, each.returned))
             if each.ranges:
-                self._all.append(CatchUp(mirror, each.copy, each.ranges))
+                self._transfers.append(CatchUp(mirror, each.copy, each.ranges))
 
     def tell_ids(self, mirror: Receiver, records: list[bytes]) -> None:
-        """Give a mirror the remembered ids. `caught_up` follows once more."""
-        self._all.append(IdFeed(mirror, records))
+        """Start sending deduplication ids. The mirror's `caught_up` is called again afterwards."""
+        self._transfers.append(IdFeed(mirror, records))
 
     def link_lost(self, node: str) -> None:
-        """Forget what was under way to this node."""
-        self._under_way.pop(node, None)
+        """Forget the data in flight to `node`."""
+        self._in_flight.pop(node, None)
 
     def work(self, position: i64) -> None:
-        """Send on what there is room for. Mirrors that were first are behind the others next
-        time."""
-        if not self._all:
+        """Advance each transfer whose link has capacity, in round-robin order."""
+        if not self._transfers:
             return
         left: list[Feed] = []
         busy: list[Feed] = []
         ended: list[Feed] = []
-        for each in self._all:
+        for each in self._transfers:
             if not each.mirror.is_wanted():
                 continue
             size: i64 = 0
-            if self._has_room(each.mirror):
+            if self._has_capacity(each.mirror):
                 size = each.step()
                 if size > 0:
-                    under_way = self._under_way.setdefault(each.mirror.node, deque())
-                    under_way.append((int(position), int(size)))
+                    in_flight = self._in_flight.setdefault(each.mirror.node, deque())
+                    in_flight.append((int(position), int(size)))
             if each.is_done():
                 each.end()
                 ended.append(each)
@@ -361,18 +378,18 @@ class CatchUps:
                 busy.append(each)
             else:
                 left.append(each)
-        self._all = left + busy
+        self._transfers = left + busy
         for each in ended:
-            if all(other.mirror is not each.mirror for other in self._all):
+            if all(other.mirror is not each.mirror for other in self._transfers):
                 each.mirror.caught_up()
 
-    def _has_room(self, mirror: Receiver) -> bool:
+    def _has_capacity(self, mirror: Receiver) -> bool:
         link = mirror.link
-        under_way = self._under_way.get(mirror.node)
+        in_flight = self._in_flight.get(mirror.node)
         if link.is_clogged:
             return False
-        if under_way is None:
+        if in_flight is None:
             return True
-        while under_way and under_way[0][0] <= link.their_stored:
-            under_way.popleft()
-        return sum([size for _, size in under_way]) < UNDER_WAY_BYTES
+        while in_flight and in_flight[0][0] <= link.their_stored:
+            in_flight.popleft()
+        return sum([size for _, size in in_flight]) < UNDER_WAY_BYTES

@@ -1,4 +1,4 @@
-"""Finds the queues that depend on one node, or on the nodes that it would go on without."""
+"""Finds the queues that would be affected if this node stopped, or if it ran alone."""
 
 from __future__ import annotations
 
@@ -9,14 +9,17 @@ from amqbroker.queues.queue import Queue
 
 
 def has_one_copy(queue: Queue) -> bool:
-    """Whether a queue is meant to outlive its node's process, and is not replicated."""
+    """Return whether a queue is durable, non-exclusive and not replicated."""
     placement = queue.placement
     return queue.durable and queue.owner == 0 and (placement is None or len(placement.copies) < 2)
 
 
 def endangered_queues(broker: Broker, nodes: Nodes, *, can_change: bool) -> list[Queue]:
-    """The durable queues that would refuse publishes, or be unavailable, if this node stopped.
-    Unless leaders `can_change`, these are all that it has."""
+    """Return the durable queues that would refuse publishes or be unavailable if this node stopped.
+
+    `can_change` says whether leaders can be re-elected. If not, every queue that is in sync on this
+    node is included.
+    """
     found: list[Queue] = []
     for queue in broker.queues_by_id.values():
         placement = queue.placement
@@ -35,7 +38,9 @@ def endangered_queues(broker: Broker, nodes: Nodes, *, can_change: bool) -> list
 
 
 def refusing_alone(broker: Broker, node: str) -> list[Queue]:
-    """The queues with a copy on this node that refuse publishes while no other node runs."""
+    """Return the queues with a replica on `node` that refuse publishes while no other node is
+    running.
+    """
     return [
         queue
         for queue in broker.queues_by_id.values()

@@ -9,9 +9,9 @@ from amqbroker.queues.queue import Queue
 
 
 def queues_behind(broker: Broker, nodes: Nodes) -> list[Queue]:
-    """The queues whose replica on this node is not in sync, or is about to be created.
+    """Return the queues whose local replica is not in sync or is about to be created.
 
-    A queue without a running node in sync is left out: there is nobody to catch up with.
+    Queues without a running in-sync replica are omitted, because there is nothing to catch up from.
     """
     found: list[Queue] = []
     for queue in broker.queues_by_id.values():
@@ -26,7 +26,7 @@ def queues_behind(broker: Broker, nodes: Nodes) -> list[Queue]:
 
 
 def _needs_replica(broker: Broker, nodes: Nodes, queue: Queue) -> bool:
-    """Whether the controller has yet to assign a replica that this node could get."""
+    """Return whether the controller has yet to assign a replica that this node could get."""
     wanted, placement = copies_of(broker, queue), queue.placement
     if wanted is None or placement is None:
         return False

@@ -1,14 +1,15 @@
-"""The mirrored queues that this node leads: which nodes have their messages, and which must have
-them before a confirm (`confirmed_up_to`).
+"""The leader's side of queue replication: tracks the mirrors and decides when publishes can be
+confirmed.
 
-    ask       the leader asks a node that is to have a copy which messages it has (FOLLOW, HAVE)
-    catch up  the mirror gets those that it lacks in pieces; all that changes meanwhile comes at
-              once
-    count     it has all that was there: from now on confirms wait for it
-    in sync   once it has all that was sent before, the controller is asked to write its name down
+A mirror joins in four steps:
 
-A mirror that the controller has named counts until the controller takes its name away
-(membership/in_sync.py), whether it answers or not: it may become the leader.
+    query     the leader asks the node which messages it has (FOLLOW)
+    catch up  the mirror receives its missing messages in chunks, and new changes immediately
+    count     once everything is sent, confirms start waiting for the mirror
+    in sync   once it has stored all of that, the controller is asked to record it as in sync
+
+Confirms wait for a recorded mirror until the controller removes it (membership/in_sync.py), even if
+it is unresponsive, because it could become the leader.
 """
 
 from __future__ import annotations
@@ -41,71 +42,66 @@ from amqbroker.queues.rules import NO_LIMIT
 from amqbroker.queues.watermark import update_watermark
 from amqbroker.store.ranges import difference
 
-# A question without an answer is asked again after this time.
+# The retry interval for unanswered requests.
 ASK_S: Final = 0.5
 
 
 class Publishers:
-    """The interface by which a leader tells those who publish to its queues."""
+    """The interface through which a leader notifies the nodes that publish to its queues."""
 
     def copies_changed(self, queue: Queue, *, has_few: bool) -> None:
-        """Publishes to this queue cannot be confirmed, as too few nodes have it; or they can
-        again."""
+        """Report that a queue now has too few replicas to confirm publishes, or has enough
+        again.
+        """
         raise NotImplementedError
 
 
 @final
 class Mirror(Receiver):
-    """Another node that has a copy, as its leader sees it."""
+    """The leader's state for one mirror of a queue."""
 
     __slots__ = ("_queue", "asked_at", "complete_at", "has_ids", "is_complete", "surplus")
 
     def __init__(self, node: str, link: Link, queue: LedQueue) -> None:
         super().__init__(node, link, queue.queue.id)
         self._queue = queue
-        # Whether it has all messages.
+        # Whether it has been sent all messages.
         self.is_complete = False
-        # Whether it has the ids that the queue remembers, or will have all soon.
+        # Whether it has the queue's deduplication ids, or their transfer has started.
         self.has_ids = queue.queue.seen is None
-        # The position of the question whether all is on its disk, after which it is in sync; 0 if
-        # it was not asked yet.
+        # The position that it must store before it can be proposed as in sync, or 0 if not yet set.
         self.asked_at: i64 = 0
-        # Messages that new ones have pushed out of the queue, by line. It keeps them until it has
-        # stored all that it was sent up to `complete_at`.
+        # Index ranges, by line, of messages that a length limit may have dropped. The mirror keeps
+        # them until it has stored everything up to `complete_at`.
         self.surplus: dict[int, list[tuple[int, int]]] = {}
         self.complete_at: i64 = 0
 
     def is_wanted(self) -> bool:
-        """Whether it still follows."""
         return self._queue.mirrors.get(self.node) is self
 
     def origin_of(self, line: Line, index: i64) -> tuple[int, int]:
-        """The process that published this message, and its number; 0 if nobody can ask for it."""
         return self._queue.origins.get((int(line.id), int(index)), (0, 0))
 
     def tell_missing(self, line: Line, missing_until: i64) -> None:
-        """Tell it that messages before this index are still to come; none if that is 0."""
         self.link.send_later(
             protocol.FED, packed(self.queue_id, line.id - self.queue_id, missing_until)
         )
 
     def caught_up(self) -> None:
-        """Note that it has got all messages that the queue had when it came."""
         self._queue.caught_up(self)
 
 
 @final
 class LedQueue(Replicator):
-    """One queue that this node leads. The queue tells it of all changes, and the mirrors hear of
-    them."""
+    """Replicates the changes of one locally led queue to its mirrors."""
 
     __slots__ = (
-        "_all",
-        "_asked_at",
         "_complete_at",
-        "_counted_links",
+        "_in_sync_links",
+        "_led_queues",
         "_links",
-        "_pushed_out",
+        "_overflow_drops",
+        "_requested_at",
         "_settled",
         "in_sync",
         "is_async",
@@ -120,48 +116,53 @@ class LedQueue(Replicator):
         "queue",
     )
 
-    def __init__(self, all_led: LedQueues, queue: Queue, placement: Placement) -> None:
-        self._all = all_led
+    def __init__(self, led_queues: LedQueues, queue: Queue, placement: Placement) -> None:
+        self._led_queues = led_queues
         self.queue = queue
         self.placement = placement
         self.in_sync = InSync(int(placement.version), frozenset(placement.in_sync))
-        # A new leader takes publishes, but gives nothing to consumers yet (new_leader.py).
+        # Whether this new leader is still waiting for claims. It accepts publishes but delivers
+        # nothing (new_leader.py).
         self.is_starting = False
-        # The policies of the queue: whether confirms wait for no mirror, and whether publishes are
-        # refused, as too few nodes are in sync.
+        # Derived from the queue's policies: whether confirms ignore the mirrors, and whether
+        # publishes are refused because too few replicas are in sync.
         self.is_async = False
         self.is_short = False
-        # If another node is to lead the queue, the position at which its mirrors were told the last
-        # of it; else 0.
+        # During a handover, the position of the last change sent to the mirrors. Otherwise 0.
         self.left_at: i64 = 0
         self.mirrors: dict[str, Mirror] = {}
-        # Whether a node in sync lacks messages. Then those from this position on are not on all
-        # disks that must have them; 0 if nothing is missing.
+        # Whether an in-sync replica is missing messages, and the first position that cannot be
+        # confirmed because of that (0 if none).
         self.misses_some = False
         self.missing_since: i64 = 0
-        # Who published those, and their numbers, by line and index.
+        # The (source, publish number) of each message appended while a replica was lagging, by
+        # (line, index).
         self.origins: dict[tuple[int, int], tuple[int, int]] = {}
-        # The links to all mirrors, and to those for which confirms wait.
+        # The links to all mirrors, and to the mirrors that confirms wait for.
         self._links: list[Link] = []
-        self._counted_links: list[Link] = []
-        # Since this position of ours nothing is missing; 0 if something is.
+        self._in_sync_links: list[Link] = []
+        # The position at which the lagging replicas had been sent everything, or 0 while any is
+        # still lagging.
         self._complete_at: i64 = 0
-        self._asked_at: dict[str, float] = {}
-        # What was settled in this turn, by line.
+        self._requested_at: dict[str, float] = {}
+        # The index ranges settled in this turn, by line.
         self._settled: dict[int, list[tuple[int, int]]] = {}
-        # The same for messages that new ones have pushed out, each with the position at which all
-        # mirrors have those: a full disk may refuse them, and take that the old ones are gone.
-        self._pushed_out: list[tuple[int, int, int, int]] = []
+        # (position, line, first, last) of messages dropped to make space for new ones. Mirrors are
+        # told only after they have stored that position, because a full disk could otherwise reject
+        # the new messages and still drop the old ones.
+        self._overflow_drops: list[tuple[int, int, int, int]] = []
 
-    # The changes of the queue.
+    # Queue events.
 
     def line_made(self, line: Line) -> None:
-        """Copy the line of a new priority, too. An earlier leader may have used it already."""
+        """Start replicating the line of a new priority, which an earlier leader may have used
+        already.
+        """
         attach(line, self).begin_term(self.placement.term)
 
     def appended(self, line: Line, entry: QueueEntry) -> None:
         """Send a new message to all mirrors, at the end of the turn."""
-        led = self._all
+        led = self._led_queues
         position = led.position()
         if self.misses_some:
             self.origins[(int(line.id), int(entry.index))] = (led.source, led.number)
@@ -174,39 +175,40 @@ class LedQueue(Replicator):
             write_i64_be(out, entry.expires_at)
             write_i64_be(out, entry.deliveries)
             end_append(out, entry.message, led.source, led.number, 0)
-        for link in self._counted_links:
+        for link in self._in_sync_links:
             link.must_store = position
 
     def must_be_with_all(self) -> None:
-        """Confirm nothing from this turn on before all nodes in sync have all messages."""
+        """Hold back confirms from this turn onward while an in-sync replica is missing messages."""
         if self.misses_some and self.missing_since == 0:
-            # The mirrors of a new queue may not have been asked yet.
-            for link in self._all.nodes.links.values():
+            # The FOLLOW requests of a new queue may still be deferred.
+            for link in self._led_queues.nodes.links.values():
                 link.hurry()
-            self.missing_since = self._all.position()
-            self._all.incomplete[self.queue.id] = self
+            self.missing_since = self._led_queues.position()
+            self._led_queues.incomplete[self.queue.id] = self
 
     def await_mirrors(self) -> None:
-        """Let answers to this turn wait until all nodes in sync have all that they were told of the
-        queue, whether anything is new or not."""
+        """Make this turn's replies wait until all in-sync replicas have stored everything sent for
+        this queue, even if the turn itself changes nothing.
+        """
         self.must_be_with_all()
-        position = self._all.position()
-        for link in self._counted_links:
+        position = self._led_queues.position()
+        for link in self._in_sync_links:
             if link.must_store < position:
-                self._ask_stored(link)
-        if self.misses_some or self._counted_links:
-            self._all.await_turn()
+                self._request_storage_ack(link)
+        if self.misses_some or self._in_sync_links:
+            self._led_queues.await_turn()
 
     def settled(self, line: Line, first: i64, last: i64) -> None:
-        """Tell the mirrors at the end of the turn that these messages are settled."""
+        """Record settled messages, to be sent to the mirrors at the end of the turn."""
         if not self._links:
             return
-        if not self._settled and not self._pushed_out:
-            self._all.settling[self.queue.id] = self
+        if not self._settled and not self._overflow_drops:
+            self._led_queues.settling[self.queue.id] = self
         log = line.log
         if log is not None and log.journal.replaces:
-            position = int(self._all.position())
-            self._pushed_out.append((position, int(line.id), int(first), int(last)))
+            position = int(self._led_queues.position())
+            self._overflow_drops.append((position, int(line.id), int(first), int(last)))
             return
         ranges = self._settled.get(line.id)
         if ranges is None:
@@ -217,40 +219,40 @@ class LedQueue(Replicator):
             ranges.append((int(first), int(last)))
 
     def returned(self, line: Line, entry: QueueEntry) -> None:
-        """Tell the mirrors how often a message that came back was delivered."""
+        """Send the mirrors the delivery count of a requeued message."""
         queue_id = self.queue.id
         data = packed(queue_id, line.id - queue_id, entry.index, entry.deliveries)
         for link in self._links:
             link.send(protocol.COUNT, data)
 
     def tell_settled(self) -> None:
-        """Tell the mirrors what this turn has settled."""
+        """Send the mirrors this turn's settlements, and any delayed ones that are now due."""
         settled, self._settled = self._settled, {}
         for line_id, ranges in settled.items():
             self._send_settled(self._links, line_id, ranges)
-        if self._pushed_out:
-            self._tell_pushed_out()
+        if self._overflow_drops:
+            self._send_overflow_drops()
         for mirror in self.mirrors.values():
             if mirror.surplus and mirror.is_complete:
-                self._tell_surplus(mirror)
+                self._send_surplus(mirror)
 
-    def _tell_surplus(self, mirror: Mirror) -> None:
+    def _send_surplus(self, mirror: Mirror) -> None:
         if mirror.link.their_stored < mirror.complete_at:
-            self._all.settling[self.queue.id] = self
+            self._led_queues.settling[self.queue.id] = self
             return
         surplus, mirror.surplus = mirror.surplus, {}
         for line_id, ranges in surplus.items():
             self._send_settled([mirror.link], line_id, ranges)
 
-    def _tell_pushed_out(self) -> None:
+    def _send_overflow_drops(self) -> None:
         stored = 0
-        for position, line_id, first, last in self._pushed_out:
+        for position, line_id, first, last in self._overflow_drops:
             if not self.has_stored(position):
-                self._all.settling[self.queue.id] = self
+                self._led_queues.settling[self.queue.id] = self
                 break
             self._send_settled(self._links, line_id, [(first, last)])
             stored += 1
-        del self._pushed_out[:stored]
+        del self._overflow_drops[:stored]
 
     def _send_settled(self, links: list[Link], line_id: i64, ranges: list[tuple[int, int]]) -> None:
         data = packed_ranges(self.queue.id, line_id - self.queue.id, ranges)
@@ -259,23 +261,26 @@ class LedQueue(Replicator):
         if self.left_at != 0:
             self.leave()
 
-    # Another node is to lead.
+    # Handover.
 
     def leave(self) -> None:
-        """Let all nodes in sync know what this one does, also which messages are settled, and also
-        if confirms wait for no mirror. The queue is closed."""
-        self.left_at = self._all.position()
+        """Start flushing all messages and settlements to the in-sync replicas, even if replication
+        is asynchronous.
+
+        The queue must already be closed to clients.
+        """
+        self.left_at = self._led_queues.position()
         self.look()
         self.await_mirrors()
 
-    # The nodes that have the messages, and those that must have them.
+    # The in-sync set.
 
     def learn(self, placement: Placement) -> None:
-        """Act on another version of the placement, which the controller has written."""
+        """Adopt a new version of the placement from the controller."""
         self.placement = placement
         if self.in_sync.learn(int(placement.version), frozenset(placement.in_sync)):
             for mirror in self.mirrors.values():
-                # Those that are not in the new version are asked for anew.
+                # Mirrors that are not in the new in-sync set must be proposed again.
                 mirror.asked_at = 0
         for node in list(self.mirrors):
             if node not in placement.copies:
@@ -283,152 +288,166 @@ class LedQueue(Replicator):
         self.look()
 
     def look(self) -> None:
-        """Find out for whom confirms wait: mirrors came or went, or other rules hold."""
+        """Recompute which mirrors confirms wait for, after a change of mirrors or policies."""
         had_few_copies = self.has_few_copies()
         self.is_async = is_async(self.queue) and self.left_at == 0
         self.is_short = len(self.in_sync.written) < needed_in_sync(self.queue)
         if self.has_few_copies() != had_few_copies:
-            self._all.publishers.copies_changed(self.queue, has_few=self.has_few_copies())
+            self._led_queues.publishers.copies_changed(self.queue, has_few=self.has_few_copies())
         in_sync = self.in_sync.all() if not self.is_async else frozenset()
         self._links = [mirror.link for mirror in self.mirrors.values()]
-        self._counted_links = [
+        self._in_sync_links = [
             mirror.link
             for mirror in self.mirrors.values()
             if mirror.is_complete and mirror.node in in_sync
         ]
         self.misses_some = False
         for node in in_sync:
-            if node != self._all.own_id and not self._is_complete(node):
+            if node != self._led_queues.own_id and not self._is_complete(node):
                 self.misses_some = True
         self._complete_at = 0
         if self.missing_since != 0 and not self.misses_some:
-            # They have it all once they have what this turn sends.
-            self._complete_at = self._all.position()
-            for link in self._counted_links:
-                self._ask_stored(link)
+            # The replicas are complete once they have stored this turn's output.
+            self._complete_at = self._led_queues.position()
+            for link in self._in_sync_links:
+                self._request_storage_ack(link)
         if self.is_settled():
-            self._all.lacking.pop(self.queue.id, None)
+            self._led_queues.lacking.pop(self.queue.id, None)
         else:
-            self._all.lacking[self.queue.id] = self
-        self._all.has_changed = True
+            self._led_queues.lacking[self.queue.id] = self
+        self._led_queues.has_changed = True
 
     def has_few_copies(self) -> bool:
-        """Whether publishes that came before they were refused cannot be confirmed yet."""
+        """Return whether too few replicas are in sync to confirm publishes that were already
+        accepted.
+        """
         return self.is_short and not self.is_async
 
     def look_at_disks(self) -> None:
-        """Find out whether the nodes in sync have on disk by now what they lacked."""
+        """Release held-back confirms once the lagging replicas have stored their missing
+        messages.
+        """
         if self._complete_at != 0 and all(
-            link.their_stored >= self._complete_at for link in self._counted_links
+            link.their_stored >= self._complete_at for link in self._in_sync_links
         ):
-            assert not self.misses_some, "a node in sync lacks messages"
+            assert not self.misses_some, "an in-sync replica is missing messages"
             self.missing_since = 0
             self.origins = {}
             self._complete_at = 0
-            del self._all.incomplete[self.queue.id]
+            del self._led_queues.incomplete[self.queue.id]
 
-    def _ask_stored(self, link: Link) -> None:
-        """Let confirms wait until all that this link has had so far is on the other node's disk."""
+    def _request_storage_ack(self, link: Link) -> None:
+        """Make confirms wait until the peer has stored everything sent on this link so far."""
         link.send(protocol.ASK_STORED, b"")
-        link.must_store = self._all.position()
+        link.must_store = self._led_queues.position()
 
     def _is_complete(self, node: str) -> bool:
         mirror = self.mirrors.get(node)
         return mirror is not None and mirror.is_complete
 
     def counts(self, node: str) -> bool:
-        """Whether confirms wait for this node."""
+        """Return whether confirms wait for `node`."""
         return not self.is_async and node in self.in_sync.all()
 
     def lost(self, node: str) -> None:
-        """Forget a mirror that does not follow any more. It may lack all that it has not stored,
-        also messages of this turn."""
+        """Remove a mirror that has stopped following.
+
+        It may be missing everything that it has not reported as stored, including this turn's
+        messages.
+        """
         mirror = self.mirrors.pop(node, None)
         if mirror is None:
             return
         since = mirror.link.their_stored + 1
         if self.counts(node) and mirror.link.must_store >= since:
-            # Another one may lack later messages already.
+            # Another mirror may already be lagging from a later position.
             if self.missing_since == 0 or since < self.missing_since:
                 self.missing_since = since
-            self._all.incomplete[self.queue.id] = self
-        self._asked_at.pop(node, None)
+            self._led_queues.incomplete[self.queue.id] = self
+        self._requested_at.pop(node, None)
         self.look()
 
     def has_stored(self, position: i64) -> bool:
-        """Whether all messages up to this position are on the disks of all nodes in sync."""
+        """Return whether all in-sync replicas have stored all messages up to `position`."""
         if 0 < self.missing_since <= position:
             return False
-        for link in self._counted_links:
+        for link in self._in_sync_links:
             if link.their_stored < min(link.must_store, position):
                 return False
         return True
 
     def give_up(self) -> None:
-        """Stop: this node leads the queue no more."""
+        """Stop replicating, because this node no longer leads the queue."""
         self.mirrors = {}
         self._links = []
-        self._counted_links = []
+        self._in_sync_links = []
         self._settled = {}
-        self._pushed_out = []
+        self._overflow_drops = []
         if self.missing_since != 0:
             self.missing_since = 0
-            del self._all.incomplete[self.queue.id]
+            del self._led_queues.incomplete[self.queue.id]
 
-    # The way of a mirror.
+    # Bringing mirrors into sync.
 
     def is_settled(self) -> bool:
-        """Whether all nodes that are to have a copy have one, and the controller knows it."""
+        """Return whether all assigned replicas are complete and recorded as in sync."""
         return len(self.in_sync.written) == len(self.placement.copies) and all(
-            node == self._all.own_id or self._is_complete(node) for node in self.placement.copies
+            node == self._led_queues.own_id or self._is_complete(node)
+            for node in self.placement.copies
         )
 
     def tick(self, now: float) -> None:
-        """Ask the nodes that are to have a copy, and ask the controller for those that have one."""
-        nodes = self._all.nodes
+        """Contact assigned replicas that are not following, and propose complete ones as in
+        sync.
+        """
+        nodes = self._led_queues.nodes
         if not all(nodes.is_member(node) for node in self.in_sync.asked):
-            # The controller may still name this node, until it has written another version.
-            self._ask_controller(now, self.placement.in_sync)
+            # A proposed node has left. Only a new placement version rules out that the proposal
+            # still succeeds.
+            self._propose_in_sync(now, self.placement.in_sync)
         for node in self.placement.copies:
             if node == nodes.own_id:
                 continue
             mirror = self.mirrors.get(node)
             if mirror is None:
-                if now - self._asked_at.get(node, -ASK_S) >= ASK_S and self._ask(node):
-                    self._asked_at[node] = now
+                if now - self._requested_at.get(node, -ASK_S) >= ASK_S and self._send_follow(node):
+                    self._requested_at[node] = now
             elif mirror.is_complete and node not in self.in_sync.written:
                 if not nodes.is_member(node):
                     continue
                 if mirror.asked_at == 0:
                     self.in_sync.ask(frozenset([node]))
-                    self._ask_stored(mirror.link)
+                    self._request_storage_ack(mirror.link)
                     mirror.asked_at = mirror.link.must_store
                     self.look()
                 elif mirror.link.their_stored >= mirror.asked_at:
-                    self._ask_controller(now, [*self.placement.in_sync, node])
+                    self._propose_in_sync(now, [*self.placement.in_sync, node])
 
-    def _ask(self, node: str) -> bool:
-        """Ask a node which messages it has; False if it cannot be asked now."""
-        link = self._all.nodes.link_to(node)
-        if link is None or not self._all.nodes.is_member(node):
+    def _send_follow(self, node: str) -> bool:
+        """Ask a node which messages it has. Return False if it is unreachable or not a member."""
+        link = self._led_queues.nodes.link_to(node)
+        if link is None or not self._led_queues.nodes.is_member(node):
             return False
-        question = packed(self.queue.id, self.placement.term)
+        request = packed(self.queue.id, self.placement.term)
         if self.placement.term == 0 and self.missing_since == 0:
-            # Nobody waits for the copies of a new queue before its first publish.
-            link.send_later(protocol.FOLLOW, question)
+            # The replicas of a new queue are not needed before its first publish.
+            link.send_later(protocol.FOLLOW, request)
         else:
-            link.send(protocol.FOLLOW, question)
+            link.send(protocol.FOLLOW, request)
         return True
 
-    def _ask_controller(self, now: float, in_sync: list[str]) -> None:
-        """Ask the controller to write down that these nodes are in sync."""
-        if now - self._asked_at.get("", -ASK_S) >= ASK_S:
-            self._asked_at[""] = now
-            self._all.placements.ask_in_sync(self.queue, self.placement.version, in_sync)
+    def _propose_in_sync(self, now: float, in_sync: list[str]) -> None:
+        """Ask the controller to record these nodes as in sync."""
+        if now - self._requested_at.get("", -ASK_S) >= ASK_S:
+            self._requested_at[""] = now
+            self._led_queues.placements.ask_in_sync(self.queue, self.placement.version, in_sync)
 
     def answered(self, node: str, link: Link, has: dict[int, list[tuple[int, int]]]) -> None:
-        """Compare the messages that a node has, by line. It gets those that it lacks, and drops
-        those that the queue has no more. If it was asked twice, only the first answer is true."""
+        """Start synchronizing a mirror, given its index ranges by line.
+
+        The mirror receives its missing messages and drops those that are no longer in the queue. If
+        it was asked twice, only the first reply is valid.
+        """
         if node in self.mirrors:
             return
         mirror = Mirror(node, link, self)
@@ -436,43 +455,49 @@ class LedQueue(Replicator):
         tell_withdrawn(mirror, self.queue, has)
         missing = self._compare(mirror, has)
         if missing:
-            self._all.catch_ups.begin(mirror, missing)
+            self._led_queues.catch_ups.begin(mirror, missing)
             self.look()
         else:
             self.caught_up(mirror)
 
     def _compare(self, mirror: Mirror, has: dict[int, list[tuple[int, int]]]) -> list[Missing]:
-        """The messages that a mirror lacks; it hears which ones it has too many."""
+        """Return what a mirror is missing, and tell it to drop messages that the leader does not
+        have.
+        """
         link = mirror.link
         missing: list[Missing] = []
         has_more = False
         for line in self.queue.lines():
-            copy = attach(line, self)
-            own = copy.indexes()
+            replica = attach(line, self)
+            own = replica.indexes()
             theirs = has.pop(int(line.id), [])
             gone = difference(theirs, own)
             if gone:
                 self._drop(mirror, line.id, gone)
                 newest = theirs[-1][1]
-                is_stray = gone[-1][1] == newest and copy.may_have_missed(newest)
-                has_more = has_more or is_stray or bool(copy.never_had(gone))
+                is_stray = gone[-1][1] == newest and replica.may_have_missed(newest)
+                has_more = has_more or is_stray or bool(replica.never_had(gone))
             lacks = difference(own, theirs)
-            returned = copy.returned_among(difference(own, lacks))
+            returned = replica.returned_among(difference(own, lacks))
             if lacks or returned:
-                missing.append(Missing(copy, lacks, returned))
+                missing.append(Missing(replica, lacks, returned))
             mirror.tell_missing(line, line.next_index if lacks else 0)
         for line_id, ranges in has.items():
             if ranges:
                 self._drop(mirror, line_id, ranges)
                 has_more = True
         if has_more:
-            # It had publishes that came to no other node: they will come again.
+            # The mirror has publishes that reached no other node. Reset its publish numbers, since
+            # they will be resent.
             link.send(protocol.NUMBERS, packed(self.queue.id, 0))
         return missing
 
     def _drop(self, mirror: Mirror, line_id: i64, ranges: list[tuple[int, int]]) -> None:
-        """Let a mirror drop messages that the queue has no more. If new messages can have pushed
-        them out, a full disk may refuse those, and take that the old ones are gone."""
+        """Tell a mirror to drop messages that are no longer in the queue.
+
+        With a length limit, this is delayed until the mirror has stored the newer messages. A full
+        disk could otherwise reject those and still drop the old ones.
+        """
         rules = self.queue.rules
         if rules.max_length == NO_LIMIT and rules.max_length_bytes == NO_LIMIT:
             self._send_settled([mirror.link], line_id, ranges)
@@ -480,55 +505,58 @@ class LedQueue(Replicator):
             mirror.surplus[int(line_id)] = ranges
 
     def caught_up(self, mirror: Mirror) -> None:
-        """Tell a mirror that it has all messages, and so all publishes up to these numbers. Ids
-        that the queue remembers come first."""
+        """Mark a mirror as complete and send it the publish numbers, after first sending any
+        deduplication ids.
+        """
         if not mirror.has_ids:
             mirror.has_ids = True
             seen = self.queue.seen
             records = [] if seen is None else seen.records()
             if records:
-                self._all.catch_ups.tell_ids(mirror, records)
+                self._led_queues.catch_ups.tell_ids(mirror, records)
                 self.look()
                 return
         mirror.is_complete = True
         if mirror.surplus:
-            mirror.complete_at = self._all.position()
+            mirror.complete_at = self._led_queues.position()
             mirror.link.send(protocol.ASK_STORED, b"")
-            self._all.settling[self.queue.id] = self
+            self._led_queues.settling[self.queue.id] = self
         packer = Packer()
         packer.number(self.queue.id)
         packer.number(1)
-        for source, number in self._all.numbers.of(self.queue.id).items():
+        for source, number in self._led_queues.numbers.of(self.queue.id).items():
             packer.number(source)
             packer.number(number)
         mirror.link.send_later(protocol.NUMBERS, packer.take())
         self.look()
 
-    # A new leader.
+    # Takeover by a new leader.
 
     def commit_inherited(self) -> None:
-        """Deliver the messages of earlier leaders only once all in-sync replicas have them. The
-        last ones may have reached this node alone."""
+        """Hold back messages from earlier terms until all in-sync replicas have them.
+
+        The most recent ones may have reached only this node.
+        """
         watermark = self.queue.watermark
         if watermark is not None and self.queue.ready_count() > 0:
             self.await_mirrors()
-            watermark.hold_all(self._all.covered())
+            watermark.hold_all(self._led_queues.covered())
 
     def store(self, message: Message) -> i64:
-        """Take a publish before the queue is served; the position to wait for."""
+        """Store a publish before the queue is being served, and return the position to wait for."""
         queue = self.queue
         line = queue.line_for(message)
-        copy = attach(line, self)
+        replica = attach(line, self)
         if queue.seen is not None:
             queue.seen.note(message, line.id - queue.id, line.next_index)
-        return copy.put(message, line.next_index, deadline_of(queue, message), 0)
+        return replica.put(message, line.next_index, deadline_of(queue, message), 0)
 
 
 @final
 class LedQueues:
-    """All mirrored queues that this node leads, by their ids."""
+    """All replicated queues that this node leads."""
 
-    # Set by OtherNodes, which makes them later.
+    # Set by `ClusterGateway`, which creates it after this object.
     publishers: Publishers
 
     def __init__(
@@ -541,74 +569,74 @@ class LedQueues:
         self.numbers = numbers
         self.catch_ups = CatchUps()
         self.queues: dict[int, LedQueue] = {}
-        # Those that lack copies: time has work with no others.
+        # The under-replicated queues, which are the only ones that need periodic work.
         self.lacking: dict[int, LedQueue] = {}
-        # Those of which a node in sync lacks messages.
+        # The queues with an in-sync replica that is missing messages.
         self.incomplete: dict[int, LedQueue] = {}
-        # Those with something settled in this turn.
+        # The queues with settlements to send at the end of the turn.
         self.settling: dict[int, LedQueue] = {}
-        # Whether confirms wait for other nodes than before.
+        # Whether the set of nodes that confirms wait for may have changed.
         self.has_changed = False
-        # The publish that a queue takes now: the process that numbered it, and its number.
+        # The source and number of the publish that is currently being added to a queue.
         self.source: i64 = 0
         self.number: i64 = 0
 
     def confirmed_up_to(self) -> i64:
-        """The position up to which messages may be confirmed; -1 for no limit.
+        """Return the position up to which publishes may be confirmed, or -1 for no limit.
 
-        A confirm waits until the message is on the disks of all nodes in sync. The reason: if this
-        node fails, any of them may be the next leader (placement.py), and no other node can. So
-        whichever it is has all messages that were confirmed.
+        A confirm waits until all in-sync replicas have stored the message. Only an in-sync replica
+        can become the next leader (placement.py), so every possible successor has all confirmed
+        messages.
 
-        `Broker.reached` takes the least of this position and those of the disk, of publishes to
-        other nodes and of definitions. The confirms of all channels wait for that.
+        The confirms of all channels wait for the minimum of this position and the positions of the
+        local disk, forwarded publishes and definition changes.
         """
         limit: i64 = -1
         for queue in self.incomplete.values():
-            # A node in sync lacks messages since this position, and is catching up or away.
+            # An in-sync replica is catching up or disconnected, and lacks messages from this
+            # position onward.
             if limit < 0 or queue.missing_since - 1 < limit:
                 limit = queue.missing_since - 1
         for link in self.nodes.links.values():
-            # All others get messages at once: their disks have come so far.
+            # All other mirrors receive messages immediately, so their stored position is the limit.
             if link.their_stored < link.must_store and (limit < 0 or link.their_stored < limit):
                 limit = link.their_stored
         return limit
 
     def position(self) -> i64:
-        """The journal position of this turn."""
+        """Return this turn's journal position."""
         return self._broker.journal.position
 
     def covered(self) -> i64:
-        """The position at which everything up to now is stored."""
+        """Return the position that covers all writes so far."""
         return self._broker.journal.covers()
 
     def await_turn(self) -> None:
-        """Let answers to this turn wait for what it sends to mirrors."""
+        """Make this turn's replies wait for the data that it sends to mirrors."""
         self._broker.journal.await_turn()
 
     def look_at_disks(self) -> None:
-        """Find out which queues are complete by now: other nodes have said how far they have
-        come."""
+        """Check whether lagging replicas have now stored their missing messages."""
         for queue in list(self.incomplete.values()):
             queue.look_at_disks()
 
     def has_few_copies(self, queue: Queue) -> bool:
-        """Whether publishes that this queue has cannot be confirmed yet."""
+        """Return whether a queue has too few in-sync replicas to confirm its accepted publishes."""
         led = self.queues.get(queue.id)
         return led is not None and led.has_few_copies()
 
     def could_be_led_by_others(self) -> bool:
-        """Whether another node is in sync for one of these queues."""
+        """Return whether any locally led queue has an in-sync replica on another node."""
         return any(len(led.in_sync.written) > 1 for led in self.queues.values())
 
     def tick(self, now: float) -> None:
-        """See to it that queues get their copies."""
+        """Work on bringing under-replicated queues into sync."""
         for led in list(self.lacking.values()):
             led.tick(now)
 
     def end_turn(self) -> None:
-        """Tell the mirrors the rest of this turn."""
-        # Some have more to tell when the disks of their mirrors have what is new.
+        """Send this turn's settlements and catch-up data."""
+        # A queue adds itself again if it has settlements that must wait for its mirrors' disks.
         settling, self.settling = self.settling, {}
         for led in settling.values():
             led.tell_settled()
@@ -618,7 +646,7 @@ class LedQueues:
             self._stop_waiting()
 
     def _stop_waiting(self) -> None:
-        """Wait for no node that no queue counts."""
+        """Stop waiting for peers that are no longer in sync for any queue."""
         for link in self.nodes.links.values():
             if link.must_store > link.their_stored and not any(
                 led.counts(link.id) for led in self.queues.values()
@@ -626,9 +654,9 @@ class LedQueues:
                 link.must_store = 0
 
     def lead(self, queue: Queue, placement: Placement) -> None:
-        """Tell the mirrors of all that changes in this queue from now on."""
+        """Start replicating a queue as its leader."""
         assert placement.leader == self.own_id, placement.leader
-        assert queue.id not in self.queues, "it leads in an earlier term"
+        assert queue.id not in self.queues, "the previous term has not ended"
         led = LedQueue(self, queue, placement)
         self.queues[queue.id] = led
         queue.copier = led
@@ -639,17 +667,17 @@ class LedQueues:
         led.tick(self._broker.now)
 
     def give_up(self, queue_id: i64) -> None:
-        """Stop leading this queue: another node does, or it is deleted."""
+        """Stop leading a queue that has a new leader or was deleted."""
         led = self.queues.pop(queue_id, None)
         self.lacking.pop(queue_id, None)
         if led is not None:
             led.give_up()
             self.has_changed = True
 
-    # What mirrors say.
+    # Messages from mirrors.
 
     def on_have(self, node: str, unpacker: Unpacker) -> None:
-        """Compare the messages that a mirror has."""
+        """Process a mirror's list of index ranges."""
         queue_id, term = unpacker.number(), unpacker.number()
         has: dict[int, list[tuple[int, int]]] = {}
         while unpacker.has_more():
@@ -664,13 +692,13 @@ class LedQueues:
             led.answered(node, link, has)
 
     def on_left(self, node: str, unpacker: Unpacker) -> None:
-        """Forget a mirror that does not follow."""
+        """Remove a mirror that has stopped following."""
         led = self.queues.get(unpacker.number())
         if led is not None:
             led.lost(node)
 
     def link_lost(self, node: str) -> None:
-        """Forget a mirror that cannot be reached any more."""
+        """Remove a disconnected node from the mirrors of all queues."""
         self.catch_ups.link_lost(node)
         for led in self.queues.values():
             led.lost(node)

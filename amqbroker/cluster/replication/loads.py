@@ -1,7 +1,7 @@
-"""The number of queues that each node leads.
+"""Tracks how many queues each node leads.
 
-They are counted once. After that each change is noted, so that a new queue costs the same however
-many there are.
+The queues are counted once and the counts are then updated incrementally, so that declaring a queue
+takes constant time.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from amqbroker.core.broker import Broker
 
 @final
 class Loads:
-    """The loads of all nodes, as this one knows them."""
+    """The number of queues that each node leads."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -21,7 +21,7 @@ class Loads:
         self._is_counted = False
 
     def of(self, members: list[str]) -> dict[str, int]:
-        """The number of queues that each of these nodes leads. The caller may change the answer."""
+        """Return a new dict with the number of queues that each of these nodes leads."""
         if not self._is_counted:
             self._is_counted = True
             self._counts = {}
@@ -30,12 +30,13 @@ class Loads:
         return {member: self._counts.get(member, 0) for member in members}
 
     def moved(self, before: str, leader: str) -> None:
-        """Note that a queue has another leader; without the old one it is new, without the new one
-        it is gone."""
+        """Record a change of leader. `before` is empty for a new queue, and `leader` for a deleted
+        one.
+        """
         if self._is_counted and before != leader:
             self._counts[before] = self._counts.get(before, 0) - 1
             self._counts[leader] = self._counts.get(leader, 0) + 1
 
     def recount(self) -> None:
-        """Count anew: many queues have other leaders."""
+        """Invalidate the counts after many leaders have changed."""
         self._is_counted = False

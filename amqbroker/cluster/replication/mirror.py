@@ -1,8 +1,9 @@
-"""The mirrored queues of which this node has a copy, while another one leads them.
+"""The mirror's side of queue replication.
 
-A mirror follows the leader that its newest definitions name, also of those that are still pending.
-If another leader is named it stops at once, and says so when it leaves out a change (LEFT). Then
-the leader asks anew which messages it has."""
+A mirror follows the leader named in its newest definitions, including pending ones. It stops
+following as soon as another leader is named, and replies with `LEFT` to any change that it ignores.
+The leader then asks again which messages it has.
+"""
 
 from __future__ import annotations
 
@@ -25,13 +26,13 @@ from amqbroker.queues.placement import ELSEWHERE, Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replica import NO_INDEX, Replica, attach
 
-# A question that came too early is kept for so long. Leaders ask again sooner.
+# How long to keep a FOLLOW request that cannot be answered yet. Leaders retry sooner than this.
 EARLY_S: Final = 10.0
 
 
 @final
 class MirroredQueues:
-    """All queues of which this node has a copy, by their ids."""
+    """All queues that this node mirrors."""
 
     def __init__(
         self,
@@ -46,30 +47,31 @@ class MirroredQueues:
         self._placements = placements
         self._numbers = numbers
         self._led = led
-        # The leaders that this node follows.
+        # The leader that this node follows, by queue id.
         self._follows: dict[int, str] = {}
-        # The newest terms in pending definitions.
+        # The newest term in the pending definitions, by queue id.
         self._pending_terms: dict[int, int] = {}
-        # Leaders that asked before this node knew of them, with their terms, and since when.
-        self._early: dict[int, tuple[str, int, float]] = {}
-        # Queues whose messages this node should have, and lost.
+        # FOLLOW requests that cannot be answered yet, as (leader, term, arrival time) by queue id.
+        self._deferred_follows: dict[int, tuple[str, int, float]] = {}
+        # The queues whose local replica has been lost.
         self._lost: dict[int, Queue] = {}
-        # Those with segments that must be read first.
+        # Readers for the queues whose segments must be scanned before FOLLOW can be answered.
         self._readers: dict[int, HoleReader] = {}
 
     def tick(self) -> None:
-        """Answer the leaders that asked too early."""
-        early, self._early = self._early, {}
-        for queue_id, (node, term, since) in early.items():
-            # The queue may be deleted by now.
+        """Retry the deferred FOLLOW requests."""
+        deferred, self._deferred_follows = self._deferred_follows, {}
+        for queue_id, (node, term, since) in deferred.items():
+            # Drop old requests, since the queue may have been deleted.
             if self._broker.now - since < EARLY_S:
                 self._follow(node, queue_id, term, since)
 
-    # The leader that is followed.
+    # Following a leader.
 
     def will_have_leader(self, queue_id: i64, term: i64) -> None:
-        """Stop following: pending definitions name a leader of this term. They may come to
-        nothing."""
+        """Stop following if a pending definition starts a newer term, even though it may never be
+        committed.
+        """
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else queue.placement
         if placement is not None and term > placement.term:
@@ -77,32 +79,35 @@ class MirroredQueues:
             self._follows.pop(queue_id, None)
 
     def forget_pending(self) -> None:
-        """Let the leaders that this node followed ask again: the pending definitions came to
-        nothing."""
+        """Discard the pending terms, which were abandoned, and prompt the current leaders to resend
+        FOLLOW.
+        """
         for queue_id in self._pending_terms:
             queue = self._broker.queues_by_id.get(queue_id)
             if queue is not None and queue.placement is not None:
-                self._leave(queue.placement.leader, queue_id)
+                self._send_left(queue.placement.leader, queue_id)
         self._pending_terms = {}
 
-    def _leave(self, node: str, queue_id: i64) -> None:
+    def _send_left(self, node: str, queue_id: i64) -> None:
         packer = Packer()
         packer.number(queue_id)
         self._nodes.tell(node, protocol.LEFT, packer)
 
     def placed(self, queue: Queue, *, is_new_term: bool) -> None:
-        """Follow the leader of the queue's new placement, which may have asked already."""
+        """Adopt a queue's new placement, and answer its leader's FOLLOW if that has already
+        arrived.
+        """
         if is_new_term:
             self._follows.pop(queue.id, None)
         placement = queue.placement
         if placement is not None and self._pending_terms.get(queue.id, 0) <= placement.term:
             self._pending_terms.pop(queue.id, None)
-        early = self._early.pop(queue.id, None)
-        if early is not None:
-            self._follow(early[0], queue.id, early[1], early[2])
+        deferred = self._deferred_follows.pop(queue.id, None)
+        if deferred is not None:
+            self._follow(deferred[0], queue.id, deferred[1], deferred[2])
 
     def on_follow(self, node: str, unpacker: Unpacker) -> None:
-        """Answer a leader that asks which messages this node has."""
+        """Handle a leader's request for this node's index ranges."""
         queue_id = unpacker.number()
         self._follow(node, queue_id, unpacker.number(), self._broker.now)
 
@@ -110,16 +115,16 @@ class MirroredQueues:
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else queue.placement
         if queue is None or placement is None or term > placement.term:
-            self._early[queue_id] = (node, int(term), since)
+            self._deferred_follows[queue_id] = (node, int(term), since)
             return
         if not self._may_follow(node, queue_id, term, placement):
             return
-        if self._must_read(queue) or _is_settling(queue):
-            # What comes again must be behind that on disk.
-            self._early[queue_id] = (node, int(term), since)
+        if self._must_scan_segments(queue) or _is_settling(queue):
+            # Wait, so that resent messages are written after the removal of their old copies.
+            self._deferred_follows[queue_id] = (node, int(term), since)
             return
-        # The leader acts on one answer only, so an earlier question must not get another one.
-        self._early.pop(queue_id, None)
+        # The leader uses only one reply, so drop any earlier request.
+        self._deferred_follows.pop(queue_id, None)
         self._follows[queue_id] = node
         self._numbers.begin_copy(queue_id)
         if queue.seen is not None:
@@ -136,8 +141,10 @@ class MirroredQueues:
                 packer.number(last)
         self._nodes.tell(node, protocol.HAVE, packer)
 
-    def _must_read(self, queue: Queue) -> bool:
-        """Whether this node reads segments before it knows which messages it has."""
+    def _must_scan_segments(self, queue: Queue) -> bool:
+        """Return whether segments must still be scanned to find out which messages this node
+        has.
+        """
         reader = self._readers.get(queue.id)
         if reader is None:
             reader = HoleReader(queue)
@@ -157,106 +164,112 @@ class MirroredQueues:
         )
 
     def link_lost(self, node: str) -> None:
-        """Stop following a leader that cannot be reached any more."""
+        """Stop following a disconnected leader."""
         for queue_id, leader in list(self._follows.items()):
             if leader == node:
                 del self._follows[queue_id]
-        for queue_id, (leader, _, _) in list(self._early.items()):
+        for queue_id, (leader, _, _) in list(self._deferred_follows.items()):
             if leader == node:
-                del self._early[queue_id]
+                del self._deferred_follows[queue_id]
 
     def forget(self, queue_id: i64) -> None:
-        """Forget a queue that is deleted."""
+        """Forget a deleted queue."""
         self._numbers.forget(queue_id)
         self._pending_terms.pop(queue_id, None)
         self._follows.pop(queue_id, None)
-        self._early.pop(queue_id, None)
+        self._deferred_follows.pop(queue_id, None)
         self._lost.pop(queue_id, None)
         self._readers.pop(queue_id, None)
 
-    # The changes that a leader sends.
+    # Changes from the leader.
 
-    def _copy(self, node: str, queue_id: i64, priority: i64) -> Replica | None:
-        """The copy that this leader speaks of; None if this node does not follow it."""
+    def _replica(self, node: str, queue_id: i64, priority: i64) -> Replica | None:
+        """Return the replica of a line. If this node is not following `node`, notify it and return
+        None.
+        """
         queue = self._broker.queues_by_id.get(queue_id)
         if queue is None or self._follows.get(queue_id) != node:
-            self._leave(node, queue_id)
+            self._send_left(node, queue_id)
             return None
         return attach(_line(queue, priority), None)
 
     def on_append(self, node: str, body: bytes) -> None:
-        """Store a message. Raises PacketError."""
-        came = Append(body)
-        copy = self._copy(node, came.queue_id, came.priority)
-        if copy is None:
+        """Store a replicated message. Raises PacketError."""
+        append = Append(body)
+        replica = self._replica(node, append.queue_id, append.priority)
+        if replica is None:
             return
-        if came.is_fed:
-            copy.fed_until = came.index
-        self._numbers.copied(came.queue_id, came.source, came.number, is_old=came.is_fed)
-        copy.put(came.message, came.index, came.expires_at, came.deliveries)
-        seen = copy.line.queue.seen
+        if append.is_fed:
+            replica.fed_until = append.index
+        self._numbers.copied(append.queue_id, append.source, append.number, is_old=append.is_fed)
+        replica.put(append.message, append.index, append.expires_at, append.deliveries)
+        seen = replica.line.queue.seen
         if seen is not None:
-            seen.note(came.message, came.priority, came.index)
+            seen.note(append.message, append.priority, append.index)
 
     def on_ids(self, node: str, unpacker: Unpacker) -> None:
-        """Remember the ids of messages that the queue has had."""
-        seen = self._seen(node, unpacker.number())
+        """Store deduplication ids from the leader."""
+        seen = self._seen_ids(node, unpacker.number())
         if seen is not None:
             seen.learn(unpacker.blob())
 
-    def _seen(self, node: str, queue_id: i64) -> SeenIds | None:
-        """The remembered ids of a queue of which this node follows that leader."""
+    def _seen_ids(self, node: str, queue_id: i64) -> SeenIds | None:
+        """Return a queue's deduplication ids, or None if it has none or `node` is not the leader
+        being followed.
+        """
         queue = self._broker.queues_by_id.get(queue_id)
         return None if queue is None or self._follows.get(queue_id) != node else queue.seen
 
     def on_withdrawn(self, node: str, unpacker: Unpacker) -> None:
         """Drop messages that the leader may never have had, together with their ids."""
         queue_id = unpacker.number()
-        copy = self._copy(node, queue_id, unpacker.number())
-        seen = self._seen(node, queue_id)
-        if copy is None or seen is None:
+        replica = self._replica(node, queue_id, unpacker.number())
+        seen = self._seen_ids(node, queue_id)
+        if replica is None or seen is None:
             return
         ranges: list[tuple[int, int]] = []
         while unpacker.has_more():
             first = unpacker.number()
             ranges.append((first, unpacker.number()))
-        # The leader has not begun to tell its ids yet.
+        # The leader has not sent its ids yet.
         seen.keep_old()
-        copy.withdraw(ranges)
+        replica.withdraw(ranges)
         seen.begin_anew()
 
     def on_settled(self, node: str, unpacker: Unpacker) -> None:
-        """Drop messages that are settled."""
+        """Drop settled messages."""
         queue_id = unpacker.number()
-        copy = self._copy(node, queue_id, unpacker.number())
-        if copy is not None:
+        replica = self._replica(node, queue_id, unpacker.number())
+        if replica is not None:
             while unpacker.has_more():
                 first = unpacker.number()
-                copy.drop(first, unpacker.number())
+                replica.drop(first, unpacker.number())
 
     def on_count(self, node: str, unpacker: Unpacker) -> None:
-        """Note how often a message was delivered."""
+        """Update a message's delivery count."""
         queue_id = unpacker.number()
-        copy = self._copy(node, queue_id, unpacker.number())
-        if copy is not None:
+        replica = self._replica(node, queue_id, unpacker.number())
+        if replica is not None:
             index = unpacker.number()
-            copy.count(index, unpacker.number())
+            replica.count(index, unpacker.number())
 
     def on_fed(self, node: str, unpacker: Unpacker) -> None:
-        """Messages before this index are still to come, or all are here."""
+        """Record the index below which catch-up messages will follow, or that the catch-up is
+        complete.
+        """
         queue_id = unpacker.number()
-        copy = self._copy(node, queue_id, unpacker.number())
-        if copy is not None:
-            copy.missing_until = unpacker.number()
-            copy.fed_until = -1
-            copy.gap_at = NO_INDEX
+        replica = self._replica(node, queue_id, unpacker.number())
+        if replica is not None:
+            replica.missing_until = unpacker.number()
+            replica.fed_until = -1
+            replica.gap_at = NO_INDEX
 
     def on_numbers(self, node: str, unpacker: Unpacker) -> None:
-        """Note the publishes that the queue has."""
+        """Adopt the leader's publish numbers for a queue."""
         queue_id = unpacker.number()
         if self._follows.get(queue_id) == node:
             is_complete = unpacker.number() != 0
-            seen = self._seen(node, queue_id)
+            seen = self._seen_ids(node, queue_id)
             if is_complete and seen is not None:
                 seen.drop_old()
             numbers: dict[int, int] = {}
@@ -265,20 +278,24 @@ class MirroredQueues:
                 numbers[source] = unpacker.number()
             self._numbers.replace(queue_id, numbers, is_complete=is_complete)
 
-    # Lost copies.
+    # Lost replicas.
 
     def note_lost(self, queue: Queue) -> None:
-        """Note that this node should have the queue's messages, and has none."""
+        """Record that this node is listed as in sync for a queue but has none of its messages."""
         self._lost[queue.id] = queue
 
     def has_lost(self, queue: Queue) -> bool:
-        """Whether this node must not lead the queue, though others think that it has all. If nobody
-        else has, the queue was to be deleted, and begins anew."""
+        """Return whether this node must not lead a queue because it has lost its replica.
+
+        If no other replica is in sync, the queue was about to be deleted, and it restarts empty.
+        """
         placement = queue.placement
         return queue.id in self._lost and placement is not None and len(placement.in_sync) > 1
 
     def tell_lost(self) -> None:
-        """Tell the controller, until it has taken this node off the list of those in sync."""
+        """Keep reporting lost replicas until the controller removes this node from their in-sync
+        sets.
+        """
         for queue in list(self._lost.values()):
             placement = queue.placement
             if (
@@ -292,13 +309,14 @@ class MirroredQueues:
 
 
 def _line(queue: Queue, priority: i64) -> Line:
-    """The line of this priority."""
+    """Return the queue's line for a priority."""
     return queue.line if priority == 0 else queue.level(priority)
 
 
 def _is_settling(queue: Queue) -> bool:
-    """Whether messages that a mirror lets go of, as it lacks others before them, wait for the next
-    batch."""
+    """Drop any messages that follow a gap, and return whether removals are still waiting for the
+    next journal batch.
+    """
     is_settling = False
     for line in queue.lines():
         attach(line, None).close_gap()

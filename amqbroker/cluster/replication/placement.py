@@ -1,16 +1,15 @@
-"""The controller decides which nodes have the messages of a mirrored queue, and which of them
-leads.
+"""The controller's choice of replicas and leader for each replicated queue.
 
-Whoever is in sync may lead, and nobody else. If the leader is gone, or has started anew, one of the
-others begins a new term. A node that is gone is taken off the list of those in sync, but never the
-last one: while that is away the queue waits.
+Only an in-sync replica may lead. If the leader fails or restarts, an in-sync replica starts a new
+term. Failed nodes are removed from the in-sync set, except for the last one: the queue is
+unavailable until that node returns.
 
-A placement names as many nodes as the queue is configured to have copies, if the cluster has so
-many. Absent nodes fill the places that no running node can take. So the default of `min-in-sync`
-and the reports of missing copies do not change with the length of an outage.
+A placement lists as many nodes as the queue's configured replica count, if the cluster is large
+enough. Absent nodes fill the slots that no running node can take. As a result, the default of
+`min-in-sync` and the reports of missing replicas do not depend on the length of an outage.
 
-A queue that was mirrored once keeps its placement, with one copy if it is to have no more: the
-numbers of its terms must go on.
+A queue that has ever been replicated keeps a placement, even with a single replica, because its
+term numbers must keep increasing.
 """
 
 from __future__ import annotations
@@ -36,14 +35,14 @@ from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.settings import Settings
 
-# A copy on a node that is gone is made anew after this time, if another node can take it.
+# A replica on an absent node is moved to another node after this time, if one is available.
 REPLACE_S: Final = 60.0
 NEVER: Final = float("inf")
 
 
 @final
 class Placements:
-    """The placements of all queues, as the controller has decided them."""
+    """Decides the placements of all queues while this node is the controller."""
 
     def __init__(
         self, broker: Broker, nodes: Nodes, commits: Commits, statuses: Statuses, loads: Loads
@@ -53,38 +52,40 @@ class Placements:
         self._commits = commits
         self._statuses = statuses
         self._loads = loads
-        # Decisions that are not applied yet.
+        # Placements that are decided but not applied yet, by queue id.
         self._decided: dict[int, Placement] = {}
-        # The newest settings of queues, as this controller has decided them.
+        # The newest queue settings that this controller has decided, by queue id.
         self._settings: dict[int, Settings] = {}
-        # Queues whose rules have changed, or all, since nodes came or went.
+        # The queues to re-evaluate because their rules changed.
         self._changed: dict[int, Queue] = {}
-        self._unsure: dict[int, Placement] = {}
-        self._looks_at_all = True
-        self._gone_at: dict[str, float] = {}
-        # When the next of those has been away for too long.
+        self._uncommitted: dict[int, Placement] = {}
+        self._check_all = True
+        self._absent_since: dict[str, float] = {}
+        # When the next absent node is due to have its replicas moved.
         self._replace_at = NEVER
 
     def nodes_changed(self) -> None:
-        """Look at all queues again: a node came or went, or has started anew."""
-        self._looks_at_all = True
+        """Schedule all queues for re-evaluation, because a node joined, left or restarted."""
+        self._check_all = True
 
     def rules_changed(self, queue: Queue) -> None:
-        """Look at this queue again: it has other policies."""
+        """Schedule a queue for re-evaluation, because its policies changed."""
         self._changed[queue.id] = queue
 
     def became_controller(self) -> None:
-        """Begin to decide. This node's decisions of an earlier epoch are applied, or came to
-        nothing."""
+        """Start deciding placements in a new epoch.
+
+        This node's decisions from earlier epochs have been either applied or abandoned.
+        """
         self._decided = {}
         self._settings = {}
-        self._looks_at_all = True
-        unsure, self._unsure = self._unsure, {}
+        self._check_all = True
+        uncommitted, self._uncommitted = self._uncommitted, {}
         changes: list[Change] = []
         has_given_up = self._commits.log.has_given_up
         era = self._nodes.election.epoch() // GIVEN_UP_EPOCHS
         for queue in self._broker.queues_by_id.values():
-            placement = unsure.get(queue.id)
+            placement = uncommitted.get(queue.id)
             if has_given_up:
                 known = placement or queue.placement
                 placement = None if known is None else known.leap(era)
@@ -94,18 +95,19 @@ class Placements:
             self._commits.plan(changes)
 
     def decide_again(self, queue: Queue, placement: Placement) -> None:
-        """Decide once more what the controller before this one had decided: not all have applied
-        it."""
-        self._unsure[queue.id] = placement
+        """Remember a possibly uncommitted placement from the previous controller, to propose it
+        again.
+        """
+        self._uncommitted[queue.id] = placement
 
     def forget(self, queue: Queue) -> None:
-        """Forget a queue that is deleted."""
+        """Forget a deleted queue."""
         self._decided.pop(queue.id, None)
         self._settings.pop(queue.id, None)
         self._changed.pop(queue.id, None)
 
     def decided(self, queue: Queue) -> Placement | None:
-        """The newest placement of this queue, whether it is applied yet or not."""
+        """Return a queue's newest placement, even if it is not applied yet."""
         found = self._decided.get(queue.id)
         held = queue.placement
         if found is not None and held is not None and held.version >= found.version:
@@ -114,26 +116,26 @@ class Placements:
         return found if found is not None else held
 
     def tick(self, now: float) -> None:
-        """Look at what has changed."""
+        """Re-evaluate the scheduled queues and replicate any new placements."""
         if now >= self._replace_at:
             self._replace_at = NEVER
-            self._looks_at_all = True
-        if not self._looks_at_all and not self._changed:
+            self._check_all = True
+        if not self._check_all and not self._changed:
             return
         members = self._nodes.members()
         for node in members:
-            self._gone_at.pop(node, None)
-        if self._looks_at_all:
-            self._make_waiting()
+            self._absent_since.pop(node, None)
+        if self._check_all:
+            self._create_delay_queues()
         queues = list(self._changed.values())
-        if self._looks_at_all:
+        if self._check_all:
             queues = list(self._broker.queues_by_id.values())
         replacements = Replacements(self._nodes)
-        if self._looks_at_all:
-            # Below, their places are taken in all queues.
+        if self._check_all:
+            # The loop below replaces the lost nodes in every queue.
             replacements.begin(self._broker)
         self._changed = {}
-        self._looks_at_all = False
+        self._check_all = False
         loads = self._loads.of(members)
         changes: list[Change] = []
         for queue in queues:
@@ -142,46 +144,51 @@ class Placements:
             replaced = replacements.place(queue, self.decided(queue))
             if replaced is not None:
                 changes.append(self._decide(queue, replaced))
-            placement = self._place(queue, members, loads, now)
+            placement = self._next_placement(queue, members, loads, now)
             if placement is not None:
                 changes.append(self._decide(queue, placement))
         if changes:
             self._commits.plan(changes)
 
     def first_leader(self, queue: Queue, home: str) -> str:
-        """Choose the leader of a new queue that a client of `home` declares. A node that is being
-        emptied gets none."""
+        """Choose the leader of a new queue declared by a client of `home`, avoiding draining
+        nodes.
+        """
         members = self._nodes.members()
-        able = [node for node in members if self.may_lead(node)]
+        eligible = [node for node in members if self.may_lead(node)]
         copies = copies_of(self._broker, queue)
         if copies is not None and copies.names:
-            able = [node for node in able if self._nodes.is_named(node, copies.names)] or able
-        return first_leader(queue, home, able, lambda: self._loads.of(members)) if able else home
+            eligible = [
+                node for node in eligible if self._nodes.is_named(node, copies.names)
+            ] or eligible
+        return (
+            first_leader(queue, home, eligible, lambda: self._loads.of(members))
+            if eligible
+            else home
+        )
 
-    def _make_waiting(self) -> None:
-        """Exchanges that were there before the cluster get the queues in which their delayed
-        messages wait."""
+    def _create_delay_queues(self) -> None:
+        """Create the delay queues of exchanges that predate the cluster."""
         for vhost in self._broker.vhosts.values():
             for exchange in vhost.exchanges.values():
                 make_shared(self._broker, vhost, exchange)
 
     def first(self, queue: Queue, leader: str) -> Placement | None:
-        """Choose the nodes of a new queue; None if it is to have one copy."""
+        """Return the placement of a new queue, or None if it is not replicated."""
         copies = copies_of(self._broker, queue)
         if not queue.durable or copies is None or self._nodes.life_of(leader) == 0:
             return None
         members = self._nodes.members()
-        nodes = self._choose(copies, leader, [leader], members, self._loads.of(members))
-        nodes = self._fill(copies, nodes, [])
-        # Nobody has any messages of it: all are in sync.
+        nodes = self._choose_replicas(copies, leader, [leader], members, self._loads.of(members))
+        nodes = self._fill_with_absent(copies, nodes, [])
+        # The queue is empty, so all reachable replicas are in sync.
         in_sync = [node for node in nodes if self._nodes.life_of(node) != 0]
         return Placement(1, 0, leader, self._nodes.life_of(leader), in_sync, nodes, len(nodes))
 
-    # Questions of leaders and mirrors.
+    # Requests from leaders and mirrors.
 
     def ask_in_sync(self, queue: Queue, version: i64, in_sync: list[str]) -> None:
-        """Ask the controller to write down that these nodes have all messages. This node leads the
-        queue."""
+        """Ask the controller to record these nodes as in sync. Called on the queue's leader."""
         if self._nodes.is_controller:
             self._decide_in_sync(self._nodes.own_id, queue.id, version, in_sync)
             return
@@ -193,7 +200,7 @@ class Placements:
         self._nodes.tell(self._nodes.controller(), protocol.IN_SYNC, packer)
 
     def on_in_sync(self, node: str, unpacker: Unpacker) -> None:
-        """Answer a leader that asks which nodes are in sync."""
+        """Handle a leader's proposal for a queue's in-sync set."""
         queue_id, version = unpacker.number(), unpacker.number()
         in_sync: list[str] = []
         while unpacker.has_more():
@@ -202,8 +209,9 @@ class Placements:
             self._decide_in_sync(node, queue_id, version, in_sync)
 
     def _decide_in_sync(self, node: str, queue_id: i64, version: i64, in_sync: list[str]) -> None:
-        """The leader gets another version in any case: then it knows that this question is
-        answered."""
+        """Update the in-sync set. Always write a new version, which tells the leader that its
+        proposal is resolved.
+        """
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else self.decided(queue)
         if queue is None or placement is None or placement.version != version:
@@ -216,11 +224,11 @@ class Placements:
         ]
         if node == placement.leader:
             self.plan(queue, placement.next(agreed, placement.copies))
-            # A node may have kept its copy until others had all messages.
+            # A surplus replica may have been kept only until the others were in sync.
             self.rules_changed(queue)
 
     def tell_lost(self, queue: Queue) -> None:
-        """Tell the controller that this node has lost the messages of a queue."""
+        """Report to the controller that this node has lost its replica of a queue."""
         if self._nodes.is_controller:
             self._decide_lost(self._nodes.own_id, queue.id)
             return
@@ -229,7 +237,7 @@ class Placements:
         self._nodes.tell(self._nodes.controller(), protocol.LACKS, packer)
 
     def on_lacks(self, node: str, unpacker: Unpacker) -> None:
-        """Take a mirror off the list of those in sync, as it has lost the messages of a queue."""
+        """Remove a node that has lost its replica from the queue's in-sync set."""
         if self._nodes.is_controller:
             self._decide_lost(node, unpacker.number())
 
@@ -244,14 +252,13 @@ class Placements:
             self.plan(queue, placement.next(left, placement.copies))
             self.rules_changed(queue)
         elif placement is queue.placement and life != 0:
-            # Nobody has any: it leads what is there.
+            # No other replica is in sync, so the node leads with whatever it has.
             self.plan(queue, placement.next([node], placement.copies, node, life))
 
-    # Operators.
+    # Operator commands.
 
     def without_leader(self, node: str) -> list[Queue]:
-        """The queues of which this node has a copy, and for which no node is there that has all
-        messages."""
+        """Return the queues that have a replica on `node` but no reachable in-sync replica."""
         members = self._nodes.members()
         nodes = [node, *self._nodes.election.former_of(node)]
         found: list[Queue] = []
@@ -266,15 +273,20 @@ class Placements:
         return found
 
     def lead_alone(self, node: str) -> int:
-        """Let this node lead all queues that it has, by an operator's word; the number of those
-        that may lack messages."""
+        """Force `node` to lead the leaderless queues that it has replicas of, and return their
+        number.
+
+        These queues may lose messages.
+        """
         waiting = self.without_leader(node)
         for queue in waiting:
             self.force(queue, node)
         return len(waiting)
 
     def lost_with(self, node: str) -> list[Queue]:
-        """The queues of which no other node that may return has all messages."""
+        """Return the queues whose only in-sync replica that is or may become available is on
+        `node`.
+        """
         nodes = self._nodes
         found: list[Queue] = []
         for queue in self._broker.queues_by_id.values():
@@ -287,7 +299,9 @@ class Placements:
         return found
 
     def force(self, queue: Queue, leader: str) -> bool:
-        """Let a node lead that may lack messages, by an operator's word."""
+        """Force a node to lead a queue even if it lacks messages. Return False if it is
+        unreachable.
+        """
         placement = self.decided(queue)
         life = self._nodes.life_of(leader)
         if life == 0:
@@ -303,20 +317,20 @@ class Placements:
     # Decisions.
 
     def plan(self, queue: Queue, placement: Placement) -> None:
-        """Let all nodes have this placement."""
+        """Replicate a new placement to all nodes."""
         self._commits.plan([self._decide(queue, placement)])
 
     def decided_settings(self, queue: Queue) -> Settings:
-        """The newest settings of a queue, whether they are applied yet or not."""
+        """Return a queue's newest settings, even if they are not applied yet."""
         return self._settings.get(queue.id) or queue.settings()
 
     def change_settings(self, queue: Queue, settings: Settings) -> None:
-        """Let all nodes give a queue these settings. Its placement stays as it was decided."""
+        """Replicate new settings for a queue, without changing its placement."""
         self._settings[queue.id] = settings
         self._commits.plan([self._change(queue, self.decided(queue))])
 
     def _decide(self, queue: Queue, placement: Placement) -> Change:
-        # Only nodes with all messages may lead, and there must always be one.
+        # Only in-sync replicas may lead, so there must always be at least one.
         assert placement.in_sync, "no node is in sync"
         assert placement.leader in placement.copies, placement.leader
         assert all(node in placement.copies for node in placement.in_sync), placement.in_sync
@@ -330,23 +344,25 @@ class Placements:
         return Change(key, value, not queue.durable)
 
     def may_lead(self, node: str) -> bool:
-        """Whether a node is there, and is not being drained."""
+        """Return whether a node is reachable and not being drained."""
         return self._nodes.life_of(node) != 0 and not self._statuses.of(node).is_draining
 
-    def _place(
+    def _next_placement(
         self, queue: Queue, members: list[str], loads: dict[str, int], now: float
     ) -> Placement | None:
-        """The next placement of a queue; None if all is as it should be."""
+        """Return a queue's next placement, or None if no change is needed or possible."""
         copies = copies_of(self._broker, queue)
         placement = self.decided(queue)
         life_of = self._nodes.life_of
         if placement is None:
             if copies is None or life_of(queue.leader) == 0:
                 return None
-            # Its leader goes on, and others begin to get what it has.
-            nodes = self._choose(copies, queue.leader, [queue.leader], members, loads)
+            # The current node remains the leader, and the new mirrors catch up from it.
+            nodes = self._choose_replicas(copies, queue.leader, [queue.leader], members, loads)
             leader = queue.leader
-            return Placement(1, 0, leader, life_of(leader), [leader], self._fill(copies, nodes, []))
+            return Placement(
+                1, 0, leader, life_of(leader), [leader], self._fill_with_absent(copies, nodes, [])
+            )
         names = [] if copies is None else copies.names
         present = [
             node
@@ -355,52 +371,55 @@ class Placements:
         ]
         in_sync = [node for node in placement.in_sync if node in members]
         leader = placement.leader
-        # A leader that has lost the messages does not lead.
-        is_led = leader in in_sync and life_of(leader) in (0, placement.life)
-        if not is_led:
-            able = [node for node in in_sync if life_of(node) != 0]
-            if not able:
+        # A leader that has restarted or lost its replica must be replaced.
+        has_leader = leader in in_sync and life_of(leader) in (0, placement.life)
+        if not has_leader:
+            eligible = [node for node in in_sync if life_of(node) != 0]
+            if not eligible:
                 return None
-            leader = self.next_leader(able, leader, loads)
-        nodes = self._choose(copies or Copies(1), leader, present, members, loads)
-        nodes = self._fill(copies or Copies(1), nodes, placement.copies)
+            leader = self.next_leader(eligible, leader, loads)
+        nodes = self._choose_replicas(copies or Copies(1), leader, present, members, loads)
+        nodes = self._fill_with_absent(copies or Copies(1), nodes, placement.copies)
         if not all(node in placement.in_sync for node in nodes):
-            # Nobody lets go of what others do not have yet.
+            # Keep the old in-sync replicas until the new ones have caught up.
             nodes += [each for each in placement.in_sync if each in present and each not in nodes]
         in_sync = [node for node in in_sync if node in nodes]
-        if not is_led:
+        if not has_leader:
             return placement.next(in_sync, nodes, leader, life_of(leader))
         if in_sync == placement.in_sync and nodes == placement.copies:
             return None
         return placement.next(in_sync, nodes)
 
-    def next_leader(self, able: list[str], before: str, loads: dict[str, int]) -> str:
-        """Choose the next leader: the node that leads the fewest queues, and has not just
-        started."""
-        others = [node for node in able if node != before and self.may_lead(node)]
-        others = others or [node for node in able if node != before] or able
+    def next_leader(self, eligible: list[str], before: str, loads: dict[str, int]) -> str:
+        """Choose the eligible node that leads the fewest queues, avoiding draining nodes and the
+        previous leader.
+        """
+        others = [node for node in eligible if node != before and self.may_lead(node)]
+        others = others or [node for node in eligible if node != before] or eligible
         chosen = min(others, key=lambda node: (loads.get(node, 0), node))
         loads[chosen] = loads.get(chosen, 0) + 1
         return chosen
 
     def _is_present(self, node: str, members: list[str], now: float) -> bool:
-        """Whether this node is there, or may soon be back."""
+        """Return whether a node is a member, or left so recently that it keeps its replicas."""
         if node in members:
             return True
-        replace_at = self._gone_at.setdefault(node, now) + REPLACE_S
+        replace_at = self._absent_since.setdefault(node, now) + REPLACE_S
         if now >= replace_at or not self._nodes.is_known(node):
             return False
         self._replace_at = min(self._replace_at, replace_at)
         return True
 
     def _is_awaited(self, node: str, names: list[str]) -> bool:
-        """Whether a policy names this node, which is away for long and may be back one day."""
+        """Return whether an absent node keeps its replica because a policy names it and it may
+        rejoin.
+        """
         nodes = self._nodes
-        # A controller that never met it does not know its name.
+        # A controller that has never seen the node does not know its name, and assumes a match.
         is_named = nodes.name_of(node) == node or nodes.is_named(node, names)
         return bool(names) and is_named and nodes.is_known(node)
 
-    def _choose(
+    def _choose_replicas(
         self,
         copies: Copies,
         leader: str,
@@ -408,11 +427,13 @@ class Placements:
         members: list[str],
         loads: dict[str, int],
     ) -> list[str]:
-        """The nodes that are to have copies, the leader first; who has one keeps it, also while it
-        is away for a moment."""
+        """Return the nodes that should have replicas, leader first.
+
+        Existing replicas are preferred, including those on briefly absent nodes.
+        """
         if copies.names:
             named = [node for node in members if self._nodes.is_named(node, copies.names)]
-            # No other node takes the place of one that is away.
+            # An absent node that the policy names is not replaced.
             named += [node for node in present if node not in members]
             return [leader, *[node for node in named if node != leader]]
         kept = [leader, *[node for node in present if node != leader and node in members]]
@@ -422,9 +443,10 @@ class Placements:
         nodes = [*kept, *free]
         return nodes[: copies.count] if copies.count > 0 else nodes
 
-    def _fill(self, copies: Copies, chosen: list[str], before: list[str]) -> list[str]:
-        """Add absent nodes to the chosen ones until the queue has its number of copies. Those that
-        had a copy `before` come first."""
+    def _fill_with_absent(self, copies: Copies, chosen: list[str], before: list[str]) -> list[str]:
+        """Add absent nodes to `chosen` until the replica count is reached, preferring those in
+        `before`.
+        """
         if 0 < copies.count <= len(chosen):
             return chosen
         nodes = self._nodes
@@ -433,7 +455,7 @@ class Placements:
         for node in [*[each for each in before if each in absent], *absent]:
             if copies.names and not nodes.is_named(node, copies.names):
                 continue
-            # A node that got a new disk is known twice, under one name.
+            # A node whose disk was replaced is listed twice under the same name.
             if all(nodes.name_of(node) != nodes.name_of(each) for each in filled):
                 filled.append(node)
         return filled[: copies.count] if copies.count > 0 else filled

@@ -1,12 +1,14 @@
-"""The copies of a queue, as policies and arguments want them: how many there are to be and on which
-nodes, which node leads first, and whether confirms wait for all.
+"""Derives a queue's replication settings from its arguments and policies.
 
-Quorum queues have three copies, or as many as `x-quorum-initial-group-size` says. Classic queues
-have those of RabbitMQ's `ha-mode` and `ha-params`, or else the cluster's default.
+These are the number and location of its replicas, its first leader, and whether confirms wait for
+mirrors.
 
-The first leader is the node of the client who declares the queue, unless a policy or an argument
-has another strategy. The parts of a partitioned queue are led by all nodes in turn, so that one
-busy name uses the whole cluster. Nothing is drawn: the name of a queue decides.
+Quorum queues have three replicas unless `x-quorum-initial-group-size` says otherwise. Classic
+queues follow RabbitMQ's `ha-mode` and `ha-params`, or else the cluster default.
+
+The first leader is the declaring client's node, unless a policy or argument selects another
+strategy. The partitions of a partitioned queue are spread round-robin, so that one busy queue uses
+the whole cluster. The random strategy hashes the queue name, so it is deterministic.
 
 Source: RabbitMQ's `rabbit_queue_master_location_misc` and `rabbit_queue_location`.
 """
@@ -27,7 +29,9 @@ from amqbroker.store.checksum import crc32
 
 @final
 class Copies:
-    """The number of copies, 0 for one on each node; or the names of the nodes that have them."""
+    """The replicas configured for a queue: either a count (0 means every node) or a list of node
+    names.
+    """
 
     def __init__(self, count: int, names: list[str] | None = None) -> None:
         self.count = count
@@ -35,16 +39,16 @@ class Copies:
 
 
 def definition_of(queue: Queue) -> Table:
-    """The effective policy of this queue."""
+    """Return the queue's effective policy definition."""
     return effective_definition(queue.rules.policy, queue.rules.operator_policy)
 
 
 def copies_of(broker: Broker, queue: Queue) -> Copies | None:
-    """The copies that this queue is to have; None for one."""
+    """Return the replicas configured for a queue, or None if it is not replicated."""
     if not queue.durable or queue.owner != 0:
         return None
     if queue.delays:
-        # Messages for queues of all sorts wait there.
+        # A delay queue holds messages for queues of every type, so it is as safe as a quorum queue.
         return Copies(QUORUM_REPLICAS)
     count = queue.type.replica_count(queue.arguments)
     if count is not None:
@@ -62,8 +66,11 @@ def copies_of(broker: Broker, queue: Queue) -> Copies | None:
 
 
 def needed_in_sync(queue: Queue) -> int:
-    """The number of nodes in sync that publishes need. A queue that gets its first mirrors goes on
-    as it was until they have all messages."""
+    """Return the number of in-sync replicas that a queue needs to accept publishes.
+
+    The result is capped at the most that the queue has ever had, so that adding mirrors does not
+    block publishes while they catch up.
+    """
     placement = queue.placement
     if placement is None:
         return 1
@@ -74,28 +81,31 @@ def needed_in_sync(queue: Queue) -> int:
 
 
 def is_async(queue: Queue) -> bool:
-    """Whether confirms do not wait for mirrors."""
+    """Return whether confirms are sent without waiting for mirrors."""
     return definition_of(queue).get(REPLICATION) == ASYNC
 
 
 def first_leader(
-    queue: Queue, home: str, able: list[str], loads: Callable[[], dict[str, int]]
+    queue: Queue, home: str, eligible: list[str], loads: Callable[[], dict[str, int]]
 ) -> str:
-    """The node that leads a new queue, which a client of `home` declares: one of those that are
-    `able`, which are sorted. `loads` counts how many queues each node leads."""
+    """Choose the leader of a new queue that a client of `home` declares.
+
+    `eligible` is the sorted list of candidates, and `loads` returns how many queues each node
+    leads.
+    """
     number = partition_number(queue)
     if number >= 0:
         exchange = str(queue.arguments[PARTITION_OF])
-        return able[(_hash(exchange) + number) % len(able)]
+        return eligible[(_hash(exchange) + number) % len(eligible)]
     strategy = CLIENT_LOCAL
     if queue.owner == 0:
         strategy = queue.type.leader_strategy(queue.arguments, definition_of(queue))
-    if strategy == CLIENT_LOCAL and home in able:
+    if strategy == CLIENT_LOCAL and home in eligible:
         return home
     if strategy == RANDOM:
-        return able[_hash(queue.name) % len(able)]
+        return eligible[_hash(queue.name) % len(eligible)]
     counts = loads()
-    return min(able, key=lambda node: (counts.get(node, 0), node != home, node))
+    return min(eligible, key=lambda node: (counts.get(node, 0), node != home, node))
 
 
 def _hash(name: str) -> int:

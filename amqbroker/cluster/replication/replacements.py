@@ -1,9 +1,11 @@
-"""Nodes that have the data of another one: they were restored from its backup, or a start found
-damage in its disk.
+"""Lets a node that has inherited another node's data take its place.
 
-Such a node is another member, as others count on what the old disk had. But it remembers which
-nodes its data was of. If their disks are lost, it takes their places: it has the only messages
-there are. They are lost if the whole cluster was restored; of a single one an operator says so."""
+A node inherits data when it is restored from a backup, or when it finds corruption on its disk at
+startup. It joins as a new member, because the cluster relies on the full contents of the old disk,
+but it remembers its former ids. If the old disks are lost, it replaces those nodes, since it has
+the only remaining messages. All disks count as lost when the whole cluster is restored. For a
+single node, an operator must declare the loss.
+"""
 
 from __future__ import annotations
 
@@ -18,21 +20,23 @@ from amqbroker.core.broker import Broker
 from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
 
-# The name by which a node remembers the ids that its data has had.
+# The name of the node-local record that lists the ids this data directory has had.
 IDS: Final = "cluster.ids"
 
 
 def former_ids(
     definitions: Definitions, records: dict[str, bytes], me: Member, remembered: Register | None
 ) -> list[str]:
-    """The nodes that the data of this one was of, the last one first. This id is written down."""
+    """Return the former ids of this node's data, newest first, and add the current id to the record
+    on disk.
+    """
     ids: list[str] = []
     if IDS in records:
         unpacker = Unpacker(records[IDS])
         while unpacker.has_more():
             ids.append(unpacker.text())
     elif remembered is not None and not remembered.knows(me.id):
-        # Older versions wrote down no ids: the name of the node tells.
+        # Older releases did not record ids, so match by node name.
         ids = [member.id for member in remembered.known() if member.name == me.name]
     former = [each for each in ids if each != me.id]
     if ids != [me.id, *former]:
@@ -45,7 +49,7 @@ def former_ids(
 
 @final
 class Replacements:
-    """The nodes that take the places of lost ones, as the controller sees it at one moment."""
+    """The controller's current mapping from lost nodes to their replacements."""
 
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
@@ -58,17 +62,16 @@ class Replacements:
                         self.by_lost_node.setdefault(former, node)
 
     def begin(self, broker: Broker) -> None:
-        """Let the lost nodes never return, and log who takes their places."""
+        """Remove the lost nodes permanently, and log their replacements."""
         name_of = self._nodes.name_of
         for lost, new in self.by_lost_node.items():
             if self._nodes.is_known(lost):
                 what = f"node '{name_of(new)}' has a backup of the lost node '{name_of(lost)}'"
-                broker.log(log.INFO, f"{what}, and takes its place")
+                broker.log(log.INFO, f"{what} and replaces it")
                 self._nodes.forget(lost)
 
     def place(self, queue: Queue, placement: Placement | None) -> Placement | None:
-        """The placement of a queue with the new nodes in the places of lost ones; None if it has no
-        lost node."""
+        """Return a queue's placement with lost nodes replaced, or None if it has no lost nodes."""
         by_lost_node = self.by_lost_node
         if not by_lost_node:
             return None
@@ -78,7 +81,7 @@ class Replacements:
         if not any(node in by_lost_node for node in (*placement.copies, *placement.in_sync)):
             return None
         in_sync = [node for node in placement.in_sync if self._nodes.is_member(node)]
-        # While somebody has all messages, a replacement is a mirror like any other.
+        # If an in-sync replica survives, the replacement catches up like any other mirror.
         in_sync = in_sync or _unique([by_lost_node.get(node, node) for node in placement.in_sync])
         copies = _unique([by_lost_node.get(node, node) for node in placement.copies])
         leader = by_lost_node.get(placement.leader, placement.leader)
@@ -86,7 +89,7 @@ class Replacements:
             placement.version + 1,
             placement.term,
             leader,
-            # It has not begun to lead.
+            # A replacement has not started leading yet.
             placement.life if leader == placement.leader else 0,
             in_sync,
             copies,
@@ -95,7 +98,7 @@ class Replacements:
 
 
 def only_on(node: str, life: int) -> Placement:
-    """The first placement of a queue that one node has."""
+    """Return the first placement for a queue whose only replica is on `node`."""
     return Placement(1, 1, node, life, [node], [node])
 
 

@@ -1,4 +1,4 @@
-"""A commit first asks the leaders of its queues: `a` leads "debits" and `b` leads "credits"."""
+"""Commit checks with remote leaders. Node `a` leads "debits" and node `b` leads "credits"."""
 
 import pytest
 from pamqp.commands import Tx

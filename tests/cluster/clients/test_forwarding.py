@@ -1,4 +1,4 @@
-"""Publishes reach the queues of other nodes, once; tests/cluster/test_trouble.py has more."""
+"""Forwarded publishes reach remote queues exactly once. See also tests/cluster/test_trouble.py."""
 
 import pytest
 from pamqp.commands import Basic, Queue

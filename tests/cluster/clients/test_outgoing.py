@@ -1,4 +1,4 @@
-"""A node keeps its publishes until the leader of their queue has answered."""
+"""A node buffers its publishes until the queue's leader acknowledges them."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Clients keep their messages and their places as consumers while a link is reset."""
+"""Clients keep their messages and consumers across a link reset."""
 
 import pytest
 from pamqp.commands import Basic, Channel

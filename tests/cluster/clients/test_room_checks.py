@@ -1,4 +1,4 @@
-"""Dead letters and delayed messages wait for room in a queue that another node leads."""
+"""Dead letters and delayed messages wait for capacity in a queue with a remote leader."""
 
 import pytest
 from pamqp.commands import Basic, Queue

@@ -1,4 +1,4 @@
-"""Changes that a replaced controller has made alone."""
+"""Definition changes that were uncommitted when their controller was replaced."""
 
 import pytest
 from pamqp.commands import Basic, Connection, Queue

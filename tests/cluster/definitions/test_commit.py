@@ -1,4 +1,4 @@
-"""Members store the changes of their controller; tests/cluster/test_members.py has whole nodes."""
+"""Members store the controller's changes. See also tests/cluster/test_members.py."""
 
 from amqbroker.cluster.definitions.log import Change, Version, pack_changes
 from amqbroker.cluster.links.packing import Packer, Unpacker

@@ -1,4 +1,4 @@
-"""A node asks the controller to delete a queue until that has happened."""
+"""A node repeats a queue deletion request until the controller has executed it."""
 
 import pytest
 

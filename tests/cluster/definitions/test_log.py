@@ -1,4 +1,4 @@
-"""The log of definitions on one node, whatever comes in whatever order, and after a start."""
+"""The definition log of one node, with changes in any order and across restarts."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""How far two nodes have come with what they sent each other."""
+"""Acknowledgements and flow control on a link between two nodes."""
 
 from amqbroker.cluster.links.link import UNANSWERED_BYTES_MAX, UNDER_WAY_BYTES_MAX, Link
 from amqbroker.cluster.links.packets import Packet, PacketReader

@@ -1,4 +1,4 @@
-"""Pieces come out as they went in, however a socket cuts them; what is none is refused."""
+"""Packets survive any fragmentation of the byte stream, and malformed ones are rejected."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""Nodes take over the controller's time of day, however late its messages arrive."""
+"""Nodes adopt the controller's wall-clock time, however much its messages are delayed."""
 
 import pytest
 

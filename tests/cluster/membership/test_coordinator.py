@@ -1,4 +1,4 @@
-"""One contract for both coordinators: in memory, and a real ZooKeeper."""
+"""Contract tests for both coordinators: the in-memory one and a real ZooKeeper."""
 
 import anyio
 import pytest

@@ -1,4 +1,4 @@
-"""The nodes that may be in the cluster, and the numbers that `take_over` leaves out."""
+"""Membership decisions, controller election and the epochs that a forced takeover skips."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The other nodes as this one knows them."""
+"""One node's view of the other nodes."""
 
 from amqbroker.cluster.membership.election import Election
 from amqbroker.cluster.membership.nodes import Nodes

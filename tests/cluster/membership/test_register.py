@@ -1,4 +1,4 @@
-"""The register in ZooKeeper: encoded and read again, or refused with the reason."""
+"""Encoding and decoding of the register, including errors for invalid values."""
 
 import json
 import re
@@ -35,7 +35,7 @@ def test_a_new_controller_has_a_new_epoch():
         (b"[]", "cannot be read"),
         (b'{"format": 2}', "format 2"),
         (b'{"format": 1, "members": {}}', "cannot be read"),
-        (Register(1, "c", 1, "gone", 1, MEMBERS, 3).encode(), "no member"),
+        (Register(1, "c", 1, "gone", 1, MEMBERS, 3).encode(), "not a member"),
     ],
 )
 def test_what_is_no_register_is_refused(data, why):

@@ -1,4 +1,4 @@
-"""Real ZooKeeper servers that hang, refuse, want TLS, or serve more than one user."""
+"""Real ZooKeeper servers that hang, deny access, require TLS or serve several users."""
 
 import subprocess
 from contextlib import contextmanager, suppress
@@ -97,7 +97,7 @@ def test_a_server_that_refused_a_user_is_asked_again(tmp_path):
 
         async def question(coordinator):
             said = await trouble(coordinator)
-            assert f"ZooKeeper at {server.hosts} refuses cluster.zookeeper.user" in said
+            assert f"ZooKeeper at {server.hosts} rejected cluster.zookeeper.user" in said
             server.kill()
             server.options = [f"{provider}=true"]
             server.start()
@@ -148,7 +148,7 @@ def test_a_server_with_a_certificate_of_another_authority_is_told_nothing(
     # The system believes that one.
     monkeypatch.setenv("SSL_CERT_FILE", secure.authority.file)
     said = refused(secure, Authority(tmp_path).file)
-    assert said.startswith(f"no TLS with ZooKeeper at {secure.secure_host}")
+    assert said.startswith(f"TLS failed with ZooKeeper at {secure.secure_host}")
     assert "certificate verify failed" in said
 
 
@@ -217,7 +217,7 @@ def test_each_cluster_has_a_user_of_its_own(server, first):
     assert written(server, f"{parent}/north", first) is True
     assert written(server, f"{parent}/east", "ann") is True
     assert written(server, f"{parent}/west", "bob") is True
-    assert "does not let this node use" in written(server, f"{parent}/west", "ann")
+    assert "denied access to" in written(server, f"{parent}/west", "ann")
     assert is_closed(server, f"{parent}/east")
     assert is_closed(server, f"{parent}/west")
     assert is_closed(server, f"{parent}/north") == bool(first)
@@ -241,7 +241,7 @@ def test_nodes_get_a_user_one_after_the_other(server, tmp_path):
         for name in "ba":
             node = cluster.start(name, zookeeper=settings)
             node.expect_log("nodes of the cluster: a, b;")
-            assert not node.find_log("does not let this node use")
+            assert not node.find_log("denied access to")
         assert is_closed(server, f"/amqbroker/{cluster.name}")
 
 

@@ -1,4 +1,4 @@
-"""Sessions with servers that answer anything, late, or not at all."""
+"""Sessions with ZooKeeper servers that respond with garbage, late or not at all."""
 
 import asyncio
 import struct

@@ -1,4 +1,4 @@
-"""A mirror gets what it lacks, and nothing else, from memory and from segments."""
+"""A mirror receives exactly its missing messages, from memory and from segments."""
 
 from collections import deque
 
@@ -109,14 +109,14 @@ def test_only_so_much_is_under_way_to_one_node(leader):
     mirror = lead.mirrors["c"]
     catch_ups = led.catch_ups
     position = mirror.link.their_stored + 1
-    catch_ups._under_way["c"] = deque([(int(position), UNDER_WAY_BYTES - 1)])
-    assert catch_ups._has_room(mirror)
-    catch_ups._under_way["c"].append((int(position) + 1, 1))
-    assert not catch_ups._has_room(mirror)
+    catch_ups._in_flight["c"] = deque([(int(position), UNDER_WAY_BYTES - 1)])
+    assert catch_ups._has_capacity(mirror)
+    catch_ups._in_flight["c"].append((int(position) + 1, 1))
+    assert not catch_ups._has_capacity(mirror)
     mirror.link.their_stored = position
-    assert catch_ups._has_room(mirror)
+    assert catch_ups._has_capacity(mirror)
     mirror.link.is_clogged = True
-    assert not catch_ups._has_room(mirror)
+    assert not catch_ups._has_capacity(mirror)
 
 
 def test_a_mirror_gets_no_messages_that_are_acknowledged_while_they_are_read(leader):

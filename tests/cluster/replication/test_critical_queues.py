@@ -1,4 +1,4 @@
-"""Queues for which a node must not stop."""
+"""Finding the queues that would be affected if a node stopped."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Replicas that a restarted node must catch up with before it is ready."""
+"""Finding the replicas that must catch up before a restarted node is ready."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Confirms wait for the disks of all nodes in sync; test_mirrored.py tests it with clients."""
+"""Confirms wait until all in-sync replicas have stored a message. See also test_mirrored.py."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""How many queues each node leads is known without counting them for each new one."""
+"""The number of queues that each node leads is tracked without recounting."""
 
 from collections import Counter
 

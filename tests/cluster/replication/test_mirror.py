@@ -1,4 +1,4 @@
-"""A mirror follows its leader; test_mirrored.py has more."""
+"""A mirror follows its leader. See also test_mirrored.py."""
 
 import pytest
 

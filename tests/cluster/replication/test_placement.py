@@ -1,4 +1,4 @@
-"""The controller decides which nodes have queues; test_mirrored.py tests it with clients."""
+"""The controller's placement of replicas. See also test_mirrored.py."""
 
 import pytest
 from pamqp.commands import Basic

@@ -1,4 +1,4 @@
-"""The publishes that a queue has, as its nodes know them."""
+"""Publish numbers, which let every replica detect a resent publish."""
 
 from random import Random
 

@@ -1,5 +1,4 @@
-"""The earlier identity of a node: by its own word, or by its name in a backup of an older
-version."""
+"""A node finds its former ids in its records, or by name in a backup from an older release."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Log lines about the copies of queues, and the queues that need a node."""
+"""Log lines about under-replicated queues, and the queues that depend on a node."""
 
 import pytest
 
@@ -45,12 +45,12 @@ def test_a_late_copy_has_one_line_and_its_return_another(cluster):
     assert said(cluster) == []
     cluster.advance(30.0)
     assert said(cluster) == [
-        "3 queues led by this node have had no complete copy on node node-c for 10 s: is that "
-        "node down, or its disk slow?"
+        "3 queues led by this node have had no in-sync replica on node node-c for 10 s: that "
+        "node may be down or have a slow disk"
     ]
     cluster.nodes["c"].start()
     cluster.advance(5.0)
-    assert said(cluster) == ["all queues led by this node have their copies on node node-c again"]
+    assert said(cluster) == ["all queues led by this node are in sync on node node-c again"]
 
 
 def test_queues_that_refuse_publishes_have_one_line(cluster):
@@ -58,7 +58,7 @@ def test_queues_that_refuse_publishes_have_one_line(cluster):
         cluster.nodes[node].stop()
         cluster.advance(5.0)
     assert said(cluster) == [
-        "2 queues led by this node refuse publishes: too few nodes have all messages. Start the "
+        "2 queues led by this node refuse publishes: too few replicas are in sync. Start the "
         "nodes that are down (`amqbroker ctl cluster_status`), or remove those that will not "
         "return (`amqbroker ctl forget_cluster_node`)"
     ]
@@ -66,7 +66,7 @@ def test_queues_that_refuse_publishes_have_one_line(cluster):
         cluster.nodes[node].start()
     cluster.advance(3.0)
     assert said(cluster) == [
-        "all queues led by this node have enough copies in sync again and accept publishes"
+        "all queues led by this node have enough in-sync replicas and accept publishes"
     ]
 
 

@@ -65,7 +65,7 @@ def test_several_nodes_are_one_broker_also_after_the_controller_was_killed(clust
 
 def test_a_node_without_zookeeper_says_so_once_and_waits(cluster):
     node = cluster.start("a", wait=False, zookeeper={"hosts": [f"127.0.0.1:{free_port()}"]})
-    line = node.expect_log("ZooKeeper does not answer at 127.0.0.1:.*: is cluster.zookeeper.hosts")
+    line = node.expect_log("ZooKeeper does not answer at 127.0.0.1:.*: check cluster.zookeeper")
     assert node.stop() == 0
     assert [each for each in node.lines if each] == [
         line,
@@ -80,7 +80,7 @@ def test_a_zookeeper_without_a_quorum_is_none(tmp_path):
     try:
         with Processes(tmp_path, server) as cluster:
             node = cluster.start("a", wait=False)
-            node.expect_log("ZooKeeper does not answer .* do more than half of its servers run")
+            node.expect_log("ZooKeeper does not answer .* a majority of the servers are running")
             server.start(1)
             node.await_ready()
             assert node.find_log("ZooKeeper answers again")
@@ -582,9 +582,9 @@ def test_another_version(pair, watched):
     stranger = Stranger(pair)
     stranger.greet()
     stranger.say_hello(99, "c")
-    stranger.hear(b"upgrade by way of a version in between")
+    stranger.hear(b"upgrade through an intermediate version")
     stranger.socket.close()
-    watched.expect_log("refused: node .* has version 9.9.9", start)
+    watched.expect_log("refused: node .* runs version 9.9.9", start)
 
 
 def test_two_nodes_with_one_name(pair, watched):
@@ -592,7 +592,7 @@ def test_two_nodes_with_one_name(pair, watched):
     double = pair.start("a again", node="a", wait=False)
     assert double.wait() == 1
     (line,) = [each for each in double.lines if "there are two nodes with the name 'a'" in each]
-    assert "cluster.node must differ" in line
+    assert "cluster.node must be unique" in line
     watched.expect_log("refused: there are two nodes with the name 'a'", start)
 
 
