@@ -1,1 +1,1 @@
-"""Connections and channels: what a client asks, and what it is answered. Pure."""
+"""AMQP connections and channels: executes client commands and writes the replies, without I/O."""

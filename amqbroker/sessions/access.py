@@ -1,4 +1,4 @@
-"""Checks of a client's permissions, and of the owner of exclusive queues.
+"""Permission checks and ownership checks for exclusive queues.
 
 Source: RabbitMQ's `rabbit_access_control`, `rabbit_amqqueue:check_exclusive_access`.
 """
@@ -37,9 +37,10 @@ def check(client: Client, permission: str, kind: str, name: str) -> None:
 
 
 def check_topic(client: Client, permission: str, exchange: Exchange | None, key: str) -> None:
-    """Raise 403 unless the client's user may publish to a topic exchange with this routing key, or
-    bind to it with this binding key; other exchanges have no topics, and one that is missing is
-    found out later."""
+    """Raise 403 unless the user's topic permissions allow this routing key or binding key.
+
+    Only topic exchanges are checked. A missing exchange passes; the caller reports it later.
+    """
     if exchange is not None and exchange.type_name == TOPIC and client.user.topic_permissions:
         client.user.check_topic(permission, exchange.name, key, client.vhost_name)
 
@@ -51,7 +52,7 @@ def check_owner(client: Client, queue: Queue, vhost: str) -> None:
 
 
 def locked(name: str, vhost: str) -> AmqpError:
-    """Make the error 405 for an exclusive queue, in RabbitMQ's words."""
+    """Return RabbitMQ's 405 error for a queue that is exclusive to another connection."""
     return resource_locked(
         f"cannot obtain exclusive access to locked {queue_resource(name, vhost)}. It could be "
         "originally declared on another connection or the exclusive property value does not match "

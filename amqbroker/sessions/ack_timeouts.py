@@ -1,17 +1,22 @@
-"""Returns deliveries to their queue that a client has kept for too long without an answer.
+"""Consumer timeouts: requeues deliveries that a client leaves unacknowledged for too long.
 
-Off unless asked for: by `x-consumer-timeout` of the consumer, else by the smaller one of that
-argument of the queue and the policy `consumer-timeout`, else by `limits.consumer_timeout_ms`. What
-is too old is requeued, and the consumer is cancelled, as RabbitMQ 4.3 does on quorum queues; the
-channel lives on, and may still settle what it was too late for, without effect; a transaction
-that acknowledges it fails. Where `limits.consumer_timeout_action` says so, and if the client does
-not understand basic.cancel, the channel is closed with 406, as by RabbitMQ 3.13.
+There is no timeout by default. The first of these that is set applies:
+- the consumer's `x-consumer-timeout` argument;
+- the smaller of the queue's `x-consumer-timeout` argument and its `consumer-timeout` policy;
+- `limits.consumer_timeout_ms`.
 
-A delivery costs nothing for that. Each consumer with a timeout has a watch with one timer: it notes
-the delivery tag that comes next, sixteen times in the length of the timeout, and a tag below a note
-of that age is too old. So a timeout is at most an eighth late. What basic.get took is watched for
-each channel and queue. While a publish limit delays the client's input, the age is counted up to
-the arrival of its next command (read_ahead.py): the answer may be waiting behind that.
+Overdue deliveries are requeued and their consumer is cancelled, as RabbitMQ 4.3 does for quorum
+queues. The channel stays open. Settling such a delivery later has no effect, except that a
+transaction that acknowledges it fails. If `limits.consumer_timeout_action` is "close", or the
+client does not support basic.cancel, the channel is closed with 406 instead, as in RabbitMQ 3.13.
+
+Deliveries carry no timestamp, so timeouts add no cost per message. Instead, each consumer has one
+timer that records a checkpoint (the time and the next delivery tag) 16 times per timeout period.
+Once a checkpoint is older than the timeout, every lower tag is overdue. A timeout therefore fires
+at most an eighth of its period late. Messages from basic.get are tracked per channel and queue.
+
+While a publish limit delays the client's input (read_ahead.py), ages are measured at the arrival
+time of the next buffered command, because the ack may be in the buffer.
 
 Source: RabbitMQ's `rabbit_channel` (`evaluate_consumer_timeout`).
 """
@@ -35,17 +40,17 @@ if TYPE_CHECKING:
     from amqbroker.sessions.consumer import ChannelConsumer
 
 TIMEOUT_ARGUMENT: Final = "x-consumer-timeout"
-# limits.consumer_timeout_action
+# The value of `limits.consumer_timeout_action` that closes the channel.
 CLOSE: Final = "close"
 
 NOTES_A_TIMEOUT: Final = 16
 INTERVAL_S_MIN: Final = 0.05
-# Sums of intervals are not exact.
+# Allows for floating-point error when intervals are added up.
 TOLERANCE_S: Final = 0.000_001
 
 
 def watch_consumer(consumer: ChannelConsumer) -> None:
-    """Watch a new consumer, or one whose timeout may have changed."""
+    """Start or restart timeout tracking for a consumer that is new or whose timeout changed."""
     if consumer.no_ack:
         return
     channel = consumer.channel
@@ -53,26 +58,26 @@ def watch_consumer(consumer: ChannelConsumer) -> None:
         if watch.consumer is consumer:
             watch.begin()
             return
-    _begin_watch(channel, consumer.queue, consumer)
+    _start_watch(channel, consumer.queue, consumer)
 
 
 def watch_get(channel: Channel, queue: Queue) -> None:
-    """Watch a message that basic.get took and that must be acknowledged."""
+    """Start timeout tracking for the channel's basic.get deliveries from this queue."""
     for watch in channel.ack_watches:
         if watch.consumer is None and watch.queue is queue:
             return
-    _begin_watch(channel, queue, None)
+    _start_watch(channel, queue, None)
 
 
 def watch_claim(channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> None:
-    """Watch the messages that a client has from an earlier leader of this queue."""
+    """Start timeout tracking for deliveries that were made by the queue's previous leader."""
     if consumer is not None:
         watch_consumer(consumer)
     elif channel.unacked.count > 0:
         watch_get(channel, queue)
 
 
-def _begin_watch(channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> None:
+def _start_watch(channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> None:
     if timeout_ms(channel, queue, consumer) != NO_LIMIT:
         watch = AckWatch(channel, queue, consumer)
         channel.ack_watches.append(watch)
@@ -80,11 +85,11 @@ def _begin_watch(channel: Channel, queue: Queue, consumer: ChannelConsumer | Non
 
 
 def timeout_ms(channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> i64:
-    """The time for which a delivery may be outstanding; NO_LIMIT if for ever."""
+    """Return how long a delivery may stay unacknowledged, or NO_LIMIT."""
     if consumer is not None:
-        asked = consumer.arguments.get(TIMEOUT_ARGUMENT)
-        if isinstance(asked, int):
-            return asked
+        requested = consumer.arguments.get(TIMEOUT_ARGUMENT)
+        if isinstance(requested, int):
+            return requested
     if queue.rules.consumer_timeout_ms != NO_LIMIT:
         return queue.rules.consumer_timeout_ms
     return channel.client.broker.consumer_timeout_ms
@@ -92,26 +97,28 @@ def timeout_ms(channel: Channel, queue: Queue, consumer: ChannelConsumer | None)
 
 @final
 class AckWatch(TimerTarget):
-    """Watches the outstanding messages of one consumer, or those that one channel got from one
-    queue."""
+    """The timeout tracker for one consumer, or for one channel's basic.get calls on one queue."""
 
     def __init__(self, channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> None:
         self.channel = channel
         self.queue = queue
         self.consumer = consumer
         self._timer: Timer | None = None
-        # Notes, the oldest first: when, and which delivery tag was to come next.
+        # Checkpoints, oldest first. Each is a time and the next delivery tag at that time.
         self._times: list[float] = []
         self._tags: list[int] = []
-        # Of a proxy: the tags of deliveries that a commit is about to settle (commit_checks.py).
+        # On a proxy: tags that must not time out, because a commit is about to settle them
+        # (commit_checks.py).
         self.spared: dict[int, bool] = {}
 
     def begin(self) -> None:
-        """Make a note now and the next one in a part of the timeout, which may be a new one."""
+        """Record a checkpoint and schedule the next, or remove the watch if it is no longer
+        needed.
+        """
         self.stop()
         allowed_ms = timeout_ms(self.channel, self.queue, self.consumer)
         broker = self.channel.client.broker
-        if allowed_ms == NO_LIMIT or self._is_over():
+        if allowed_ms == NO_LIMIT or self._is_idle():
             self.channel.ack_watches.remove(self)
             return
         self._times.append(broker.now)
@@ -120,35 +127,34 @@ class AckWatch(TimerTarget):
         self._timer = broker.timers.set(broker.now + interval_s, self, 0)
 
     def stop(self) -> None:
-        """Stop the watch."""
         if self._timer is not None:
             self.channel.client.broker.timers.cancel(self._timer)
             self._timer = None
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Give back the deliveries that are too old, and make the next note."""
+        """Requeue overdue deliveries and record the next checkpoint."""
         self._timer = None
         allowed_ms = timeout_ms(self.channel, self.queue, self.consumer)
         if allowed_ms != NO_LIMIT:
-            old = self._take_old(
+            overdue = self._take_overdue(
                 (self.channel.client.held.input_time or now) - allowed_ms / 1000 + TOLERANCE_S
             )
-            if old and not self._give_back(old, allowed_ms):
+            if overdue and not self._handle_timeout(overdue, allowed_ms):
                 return
         self.begin()
 
-    def _is_over(self) -> bool:
-        """Whether nothing can be outstanding here any more."""
+    def _is_idle(self) -> bool:
+        """Return whether no unacknowledged deliveries remain to be tracked."""
         consumer = self.consumer
         if consumer is None:
-            # A rollback makes what a transaction settled outstanding again.
+            # A rollback would make the transaction's settled deliveries unacknowledged again.
             transaction = self.channel.transaction
             is_settled = transaction is None or not transaction.settles
             return is_settled and self.channel.unacked.count == 0
         return consumer.unacked == 0 and self.channel.consumers.get(consumer.tag) is not consumer
 
-    def _take_old(self, until: float) -> list[QueueEntry]:
-        """Take the deliveries that are older than this time; they are not outstanding any more."""
+    def _take_overdue(self, until: float) -> list[QueueEntry]:
+        """Remove and return the unacknowledged deliveries that were made before `until`."""
         passed: i64 = 0
         while passed < len(self._times) and self._times[passed] <= until:
             passed += 1
@@ -157,22 +163,25 @@ class AckWatch(TimerTarget):
         limit = self._tags[passed - 1]
         self._times = self._times[passed:]
         self._tags = self._tags[passed:]
-        old: list[QueueEntry] = []
+        overdue: list[QueueEntry] = []
         for entry in self.channel.unacked.entries():
             if entry.delivery_tag >= limit:
                 break
             if entry.file == HELD_ELSEWHERE:
-                # It stands for a message of another leader, and cannot be requeued here.
+                # A placeholder for a message on another node, which cannot be requeued here.
                 continue
             is_watched = entry.consumer is self.consumer and entry.line.queue is self.queue
             if is_watched and entry.delivery_tag not in self.spared:
-                old.append(entry)
-        for entry in old:
+                overdue.append(entry)
+        for entry in overdue:
             self.channel.unacked.take(entry.delivery_tag)
-        return old
+        return overdue
 
-    def _give_back(self, old: list[QueueEntry], allowed_ms: i64) -> bool:
-        """Requeue these and cancel the consumer, or end its channel; False if that is closed."""
+    def _handle_timeout(self, overdue: list[QueueEntry], allowed_ms: i64) -> bool:
+        """Requeue overdue deliveries and cancel their consumer, or close the channel.
+
+        Return whether the channel is still open.
+        """
         channel = self.channel
         client = channel.client
         consumer = self.consumer
@@ -180,23 +189,23 @@ class AckWatch(TimerTarget):
             consumer is not None and not client.cancels.are_heard()
         )
         cancelled = consumer is not None and channel.consumers.get(consumer.tag) is consumer
-        who = "basic.get" if consumer is None else f"consumer '{consumer.tag}'"
-        outcome = f"back in the queue: {len(old)}"
+        subject = "basic.get" if consumer is None else f"consumer '{consumer.tag}'"
+        outcome = f"messages requeued: {len(overdue)}"
         if closes:
-            outcome = "the channel is closed"
+            outcome = "channel closed"
         elif cancelled:
-            outcome = f"the consumer is cancelled, {outcome}"
+            outcome = f"consumer cancelled, {outcome}"
         client.broker.log(
             log.WARNING,
-            f"connection {client.name}, channel {channel.number}: {who} did not acknowledge its "
-            f"messages of queue '{self.queue.name}' within {allowed_ms} ms: {outcome}. If it needs "
-            "longer, raise the consumer timeout",
+            f"connection {client.name}, channel {channel.number}: {subject} did not acknowledge "
+            f"its messages from queue '{self.queue.name}' within {allowed_ms} ms: {outcome}. "
+            "Raise the consumer timeout if it needs more time",
             connection=client.name,
             channel=int(channel.number),
             user=client.user.name,
         )
         if closes:
-            channel.unacked.restore(old)
+            channel.unacked.restore(overdue)
             error = precondition_failed(
                 f"delivery acknowledgement on channel {channel.number} timed out. Timeout value "
                 f"used: {allowed_ms} ms. This timeout value can be configured, see consumers doc "
@@ -204,14 +213,14 @@ class AckWatch(TimerTarget):
             )
             client.close_channel(channel, error)
             return False
-        channel.forgive(old)
+        channel.forgive(overdue)
         others = client.broker.others
         if others is not None and client.proxy_for:
-            others.revoke(client.proxy_for, client.id, int(channel.number), old)
+            others.revoke(client.proxy_for, client.id, int(channel.number), overdue)
         if consumer is not None and cancelled:
             del channel.consumers[consumer.tag]
             consumer.leave()
-        channel.requeue(old, True)
+        channel.requeue(overdue, True)
         if consumer is not None and cancelled:
             client.cancels.tell(channel, consumer.tag)
             client.broker.consumer_left(channel.vhost, self.queue)

@@ -1,10 +1,10 @@
-"""Alarms, as clients notice them: those that publish are not read, and all that wait hear the
-reason.
+"""Blocks publishers during resource alarms and sends connection.blocked notifications.
 
-A connection that publishes during an alarm is not read until the alarm is over. A client that waits
-for an answer is told as well: the disk that is full, here or on another node, may keep its confirm
-or its commit back, and many clients limit only the time for which they are blocked. Such a
-connection is still read, since its consumers make room.
+A connection that publishes during an alarm is not read until the alarm clears.
+
+A client that is only waiting for a reply also gets connection.blocked. A full disk on any node can
+delay its confirm or commit, and many clients apply a timeout only while they know they are blocked.
+Such a connection is still read, because its consumers free up space.
 """
 
 from __future__ import annotations
@@ -21,27 +21,27 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.client import Client
 
-# An answer that comes sooner than this is not late.
+# The interval between checks. A reply is overdue if it is pending at two checks in a row.
 LOOK_S: Final = 1.0
 
 
 def publish_met(client: Client) -> None:
     """Stop reading a connection that publishes during an alarm."""
     client.reading_blocked = True
-    _tell(client, "it publishes", client.broker.alarm)
+    _notify_blocked(client, "it publishes", client.broker.alarm)
 
 
-def _tell(client: Client, why: str, alarm: str) -> None:
-    """Tell the client of an alarm, once."""
+def _notify_blocked(client: Client, reason: str, alarm: str) -> None:
+    """Log that the client is blocked and send connection.blocked, once per alarm."""
     if client.knows_alarm:
         return
     client.knows_alarm = True
-    _log(client, log.WARNING, f"is blocked: {why} while the broker is {alarm}")
+    _log(client, log.WARNING, f"is blocked: {reason} while the broker is {alarm}")
     if client.introduction is not None and client.introduction.connection_blocked:
         client.send(0, m.ConnectionBlocked(alarm))
 
 
-def _tell_end(client: Client) -> None:
+def _notify_unblocked(client: Client) -> None:
     client.knows_alarm = False
     _log(client, log.INFO, "is no longer blocked")
     if client.introduction is not None and client.introduction.connection_blocked:
@@ -56,8 +56,7 @@ def _log(client: Client, level: int, text: str) -> None:
 
 @final
 class Awaited:
-    """The oldest answer that a channel waits for: to a command, or to the publish behind so many
-    that were answered."""
+    """A snapshot of the command reply and the oldest confirm that a channel is waiting for."""
 
     def __init__(self, channel: Channel) -> None:
         confirms = channel.confirms
@@ -68,11 +67,11 @@ class Awaited:
             self._answered = int(confirms.answered_count())
 
     def is_any(self) -> bool:
-        """Whether the channel waits for an answer."""
+        """Return whether the channel is waiting for a reply or a confirm."""
         return self._position != 0 or self._answered >= 0
 
     def is_late(self, before: Awaited) -> bool:
-        """Whether the channel still waits for what it waited for before."""
+        """Return whether the same reply or confirm was already pending in the snapshot `before`."""
         if self._position != 0 and self._position == before._position:
             return self._remote_command is before._remote_command
         return self._answered >= 0 and self._answered == before._answered
@@ -80,31 +79,33 @@ class Awaited:
 
 @final
 class Watch(TimerTarget):
-    """Tells clients the reason while they wait for answers during an alarm."""
+    """A timer that notifies clients whose replies are delayed by an alarm."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._timer: Timer | None = None
-        # By the id of the connection and the number of the channel, at the last look.
+        # Snapshots from the previous check, by connection id and channel number.
         self._awaited: dict[tuple[int, int], Awaited] = {}
-        # The cluster went on without this node, and no client was read at the last look.
+        # Whether this node was cut off from the cluster at the previous check. No client is read in
+        # that state.
         self._is_cut_off = False
 
     def alarms_changed(self) -> None:
-        """Look at all clients, as an alarm may have begun or ended."""
+        """Block or unblock clients after an alarm is raised or cleared."""
         broker = self._broker
         broker.alarms.are_new = False
-        if not broker.alarm and self._read_on() and self._look():
-            # Most of those that are still to hear of the end get their answers in this turn.
+        if not broker.alarm and self._resume_reading() and self._check_clients():
+            # Check again at once: most clients that are still blocked get their replies in this
+            # turn.
             self._set_timer(broker.now)
         elif self._timer is None and broker.alarms.reason_to_wait():
-            self._look()
+            self._check_clients()
             self._set_timer(broker.now + LOOK_S)
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Look again."""
+        """Check the clients, and repeat while an alarm lasts or a client is still blocked."""
         self._timer = None
-        if self._look() or self._broker.alarms.reason_to_wait():
+        if self._check_clients() or self._broker.alarms.reason_to_wait():
             self._set_timer(now + LOOK_S)
         else:
             self._awaited = {}
@@ -115,19 +116,21 @@ class Watch(TimerTarget):
             timers.cancel(self._timer)
         self._timer = timers.set(at, self, 0)
 
-    def _read_on(self) -> bool:
-        """Read all blocked publishers again; whether there were any."""
-        found = False
+    def _resume_reading(self) -> bool:
+        """Resume reading from blocked publishers. Return whether any client is marked blocked."""
+        any_blocked = False
         for client in self._broker.clients.values():
             if client.reading_blocked:
                 client.reading_blocked = False
                 client.held.want_turn()
-            found = found or client.knows_alarm
-        return found
+            any_blocked = any_blocked or client.knows_alarm
+        return any_blocked
 
-    def _look(self) -> bool:
-        """Tell who has waited for an answer since the last look, and who need not wait any more;
-        whether there are clients that are still to hear of the end."""
+    def _check_clients(self) -> bool:
+        """Notify clients that have become blocked or unblocked since the previous check.
+
+        Return whether any client is still blocked.
+        """
         broker = self._broker
         reason = broker.alarms.reason_to_wait()
         before = self._awaited
@@ -135,21 +138,21 @@ class Watch(TimerTarget):
         was_cut_off = self._is_cut_off
         self._is_cut_off = broker.others is not None and broker.others.is_cut_off()
         all_wait = was_cut_off and self._is_cut_off
-        found = False
+        any_blocked = False
         for client in broker.own_clients():
             if client.vhost is None:
-                # It has not begun, or has ended.
+                # The connection is not open yet, or already closed.
                 continue
-            if self._is_late(client, before) or all_wait:
+            if self._has_overdue_reply(client, before) or all_wait:
                 if reason:
-                    _tell(client, "it waits for an answer", reason)
+                    _notify_blocked(client, "it waits for an answer", reason)
             elif client.knows_alarm and not broker.alarm:
-                _tell_end(client)
-            found = found or client.knows_alarm
-        return found
+                _notify_unblocked(client)
+            any_blocked = any_blocked or client.knows_alarm
+        return any_blocked
 
-    def _is_late(self, client: Client, before: dict[tuple[int, int], Awaited]) -> bool:
-        """Whether any answer to this client was awaited at the last look already."""
+    def _has_overdue_reply(self, client: Client, before: dict[tuple[int, int], Awaited]) -> bool:
+        """Snapshot the client's channels, and return whether any of them has an overdue reply."""
         is_late = False
         for number, channel in client.channels.items():
             awaited = Awaited(channel)

@@ -1,7 +1,7 @@
-"""Tells a client of the consumers that the broker has ended.
+"""Sends basic.cancel when the broker cancels a consumer.
 
-Their queue is gone, or they kept a message for too long. The client hears of it behind the answer
-to its method, if that ended them: so does RabbitMQ.
+This happens when the queue is deleted or a consumer timeout expires. If the client's own command
+caused the cancellation, the reply to that command is sent first, as in RabbitMQ.
 """
 
 from __future__ import annotations
@@ -17,34 +17,37 @@ if TYPE_CHECKING:
 
 @final
 class Cancels:
-    """Sends basic.cancel to one client."""
+    """The sender of basic.cancel notifications for one client."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        # While a method is carried out that ends consumers: who is to be told.
-        self._held: list[tuple[Channel, str]] | None = None
+        # The (channel, consumer tag) pairs to notify after the current command; None unless
+        # notifications are being deferred.
+        self._deferred: list[tuple[Channel, str]] | None = None
 
     def are_heard(self) -> bool:
-        """Whether this client said that it understands a basic.cancel from the broker."""
+        """Return whether the client advertised support for basic.cancel from the broker."""
         introduction = self._client.introduction
         return introduction is not None and introduction.consumer_cancel_notify
 
     def hold(self) -> None:
-        """Keep cancels back, as a method of this client is about to end consumers."""
-        self._held = []
+        """Defer notifications while executing a command that may cancel the client's consumers."""
+        self._deferred = []
 
     def send(self) -> None:
-        """Send the cancels that were kept back, as the method is answered."""
-        held = self._held or []
-        self._held = None
-        for channel, tag in held:
+        """Send the deferred notifications, now that the command has its reply."""
+        deferred = self._deferred or []
+        self._deferred = None
+        for channel, tag in deferred:
             self.tell(channel, tag)
 
     def tell(self, channel: Channel, tag: str) -> None:
-        """This consumer was ended: tell the client, if it can bear that, but not before an answer
-        that waits for the journal."""
-        if self._held is not None:
-            self._held.append((channel, tag))
+        """Send basic.cancel for a consumer if the client supports it.
+
+        If the channel has a reply waiting for the journal, the notification follows that reply.
+        """
+        if self._deferred is not None:
+            self._deferred.append((channel, tag))
         elif self.are_heard():
             data = self._client.encode(int(channel.number), m.BasicCancel(tag, True))
             if channel.waiting_position > 0:

@@ -1,10 +1,13 @@
-"""One channel: its state, and the rules for commands that must wait.
+"""The state of an AMQP channel, including commands deferred while it waits.
 
-States: open; waiting (a reply waits for the journal or the disk, later commands are kept in order);
-closing (the broker sent channel.close and ignores everything but the client's close and close-ok).
+A channel is in one of three states:
+- open;
+- waiting: a reply is waiting for the journal, the disk or another node, and later commands are
+  deferred in order;
+- closing: the broker has sent channel.close and ignores everything except close and close-ok.
 
-What a method does is in a module of its class (settling.py, consuming.py, transactions.py, and so
-on); handlers.py has which method goes where.
+The AMQP methods are implemented in settling.py, consuming.py, transactions.py and so on.
+handlers.py has the dispatch table.
 
 Source: RabbitMQ's `rabbit_channel`.
 """
@@ -38,20 +41,20 @@ from amqbroker.traffic import Traffic
 if TYPE_CHECKING:
     from amqbroker.sessions.client import Client
 
-# What a command costs while it waits, besides its content.
+# The estimated memory use of a deferred command, excluding its header and body.
 DEFERRED_OVERHEAD_BYTES: Final = 200
 
 
-# Late answers that one channel may give.
+# The maximum number of revoked delivery tags that a channel remembers.
 FORGIVEN_MAX: Final = 65_536
 
-# Channel.waiting_position of a channel that waits for messages from disk.
+# The value of `Channel.waiting_position` while the channel waits for messages to be paged in.
 ON_DISK: Final = -1
 
 
 @final
 class Channel(Holder):
-    """One channel of one client."""
+    """An AMQP channel on a client connection."""
 
     __slots__ = (
         "ack_watches",
@@ -100,60 +103,60 @@ class Channel(Holder):
         self.traffic = Traffic()
         self.next_delivery_tag: i64 = 1
         self.unacked = Unacked()
-        # When its unacknowledged messages were delivered; None while there are none.
+        # Sampled delivery times of the unacknowledged messages; None if there are none.
         self.deliveries: Arrivals | None = None
         self.consumers: dict[str, ChannelConsumer] = {}
-        # Consumers whose queue has no leader that can be reached (leader_changes.py).
+        # Consumers whose queue has no reachable leader (leader_changes.py).
         self.detached: dict[str, ChannelConsumer] = {}
-        # A proxy's: the tags of deliveries that its client got from an earlier leader, by line and
-        # index.
+        # On a proxy: the tags of deliveries made by a previous leader, by line id and index.
         self.claimed: dict[tuple[int, int], int] = {}
-        # Of consumers and gets with a timeout; and the tags of deliveries that went back to their
-        # queue by that, which the client may still settle.
+        # Consumer timeout trackers, and the tags of revoked deliveries. The client may still settle
+        # those tags, without effect.
         self.ack_watches: list[AckWatch] = []
         self.forgiven: dict[int, None] = {}
-        # The last delivery that a basic.recover gives back which takes several turns; else 0.
+        # The last delivery tag to requeue while a basic.recover spans several turns; otherwise 0.
         self.recovers_until: i64 = 0
-        # basic.qos: global false is the default of later consumers, global true a limit on the
-        # channel.
+        # basic.qos limits: the prefetch count for new consumers (global=false), and the limit for
+        # the whole channel (global=true).
         self.prefetch_default: i64 = 0
         self.prefetch_global: i64 = 0
         self.unacked_global: i64 = 0
-        # Queues that would have had something for a consumer here, but for the channel's limit.
+        # Queues that could not deliver because the channel's prefetch limit was reached.
         self.stopped: dict[int, Queue] = {}
-        # Grows with every consumer that leaves its queue's line.
+        # Incremented whenever a consumer is blocked, to record the order of blocking.
         self.blocks: i64 = 0
         self.confirms: Confirms | None = None
         self.confirms_due = False
         self.confirms_waiting = False
-        # How other nodes know it.
+        # Receives the results of this channel's publishes from other nodes.
         self.publisher: Publisher | None = None
         self.transaction: Transaction | None = None
-        # The name that an empty queue name stands for.
+        # The most recently declared queue, which an empty queue name refers to.
         self.last_queue = ""
-        # The consumer tag and the secret of direct reply-to.
+        # The channel's direct reply-to consumer, if any.
         self.reply_consumer: ReplyConsumer | None = None
-        # The route of the last publish, valid while the virtual host has this version.
+        # The cached route of the last publish, valid until the virtual host's version changes.
         self.last_address = b""
         self.last_route: Route | None = None
         self.last_version: i64 = -1
-        # A reply that waits until this journal position is durable, and what arrived meanwhile.
+        # The journal position that must be durable before `waiting_reply` is sent; 0 if the channel
+        # is not waiting.
         self.waiting_position: i64 = 0
         self.waiting_reply: bytes = b""
         self.committing = False
-        # A basic.get that waits for the disk, with the position ON_DISK.
+        # The request that is waiting for a message while `waiting_position` is ON_DISK.
         self.waiting_get: WaitingGet | None = None
-        # A command that another node carries out, with the position OTHER_NODE.
+        # The command that another node is executing while `waiting_position` is OTHER_NODE.
         self.remote_command: RemoteCommand | None = None
         self.deferred: list[object] = []
         self.deferred_bytes: i64 = 0
 
     def send(self, frame: Frame) -> None:
-        """Write a method on this channel."""
+        """Send a method frame on this channel."""
         self.client.send(self.number, frame)
 
     def look_at_deliveries(self, now: float) -> None:
-        """Once in a while: what was delivered up to now, and is not acknowledged?"""
+        """Record a periodic sample from which the age of unacknowledged deliveries is estimated."""
         if self.unacked.count == 0:
             self.deliveries = None
             return
@@ -162,10 +165,9 @@ class Channel(Holder):
         self.deliveries.note(now, self.unacked.first_tag(), self.next_delivery_tag)
 
     def reply_when_durable(self, position: i64, frame: Frame) -> None:
-        """Send `frame` once the journal has reached this position; commands that arrive until then
-        wait.
+        """Send `frame` once the journal is durable up to `position`, deferring later commands.
 
-        Raises 541 if it never will.
+        Raises 541 if the journal has failed.
         """
         if self.client.broker.is_durable(position):
             self.send(frame)
@@ -175,15 +177,16 @@ class Channel(Holder):
         self._wait(position, self.client.encode(self.number, frame))
 
     def wait_until_known(self, position: i64) -> None:
-        """Let later commands wait until other nodes know the effect of a command without an
-        answer."""
+        """Defer later commands until the effect of a no-wait command has reached the other
+        nodes.
+        """
         broker = self.client.broker
         is_known = broker.others is None or broker.is_durable(position)
         if not is_known and not broker.journal.broken:
             self._wait(position, b"")
 
     def wait(self, position: i64) -> None:
-        """Go on with what is deferred once the journal has reached this position."""
+        """Defer commands until the journal is durable up to `position`."""
         self._wait(position, b"")
 
     def _wait(self, position: i64, reply: bytes) -> None:
@@ -192,9 +195,9 @@ class Channel(Holder):
         self.client.broker.waiting.append(self)
 
     def queue_name(self, name: str) -> str:
-        """An empty name means the last queue that this channel declared.
+        """Return `name`, or the most recently declared queue's name if it is empty.
 
-        Raises 404 if there is none.
+        Raises 404 if `name` is empty and the channel has not declared a queue.
         """
         if name:
             return name
@@ -203,15 +206,20 @@ class Channel(Holder):
         return self.last_queue
 
     def find_queue(self, name: str) -> Queue:
-        """The queue of this name. Raises 404, or Elsewhere: another node may have sent a command
-        here for a queue that this node hears of only now, and the controller knows all queues."""
+        """Return the queue with this name, or raise 404.
+
+        On a proxy, an unknown name raises Redirect to the controller instead. This node may not
+        have learned of the queue yet, whereas the controller knows all queues.
+        """
         if self.client.proxy_for and name not in self.vhost.queues:
             must_decide(self.client.broker.others)
         return self.vhost.queue(name)
 
     def confirm(self, position: i64) -> None:
-        """Answer the last publish once this journal position is durable; 0 means at the end of the
-        turn, REFUSED that a queue had no room for it."""
+        """Schedule the confirm for the latest publish, to be sent once `position` is durable.
+
+        Position 0 confirms at the end of the turn. REFUSED sends a nack, because a queue was full.
+        """
         confirms = self.confirms
         if confirms is None:
             return
@@ -219,22 +227,26 @@ class Channel(Holder):
         self.confirms_changed()
 
     def confirms_changed(self) -> None:
-        """Look at the confirms when the turn is settled."""
+        """Schedule the channel's confirms to be flushed at the end of the turn."""
         if not self.confirms_due:
             self.confirms_due = True
             self.client.broker.confirming.append(self)
 
     def settled(self, entry: QueueEntry) -> None:
-        """Note that a message is no longer outstanding. The consumer and the channel have room
-        again, and the queue may go on. The consumer's own queue comes first."""
+        """Release the prefetch capacity that a settled delivery was using.
+
+        The consumer's limit is released before the channel's, so its own queue is served first.
+        """
         self.returned(entry)
         if entry.limited:
             entry.limited = False
             self.release(1)
 
     def returned(self, entry: QueueEntry) -> None:
-        """Note that a message is no longer outstanding, like `settled`, but leave the channel's
-        limit as it is. `release` makes room there."""
+        """Update the queue and the consumer for a delivery that is no longer unacknowledged.
+
+        The caller must release the channel's prefetch capacity separately.
+        """
         queue = entry.line.queue
         queue.hand_in(entry)
         consumer = entry.consumer
@@ -246,61 +258,57 @@ class Channel(Holder):
             if self.prefetch_global == 0:
                 consumer.unblock()
             else:
-                # As RabbitMQ, try all that the channel's limit has stopped on this queue.
+                # Like RabbitMQ, retry all of this channel's blocked consumers on the queue.
                 self._unblock(queue)
 
     def release(self, count: i64) -> None:
-        """Take this number of deliveries off the count that the channel's limit looks at."""
+        """Stop counting `count` deliveries against the channel's prefetch limit."""
         was_full = self.is_full()
         self.unacked_global -= count
         if was_full and not self.is_full():
             self.has_room_again()
 
     def is_full(self) -> bool:
-        """Whether the channel's limit allows no more."""
+        """Return whether the channel's prefetch limit is reached."""
         return self.prefetch_global != 0 and self.unacked_global >= self.prefetch_global
 
     def forgive(self, entries: list[QueueEntry]) -> None:
-        """Remember the tags of deliveries that go back to their queues. The client may still settle
-        them, without effect."""
+        """Remember the tags of revoked deliveries, so that settling them later is not an error."""
         for entry in entries:
             self.forgiven[entry.delivery_tag] = None
         while len(self.forgiven) > FORGIVEN_MAX:
             del self.forgiven[next(iter(self.forgiven))]
 
     def has_room_again(self) -> None:
-        """Let consumers go on, as the channel's limit was reached and is not any more."""
+        """Resume deliveries after the channel drops below its prefetch limit."""
         self.stopped = {}
         self.unblock_consumers()
         if self.client.remote_sessions:
             remote_sessions.deliver_full(self)
 
     def unblock_consumers(self) -> None:
-        """Let all consumers wait for messages again that are not at their own limit, as the channel
-        or its client has room."""
+        """Unblock every consumer that is below its own prefetch limit."""
         self._unblock(None)
 
     def _unblock(self, queue: Queue | None) -> None:
-        """Unblock the consumers of one queue, or of all, in the order in which they were
-        blocked."""
-        back = [
+        """Unblock the consumers of `queue` (of all queues if None), longest blocked first."""
+        eligible = [
             consumer
             for consumer in self.consumers.values()
             if consumer.blocked
             and not consumer.is_full()
             and (queue is None or consumer.queue is queue)
         ]
-        if len(back) > 1:
-            back.sort(key=left_at)
-        for consumer in back:
+        if len(eligible) > 1:
+            eligible.sort(key=left_at)
+        for consumer in eligible:
             consumer.unblock()
 
     def requeue(self, entries: list[QueueEntry], failed: bool) -> None:
-        """Give outstanding entries back to their queues, each to its place. `failed` is that of
-        `Queue.requeue`.
+        """Requeue deliveries at their original positions. `failed` is passed to `Queue.requeue`.
 
-        If the channel's limit has stopped a queue, others get them before it has room again:
-        RabbitMQ's `rabbit_channel` tells its limiter last, which tells the queue.
+        If the channel's prefetch limit was blocking a queue, consumers on other channels are
+        offered the messages first. This matches RabbitMQ, whose channel notifies its limiter last.
         """
         by_queue: dict[int, list[QueueEntry]] = {}
         queues: list[Queue] = []
@@ -324,7 +332,7 @@ class Channel(Holder):
             self.release(counted)
 
     def defer(self, command: object) -> None:
-        """Keep a command until the reply that waits for the journal is sent."""
+        """Buffer a command until the channel stops waiting."""
         self.deferred.append(command)
         size: i64 = DEFERRED_OVERHEAD_BYTES
         if isinstance(command, Message):
@@ -333,7 +341,7 @@ class Channel(Holder):
         self.client.deferred_bytes += size
 
     def take_deferred(self) -> list[object]:
-        """The commands that were kept, in order; they are the caller's now."""
+        """Remove and return the deferred commands, in order."""
         deferred = self.deferred
         self.deferred = []
         self.client.deferred_bytes -= self.deferred_bytes
@@ -341,15 +349,14 @@ class Channel(Holder):
         return deferred
 
     def held(self) -> list[QueueEntry]:
-        """The messages that are outstanding, or that a transaction has settled and not
-        committed."""
+        """Return the unacknowledged deliveries, including those settled but not yet committed."""
         entries = self.unacked.entries()
         if self.transaction is not None:
             entries.extend(self.transaction.taken())
         return entries
 
     def replace(self, entries: dict[int, QueueEntry]) -> None:
-        """Replace entries that the channel holds by others with the same delivery tags."""
+        """Replace the channel's entries with `entries`, which are keyed by delivery tag."""
         if not entries:
             return
         self.unacked.replace(entries)
@@ -371,15 +378,14 @@ class Channel(Holder):
         self.transaction = None
 
     def counted_traffic(self) -> Traffic:
-        """The counts of this channel up to now."""
+        """Return the channel's traffic counters, with the confirm counts brought up to date."""
         if self.confirms is not None:
             self.traffic.confirmed = self.confirms.answered_count()
             self.traffic.published_confirm = self.confirms.publish_seq
         return self.traffic
 
     def tear_down(self) -> None:
-        """Close the channel: end its consumers, and return its outstanding messages to their
-        queues."""
+        """Cancel the channel's consumers and requeue its unacknowledged deliveries."""
         if not self.client.proxy_for:
             self.vhost.traffic.add(self.counted_traffic())
             self.traffic = Traffic()
@@ -387,8 +393,8 @@ class Channel(Holder):
         self.waiting_position = 0
         self.remote_command = None
         self.waiting_get = None
-        # Nothing may follow close-ok, and the number may be another channel's by the time the
-        # journal is there.
+        # Drop pending confirms. No frame may follow close-ok, and the channel number may have been
+        # reused by the time the journal is flushed.
         self.confirms = None
         self.publisher = None
         if self.transaction is not None and not self.transaction.has_begun:
@@ -402,7 +408,8 @@ class Channel(Holder):
         self.detached = {}
         for consumer in consumers:
             consumer.leave()
-        # What comes back to an auto-delete queue that goes is gone with it, and does not die in it.
+        # Delete auto-delete queues before requeueing, so that their messages are dropped with the
+        # queue instead of being dead-lettered.
         for consumer in consumers:
             self.client.broker.consumer_left(self.vhost, consumer.queue)
         if self.client.remote_sessions:

@@ -1,13 +1,14 @@
-"""The broker's side of one connection: its start, its channels, its end.
+"""The broker's side of an AMQP connection: command dispatch, error handling and shutdown.
 
-States: the handshake's own until it is RUNNING (wire/handshake.py); then running, closing (the
-broker sent connection.close and waits for close-ok) and done (the edge sends what is left and
-closes the socket).
+The handshake has its own state machine (wire/handshake.py). The connection's states are:
+- RUNNING: commands are executed;
+- CLOSING: the broker has sent connection.close and is waiting for close-ok;
+- DONE: the I/O layer sends the remaining output and closes the socket.
 
-The one place where a peer's mistake is caught: `receive` answers a ChannelException with
-channel.close and a ConnectionException with connection.close. During the handshake nothing is sent
-but 530 and, to clients that can take it, 403; any other mistake is met with silence and a closed
-socket after 3 seconds.
+All protocol errors are caught here. A ChannelException results in channel.close, and a
+ConnectionException in connection.close. During the handshake only 530 is reported, and 403 to
+clients that support it. After any other handshake error the broker sends nothing and closes the
+socket 3 seconds later.
 
 Source: RabbitMQ's `rabbit_reader`.
 """
@@ -71,26 +72,26 @@ HANDSHAKE_TIMER: Final = 0
 DROP_TIMER: Final = 1
 EXPIRY_TIMER: Final = 2
 
-# RabbitMQ's silence after a mistake in the handshake or a frame that cannot be read, and its
-# patience for close-ok.
+# RabbitMQ's timeouts: the delay before closing the socket after a handshake or framing error, and
+# the maximum wait for close-ok.
 SILENT_CLOSE_S: Final = 3.0
 CLOSE_OK_S_MAX: Final = 30.0
-# What a client may send behind a method that waits for the journal, until it is not read any more.
+# The socket is not read while a connection's deferred commands exceed this size.
 DEFERRED_BYTES_MAX: Final = 1_048_576
-# Answers that may wait for a client to read them, until it is not read any more. Deliveries do not
-# count: many clients read nothing while they write, and must be able to finish.
+# The socket is not read while unsent replies exceed this many bytes. Deliveries are not counted,
+# because many clients do not read while they write and would deadlock.
 UNREAD_ANSWERS_MAX: Final = 4_194_304
-# RabbitMQ's words in its log, which tools look for.
+# RabbitMQ's log text, which monitoring tools search for.
 CLOSED_BY_PEER: Final = "client unexpectedly closed TCP connection"
-# What the end of a connection or a channel costs, in entries of queues.
+# The cost of closing a connection or a channel, in the work units of a turn (queue entries).
 CLOSING_WORK: Final = 16
-# Both sides negotiated frames without a limit: bodies go out in one.
+# The payload limit when no frame size limit was negotiated. Each body is sent as one frame.
 UNLIMITED_PAYLOAD: Final = 0x7FFFFFFF
 
 
 @final
 class Client(TimerTarget):
-    """One connection."""
+    """An AMQP client connection."""
 
     def __init__(
         self,
@@ -104,20 +105,21 @@ class Client(TimerTarget):
         limits = broker.config.limits
         self.broker = broker
         self.id = connection_id
-        # Of a proxy: the node that its socket is on, and what is under way to it (proxies.py).
+        # On a proxy: the node that owns the client's socket, and the bytes in flight to that node
+        # (proxies.py).
         self.proxy_for = ""
         self.under_way: i64 = 0
-        # Its sessions on other nodes, by node (remote_sessions.py).
+        # The client's sessions on other nodes, by node id (remote_sessions.py).
         self.remote_sessions: dict[str, RemoteSession] = {}
-        # `address:port -> address:port`, as RabbitMQ names connections.
+        # The connection name, in RabbitMQ's format: `address:port -> address:port`.
         self.name = name
         self.host = host
         self.tls = tls
-        # When the certificate that logged the user in ends; 0 without one.
+        # The expiry time of the certificate used to log in; 0 for other logins.
         self.credential_until = 0.0
         self.handshake = Handshake(broker.offer)
         self.introduction: Introduction | None = None
-        # Until tune-ok, the smallest frame that a client may insist on is also the largest.
+        # Until tune-ok, frames are limited to the protocol's minimum frame size.
         self.parser = Parser(frames.FRAME_SIZE_MIN, limits.message_size_bytes_max)
         self.state = RUNNING
         self.user = User("", None, (), {})
@@ -125,87 +127,88 @@ class Client(TimerTarget):
         self.credentials: Credentials | None = None
         self.vhost: VirtualHost | None = None
         self.channels: dict[int, Channel] = {}
-        # Channels that the broker closed: settlements that were under way then are no mistake.
+        # Channels closed by the broker. Settlements that were already in flight for them are
+        # ignored.
         self._closed_channels: dict[int, bool] = {}
         self._channel: Channel | None = None
         self.cancels = Cancels(self)
         self.held = PendingCommands(self)
         self.read_ahead: ReadAhead | None = None
-        # Those that are deleted as the connection ends.
+        # The job that deletes the exclusive queues once the connection closes.
         self._exclusive: ExclusiveQueues | None = None
         self.octets = Octets()
         self.output = Outbox(broker.grown)
         self.output_size_max: i64 = limits.outbox_bytes_max
         self.has_output = False
-        # Consumers wait for room in the output buffer; and whether any did when it was last taken.
+        # Whether consumers are waiting for space in the output buffer, and whether any were waiting
+        # when it was last drained.
         self.awaits_room = False
         self.is_contended = False
         self.message_size_max: i64 = limits.message_size_bytes_max
         self.payload_size_max: i64 = frames.FRAME_SIZE_MIN - frames.OVERHEAD
         self.channel_max = limits.channel_max
-        # What the channels keep until a reply that waits for the journal is sent.
+        # The total size of the deferred commands on all channels.
         self.deferred_bytes: i64 = 0
-        # An alarm, or a limit (publish_limits.py), stops connections that publish.
+        # Whether publishing is paused by an alarm, or by a publish limit (publish_limits.py).
         self.reading_blocked = False
         self.is_over_limit = False
         self.knows_alarm = False
         self.publishes = False
-        # The other node to whose queues it published last.
+        # The remote node that the client most recently published to.
         self.publishes_to = ""
         self.heartbeat_s = 0
         self._received_any = False
         self._heartbeat: Heartbeat | None = None
-        # Why the connection ended, for the log, and whether that was said already.
+        # The reason the connection ended, and whether it has been logged.
         self.end = ""
         self._end_logged = False
-        # The client was given up: there is nothing to say to it.
+        # Whether the broker has given up on an unresponsive client. No more output is sent to it.
         self.is_hung = False
-        patience_s = limits.handshake_timeout_s - (0.0 if tls is None else tls.handshake_s)
-        self._timer: Timer | None = broker.timers.set(now + patience_s, self, HANDSHAKE_TIMER)
+        timeout_s = limits.handshake_timeout_s - (0.0 if tls is None else tls.handshake_s)
+        self._timer: Timer | None = broker.timers.set(now + timeout_s, self, HANDSHAKE_TIMER)
 
     def offer(self, mechanisms: list[str]) -> None:
-        """Offer these SASL mechanisms instead of the usual ones. Must come before the first
-        byte."""
+        """Override the SASL mechanisms to offer. Must be called before any input is received."""
         self.handshake = Handshake(self.broker.offer.with_mechanisms(mechanisms))
 
     # Output.
 
     def has_room(self) -> bool:
-        """Whether the output buffer is below its limit."""
+        """Return whether the output buffer is below its size limit."""
         return self.output.size() < self.output_size_max
 
     def consumer_blocked(self) -> None:
-        """Remember that a consumer left its queue's line, as the output buffer was full.
+        """Record that a consumer was blocked.
 
-        If it was for want of room, it comes back when the output is taken.
+        If the cause is a full output buffer, the consumer is unblocked when the buffer is drained.
         """
         if not self.has_room() and not self.awaits_room:
             self.awaits_room = True
             self.broker.awaiting_room += 1
 
     def mark_output(self) -> None:
-        """Note that there are bytes to send."""
+        """Tell the I/O layer that this client has output to send."""
         if not self.has_output:
             self.has_output = True
             self.broker.outputs.append(self)
 
     def encode(self, channel: int, frame: Frame) -> bytes:
-        """A method frame as bytes."""
+        """Encode a method frame."""
         return m.encode_method(channel, frame)
 
     def send(self, channel: int, frame: Frame) -> None:
-        """Write a method."""
+        """Append a method frame to the output buffer."""
         self.send_bytes(m.encode_method(channel, frame))
 
     def send_bytes(self, data: bytes) -> None:
-        """Write whole frames."""
+        """Append complete, encoded frames to the output buffer."""
         self.output.answer(data)
         self.mark_output()
 
     def take_output(self) -> list[Piece]:
-        """All that waits to be sent, in pieces.
+        """Drain the output buffer and return its contents as a list of pieces.
 
-        Consumers that waited for room go on in the next turn.
+        Consumers that were waiting for buffer space resume in the next turn.
         """
         self.octets.sent += self.output.size()
         self.octets.writes += 1
@@ -215,20 +218,20 @@ class Client(TimerTarget):
             self._heartbeat.sent_at = self.broker.now
         self.is_contended = self.awaits_room
         if self.awaits_room:
-            self._room_came()
+            self._stop_awaiting_space()
             for channel in self.channels.values():
                 channel.unblock_consumers()
         if self.remote_sessions:
             remote_sessions.has_room(self)
         return pieces
 
-    def _room_came(self) -> None:
+    def _stop_awaiting_space(self) -> None:
         if self.awaits_room:
             self.awaits_room = False
             self.broker.awaiting_room -= 1
 
     def must_pause(self) -> bool:
-        """Whether the socket must not be read for now."""
+        """Return whether the I/O layer must stop reading from the socket."""
         if self.state != RUNNING:
             return False
         if self.read_ahead is not None:
@@ -236,9 +239,11 @@ class Client(TimerTarget):
         return bool(self.held.commands) or self.must_hold_input()
 
     def must_hold_input(self) -> bool:
-        """Whether further commands must wait: because of an alarm, a client that does not read its
-        answers, a password that is being checked, a slow disk, or dead letters that come faster
-        than they go."""
+        """Return whether backpressure prevents executing further commands.
+
+        The causes are an alarm, too many unread replies or deferred commands, a pending password
+        check, a full link to another node, a slow disk, and a backlog of dead letters.
+        """
         if self.reading_blocked or self.output.answered > UNREAD_ANSWERS_MAX:
             return True
         if self.credentials is not None or self.deferred_bytes > DEFERRED_BYTES_MAX:
@@ -253,7 +258,7 @@ class Client(TimerTarget):
     # Input.
 
     def receive(self, data: bytes) -> None:
-        """Take bytes from the peer, whatever they are."""
+        """Process bytes from the peer. Malformed input closes the connection and does not raise."""
         self._received_any = True
         self.octets.received += len(data)
         self.octets.reads += 1
@@ -273,7 +278,7 @@ class Client(TimerTarget):
             self.run(self.parse(data))
 
     def parse(self, data: bytes) -> list[object]:
-        """The commands that these bytes complete, and the error if they cannot be read."""
+        """Return the commands that `data` completes. A parse error is included as a list item."""
         commands = self.parser.receive(data)
         if self.parser.error is not None:
             commands.append(self.parser.error)
@@ -282,9 +287,12 @@ class Client(TimerTarget):
         return commands
 
     def run(self, commands: list[object]) -> None:
-        """Carry out commands in order, as far as this turn has time for them; what comes after a
-        login waits for the password, and a publish for the end of an alarm. What a channel has kept
-        came before all that is held already."""
+        """Execute commands in order until the turn's budget is used up.
+
+        Execution also pauses during a password check, and at a publish during an alarm. The
+        remaining commands go to the front of the pending list, because commands that a channel
+        deferred are older than anything already on it.
+        """
         turn = self.broker.turn
         work_max = turn.share()
         done: i64 = 0
@@ -301,11 +309,11 @@ class Client(TimerTarget):
             except TurnOver:
                 self.held.put_first(commands[done - 1 :])
                 return
-            except Redirect as elsewhere:
-                self._go_elsewhere(command, elsewhere)
+            except Redirect as redirect:
+                self._forward_command(command, redirect)
             except ChannelException as error:
-                self._soft_error(command, error)
-            except AmqpError as hard:  # mypyc gives one name one type: not `error` again
+                self._channel_error(command, error)
+            except AmqpError as hard:  # mypyc allows only one type per variable name
                 blame(hard, command)
                 self._connection_error(hard, CLOSE_OK_S_MAX)
             if self.state == DONE:
@@ -315,18 +323,18 @@ class Client(TimerTarget):
                 return
 
     def may_go_on(self) -> bool:
-        """Whether commands that had to wait may be carried out now."""
+        """Return whether pending commands can be executed now."""
         if self.state != RUNNING:
             return True
         return self.credentials is None and not self.reading_blocked and not self.is_over_limit
 
-    def _go_elsewhere(self, command: object, elsewhere: Redirect) -> None:
-        """Let another node of the cluster carry out a command."""
+    def _forward_command(self, command: object, redirect: Redirect) -> None:
+        """Forward a command to another node for execution."""
         assert isinstance(command, Method), command
         try:
-            remote_sessions.go(self, command, elsewhere)
+            remote_sessions.go(self, command, redirect)
         except ChannelException as error:
-            self._soft_error(command, error)
+            self._channel_error(command, error)
         except AmqpError as hard:
             self._connection_error(hard, CLOSE_OK_S_MAX)
 
@@ -353,14 +361,14 @@ class Client(TimerTarget):
             else:
                 self._channel_method(command)
         elif isinstance(command, AmqpError) and self.state == RUNNING:
-            # What the parser could not read.
-            patience_s = SILENT_CLOSE_S if self.parser.lost else CLOSE_OK_S_MAX
-            self._connection_error(command, patience_s)
+            # The parser reported malformed input.
+            timeout_s = SILENT_CLOSE_S if self.parser.lost else CLOSE_OK_S_MAX
+            self._connection_error(command, timeout_s)
 
     def _find_channel(self, number: i64, command: object) -> Channel | None:
-        """The open channel that is to carry out this command now; None if nobody is.
+        """Return the channel that should execute the command, or None if it is deferred or dropped.
 
-        Raises 504 if there is no such channel, and for a command during a commit.
+        Raises 504 if the channel does not exist or is in the middle of a commit.
         """
         if self.state != RUNNING:
             return None
@@ -382,8 +390,10 @@ class Client(TimerTarget):
         return channel
 
     def is_late(self, number: i64, command: object) -> bool:
-        """Whether this settles deliveries of a channel that the broker has closed: dropped, as
-        LavinMQ does."""
+        """Return whether the command is an ack, nack or reject for a channel the broker closed.
+
+        Such commands are dropped, as in LavinMQ.
+        """
         if number not in self._closed_channels:
             return False
         if isinstance(command, Method):
@@ -401,7 +411,8 @@ class Client(TimerTarget):
         known = self.channels.get(number)
         is_known = known is not None or number in self._closed_channels
         if is_known and isinstance(frame, m.BasicCancelOk):
-            # It answers the broker's basic.cancel, so it may cross a commit or a close.
+            # This replies to the broker's basic.cancel, so it can arrive during a commit or after a
+            # close.
             return
         if known is not None and known.closing:
             self._closing_channel_method(known, frame)
@@ -410,7 +421,7 @@ class Client(TimerTarget):
         if channel is None:
             return
         if isinstance(frame, m.ChannelClose):
-            self._forget_channel(channel)
+            self._remove_channel(channel)
             self.send(number, m.ChannelCloseOk())
             return
         handler = HANDLERS.get(type(frame))
@@ -426,7 +437,7 @@ class Client(TimerTarget):
             raise channel_error("second 'channel.open' seen")
         text = connection_methods.channel_limit(self)
         if text:
-            # RabbitMQ blames no method for it.
+            # RabbitMQ does not name a method in this error.
             self._connection_error(not_allowed(text), CLOSE_OK_S_MAX)
             return
         assert self.vhost is not None
@@ -437,17 +448,21 @@ class Client(TimerTarget):
         self.send(number, m.ChannelOpenOk())
 
     def _closing_channel_method(self, channel: Channel, frame: Frame) -> None:
-        """After channel.close was sent: close-ok ends it, a close that crossed ours is answered,
-        all else is late. If they cross, a proxy gets no close-ok."""
+        """Handle a method on a channel for which the broker has sent channel.close.
+
+        close-ok completes the close, and a simultaneous channel.close is answered with close-ok.
+        Other methods are ignored. After a simultaneous close, a proxy does not wait for close-ok,
+        because it will not receive one.
+        """
         number = int(channel.number)
-        have_crossed = isinstance(frame, m.ChannelClose)
-        if have_crossed:
+        is_simultaneous = isinstance(frame, m.ChannelClose)
+        if is_simultaneous:
             self.send(number, m.ChannelCloseOk())
-        if isinstance(frame, m.ChannelCloseOk) or (have_crossed and self.proxy_for):
-            self._forget_channel(channel)
+        if isinstance(frame, m.ChannelCloseOk) or (is_simultaneous and self.proxy_for):
+            self._remove_channel(channel)
             self._closed_channels[number] = True
 
-    def _forget_channel(self, channel: Channel) -> None:
+    def _remove_channel(self, channel: Channel) -> None:
         del self.channels[int(channel.number)]
         self._count_channels(-1)
         if self._channel is channel:
@@ -457,16 +472,18 @@ class Client(TimerTarget):
         events.channel_closed(channel)
 
     def resume(self, channel: Channel) -> None:
-        """Send the reply that waited for the journal on this channel, and go on."""
+        """Send the reply that was waiting for the journal, then run the deferred commands."""
         channel.waiting_position = 0
         channel.committing = False
         self.send_bytes(channel.waiting_reply)
         self.run(channel.take_deferred())
 
-    # Mistakes and ends.
+    # Errors and shutdown.
 
-    def _soft_error(self, command: object, error: ChannelException) -> None:
-        """Close the channel; on channel 0 there is only the connection to close."""
+    def _channel_error(self, command: object, error: ChannelException) -> None:
+        """Close the command's channel with `error`, or the connection if there is no such
+        channel.
+        """
         blame(error, command)
         channel = self.channels.get(channel_of(command))
         if channel is None or self.state != RUNNING:
@@ -475,7 +492,7 @@ class Client(TimerTarget):
         self.fail_channel(channel, error)
 
     def fail_channel(self, channel: Channel, error: ChannelException) -> None:
-        """Close the channel for a mistake, with a line for the log."""
+        """Log a channel error and close the channel."""
         self.broker.log(
             log.ERROR,
             f"connection {self.name}, channel {channel.number}: {error.reply_text}"
@@ -487,26 +504,26 @@ class Client(TimerTarget):
         self.close_channel(channel, error)
 
     def close_channel(self, channel: Channel, error: ChannelException) -> None:
-        """End a channel with channel.close, and return its outstanding messages."""
+        """Send channel.close and requeue the channel's unacknowledged deliveries."""
         channel.closing = True
         channel.confirms = None
         deferred = channel.take_deferred()
         channel.tear_down()
         close = m.ChannelClose(error.code, error.reply_text, error.class_id, error.method_id)
         self.send(int(channel.number), close)
-        # The client may have closed the channel behind a command whose answer was awaited.
+        # The deferred commands may include the client's own channel.close, which needs a reply.
         self.run(deferred)
 
-    def _connection_error(self, error: AmqpError, patience_s: float) -> None:
-        """Close the connection, with a word if the peer is past the handshake."""
+    def _connection_error(self, error: AmqpError, timeout_s: float) -> None:
+        """Close the connection with `error`. Most errors during the handshake are only logged."""
         if self.handshake.state != handshake.RUNNING and error.code != NOT_ALLOWED:
             self.refuse(f"{error.reply_text}, during the handshake (state {self._state_name()})")
             self.drop_silently()
             return
-        self.close(error, patience_s)
+        self.close(error, timeout_s)
 
-    def close(self, error: AmqpError, patience_s: float = CLOSE_OK_S_MAX) -> None:
-        """Send connection.close and wait for close-ok, at most `patience_s` seconds."""
+    def close(self, error: AmqpError, timeout_s: float = CLOSE_OK_S_MAX) -> None:
+        """Send connection.close and wait up to `timeout_s` seconds for close-ok."""
         level = log.ERROR if error.code != CONNECTION_FORCED else log.INFO
         self.log_end(level, f"closed by the broker: {error.reply_text}{caused_by(error)}")
         if self.read_ahead is not None and self.state == RUNNING:
@@ -515,11 +532,11 @@ class Client(TimerTarget):
         self.send(
             0, m.ConnectionClose(error.code, error.reply_text, error.class_id, error.method_id)
         )
-        self._await_end(patience_s)
+        self._await_disconnect(timeout_s)
         self.held.want_turn()
 
     def force_close(self, explanation: str) -> None:
-        """End the connection with 320, for an operator or because the broker stops."""
+        """Close the connection with 320, at an operator's request or on shutdown."""
         if self.handshake.state == handshake.RUNNING and self.state == RUNNING:
             self.close(ConnectionException(CONNECTION_FORCED, explanation))
         else:
@@ -527,8 +544,10 @@ class Client(TimerTarget):
             self.finish()
 
     def tear_down(self) -> None:
-        """End all channels, consumers and exclusive queues of this connection. If the queues are
-        very many, the last ones go some turns later."""
+        """Close all channels and delete the connection's exclusive queues.
+
+        Deleting a large number of queues takes several turns.
+        """
         channels = list(self.channels.values())
         self.channels = {}
         self._channel = None
@@ -551,52 +570,57 @@ class Client(TimerTarget):
             self.vhost = None
             events.connection_closed(self)
 
-    def _count_channels(self, more: int) -> None:
+    def _count_channels(self, delta: int) -> None:
         if not self.proxy_for:
-            self.user.channels += more
+            self.user.channels += delta
 
     def lost(self) -> None:
-        """Clear up after the socket was closed by either side."""
+        """Clean up after either side has closed the socket."""
         self.held.commands = []
         if self.read_ahead is not None:
             self.read_ahead.close()
         self.tear_down()
         self.state = DONE
         self.stop_timers()
-        self._room_came()
+        self._stop_awaiting_space()
 
     def finish(self) -> None:
-        """End the connection as soon as the output buffer is sent."""
+        """Close the socket as soon as the buffered output has been sent."""
         self.state = DONE
         self.stop_timers()
-        self._tell_edge()
+        self._notify_io_layer()
 
-    def _tell_edge(self) -> None:
-        # The edge must hear of the end even if it has left older output where it is.
+    def _notify_io_layer(self) -> None:
+        # Notify the I/O layer again even if it has not yet drained earlier output.
         self.has_output = False
         self.mark_output()
 
     def give_up(self, why: str, explanation: str) -> None:
-        """Give up a client that hangs or is gone: its messages go to others, and its socket is
-        reset. Input that was read ahead is still carried out."""
+        """Abort an unresponsive client: requeue its deliveries and reset its socket.
+
+        Input that is already in the read-ahead buffer is still executed.
+        """
         self.log_end(log.ERROR, f"closed by the broker: {why}. {explanation}")
         self.is_hung = True
         if self.read_ahead is not None and self.state == RUNNING:
             self.stop_timers()
-            self._tell_edge()
+            self._notify_io_layer()
             return
         self.tear_down()
         self.finish()
 
     def drop_silently(self) -> None:
-        """Let the peer wait before the socket is closed, so that guessing passwords is slow."""
+        """Close the socket after a delay and without a reply, to slow down password guessing."""
         self.state = CLOSING
         self._set_timer(SILENT_CLOSE_S, DROP_TIMER)
 
     def closed_by_peer(self, code: int, text: str) -> None:
-        """connection.close from the client: close-ok comes behind the end of its exclusive queues.
-        Raises TurnOver while this node has some; waits for the others. Each close is answered: the
-        threads of a client may send one each. It is the client that closes the socket."""
+        """Handle connection.close from the client.
+
+        close-ok is sent only after the client's exclusive queues are deleted on all nodes. Raises
+        TurnOver while this node still has some to delete. Every connection.close gets a reply,
+        because each thread of a client may send its own. The client then closes the socket.
+        """
         if self.state == RUNNING and not self.end:
             self.end = "closed by the client" + (f": {code} {text}" if text else "")
         self.tear_down()
@@ -604,22 +628,24 @@ class Client(TimerTarget):
             return
         self.send(0, m.ConnectionCloseOk())
         if self.state == RUNNING:
-            self._await_end(CLOSE_OK_S_MAX)
+            self._await_disconnect(CLOSE_OK_S_MAX)
 
-    def _await_end(self, patience_s: float) -> None:
-        """Wait for the client to end the connection, and end it after this time."""
+    def _await_disconnect(self, timeout_s: float) -> None:
+        """Wait for the client to disconnect, and close the socket if it has not done so in time."""
         self.state = CLOSING
-        if 0 < self.heartbeat_s < patience_s:
-            patience_s = float(self.heartbeat_s)
-        self._set_timer(patience_s, DROP_TIMER)
+        if 0 < self.heartbeat_s < timeout_s:
+            timeout_s = float(self.heartbeat_s)
+        self._set_timer(timeout_s, DROP_TIMER)
 
     def refuse(self, why: str) -> None:
-        """Log that the connection was refused before it ran."""
+        """Log that the connection was refused during the handshake."""
         self.log_end(log.WARNING, f"refused: {why}")
 
     def log_loss(self, reason: str) -> None:
-        """Log that the socket is closed. `reason` is the cause, if the client did not close it.
-        Many libraries end without connection.close, so that is no warning."""
+        """Log that the socket was closed. `reason` is empty if the client closed it.
+
+        A missing connection.close is not a warning, because many libraries never send it.
+        """
         if not self._received_any:
             self.log_end(log.DEBUG, "closed without a byte: a health check")
         elif self.end:
@@ -636,7 +662,7 @@ class Client(TimerTarget):
             self.log_end(log.INFO, how)
 
     def log_end(self, level: int, how: str) -> None:
-        """Log how the connection ended, once."""
+        """Log how the connection ended, unless that has been logged already."""
         if self._end_logged:
             return
         self._end_logged = True
@@ -648,24 +674,24 @@ class Client(TimerTarget):
         self.broker.log(level, f"connection {self.name} {how}", **fields)
 
     def is_closing(self) -> bool:
-        """Whether the broker has closed, or is about to."""
+        """Return whether the connection is closing or closed."""
         return self.state != RUNNING
 
     def is_done(self) -> bool:
-        """Whether the connection has ended, but for its last output."""
+        """Return whether the connection is closed, although buffered output may remain."""
         return self.state == DONE
 
     def has_departed(self) -> bool:
-        """Whether the peer sends no more, and some of its input still waits."""
+        """Return whether the peer has disconnected while some of its input is still buffered."""
         return self.read_ahead is not None and self.read_ahead.departure is not None
 
     def _state_name(self) -> str:
         return handshake.STATE_NAMES[self.handshake.state]
 
-    # Steps of the handshake, taken by connection_methods.py.
+    # Handshake steps, called from connection_methods.py.
 
     def tuned(self, frame_size_max: int, channel_max: int, heartbeat_s: int) -> None:
-        """Take the limits that both sides agreed on."""
+        """Apply the limits negotiated by connection.tune."""
         self.parser.limit_frames(frame_size_max)
         self.payload_size_max = (
             frame_size_max - frames.OVERHEAD if frame_size_max else UNLIMITED_PAYLOAD
@@ -674,12 +700,12 @@ class Client(TimerTarget):
         self.heartbeat_s = heartbeat_s
 
     def frame_size_max(self) -> int:
-        """The largest frame that may go to this client; 0 if there is no limit."""
+        """Return the negotiated maximum frame size, or 0 if there is no limit."""
         size = self.payload_size_max
         return 0 if size == UNLIMITED_PAYLOAD else int(size) + frames.OVERHEAD
 
     def opened(self, vhost: VirtualHost) -> None:
-        """Let the connection run, as the client has entered its virtual host."""
+        """Attach the connection to its virtual host and start heartbeats, after connection.open."""
         self.vhost = vhost
         self.vhost_name = vhost.name
         self.octets.since_ms = self.broker.wall_ms()
@@ -693,28 +719,30 @@ class Client(TimerTarget):
         if self.heartbeat_s > 0:
             self._heartbeat = Heartbeat(self, self.broker.timers, self.heartbeat_s, self.broker.now)
 
-    def add_to(self, account: MemoryUsage) -> None:
-        """Count what this connection takes in memory."""
+    def add_to(self, usage: MemoryUsage) -> None:
+        """Add this connection's memory use to `usage`."""
         buffered = self.output.size() + self.parser.unfinished_bytes() + self.deferred_bytes
         if self.read_ahead is not None:
             buffered += self.read_ahead.size
-        account.add_connection(self.tls is not None, buffered)
+        usage.add_connection(self.tls is not None, buffered)
         for channel in self.channels.values():
-            account.add_channel(len(channel.consumers), channel.unacked.count)
+            usage.add_channel(len(channel.consumers), channel.unacked.count)
 
     def settle_in(self) -> None:
-        """Stop the timers of a proxy: its client has logged in on its own node."""
+        """Cancel the handshake timeout of a proxy, whose client has already logged in on its own
+        node.
+        """
         self.stop_timers()
 
     def last_heard(self, seconds: float) -> None:
-        """Take the time of the last bytes from a client that is not read."""
+        """Report how many seconds ago data last arrived on a socket that is not being read."""
         if self._heartbeat is not None:
             self._heartbeat.last_heard(seconds)
 
     # Timers.
 
     def stop_timers(self) -> None:
-        """Stop the heartbeats, and the timer of the handshake, a close or the certificate."""
+        """Stop heartbeats and cancel the handshake, close or certificate expiry timer."""
         if self._timer is not None:
             self.broker.timers.cancel(self._timer)
             self._timer = None
@@ -727,7 +755,9 @@ class Client(TimerTarget):
         self._timer = self.broker.timers.set(self.broker.now + seconds, self, kind)
 
     def on_timer(self, kind: int, now: float) -> None:
-        """End the connection, as the handshake, a close or the certificate has run out of time."""
+        """Close the connection when the handshake or close times out, or the certificate
+        expires.
+        """
         self._timer = None
         if kind == EXPIRY_TIMER:
             self.force_close("credential expired")

@@ -1,12 +1,12 @@
-"""Decides whether a transaction can be committed, before any of it takes effect.
+"""Checks that a transaction can be committed before any part of it takes effect.
 
-A commit fails if the broker has taken back a delivery that it acknowledges, or if a queue would
-refuse one of its messages. In a cluster the leaders of the queues are asked first
-(cluster/clients/commit_checks.py). A leader that agrees keeps its word: the deliveries no longer
-time out, and the messages come in even if other publishers have filled the queue meanwhile.
+A commit fails if it acknowledges a delivery that the broker has revoked, or if a queue would reject
+one of its messages. In a cluster, the queue leaders are consulted first
+(cluster/clients/commit_checks.py). A leader's approval is binding: the deliveries no longer time
+out, and the messages are accepted even if other publishers fill the queue in the meantime.
 
-A leader is asked about a delivery only if it can time out, or if the session or the term in which
-it was made has ended.
+A leader is consulted about a delivery only if the delivery can time out, or if the session or term
+in which it was made has ended.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.transaction_buffer import HeldPublish, Transaction
 
-# The first release whose nodes can be asked.
+# The first release number that supports commit check requests.
 CHECKS_SINCE: Final = 4
 TAKEN_BACK_TEXT: Final = (
     "transaction not committed: a delivery that it settles was returned to its queue, after a "
@@ -48,41 +48,45 @@ TAKEN_BACK_TEXT: Final = (
 
 
 def refusal() -> AmqpError:
-    """Make RabbitMQ's error for a commit whose message a queue refuses."""
+    """Return RabbitMQ's error for a commit in which a queue rejects a message."""
     return precondition_failed("partial tx completion")
 
 
 def check(channel: Channel, transaction: Transaction, frame: Frame) -> bool:
-    """Return True if the commit can begin. With False the channel waits for other nodes, and then
-    runs `frame` again. Raises 406 if the commit fails."""
+    """Return whether the commit can start now. Raises 406 if it must fail.
+
+    If the result is False, the channel waits for other nodes and then executes `frame` again.
+    """
     if transaction.verdict == TAKEN_BACK:
         raise precondition_failed(TAKEN_BACK_TEXT)
     if transaction.verdict == NO_ROOM:
         raise refusal()
-    outputs = _outputs(channel, transaction)
+    outputs = _group_publishes(channel, transaction)
     for output in outputs:
         if output.queue.role != ELSEWHERE and not has_room(output.queue, output.messages):
             raise refusal()
-    others = channel.client.broker.others
-    if others is None or transaction.verdict == ACCEPTED:
+    cluster = channel.client.broker.others
+    if cluster is None or transaction.verdict == ACCEPTED:
         return True
-    questions: list[Question] = []
-    # A node that is cut off may have stalled, and not know yet that its deliveries were requeued.
-    if not (transaction.settles and others.is_cut_off()):
-        questions = _questions(channel, transaction, others, outputs)
-        if not questions:
+    checks: list[Question] = []
+    # A node that is cut off may have stalled and not yet know that its deliveries were requeued.
+    if not (transaction.settles and cluster.is_cut_off()):
+        checks = _remote_checks(channel, transaction, cluster, outputs)
+        if not checks:
             transaction.verdict = ACCEPTED
             return True
     channel.committing = True
     channel.waiting_position = OTHER_NODE
     channel.defer(Method(channel.number, frame))
-    others.check_commit(WaitingCommit(channel, transaction), questions)
+    cluster.check_commit(WaitingCommit(channel, transaction), checks)
     return False
 
 
 def targets(channel: Channel, publish: HeldPublish) -> list[Queue]:
-    """The queues of a publish, found by their names again: one may have gone since, or come
-    again."""
+    """Return the target queues of a buffered publish.
+
+    Queues are looked up by name again, because they may have been deleted or redeclared.
+    """
     present = channel.vhost.queues
     return [
         present.get(queue.name, queue)
@@ -92,8 +96,8 @@ def targets(channel: Channel, publish: HeldPublish) -> list[Queue]:
 
 
 def has_room(queue: Queue, messages: list[Message]) -> bool:
-    """Whether a queue that this node leads takes all of these. Duplicates need no room."""
-    if not messages or not _rejects(queue):
+    """Return whether a locally led queue can accept all the messages, ignoring duplicates."""
+    if not messages or not _rejects_when_full(queue):
         return True
     seen = queue.seen
     if seen is None:
@@ -108,47 +112,50 @@ def has_room(queue: Queue, messages: list[Message]) -> bool:
     return have_room(queue, new)
 
 
-def _rejects(queue: Queue) -> bool:
-    """Whether the queue refuses messages when it is full."""
+def _rejects_when_full(queue: Queue) -> bool:
+    """Return whether the queue rejects publishes when it is full."""
     rules = queue.rules
     has_limit = rules.max_length != NO_LIMIT or rules.max_length_bytes != NO_LIMIT
     return has_limit and rules.overflow != DROP_HEAD
 
 
-def _outputs(channel: Channel, transaction: Transaction) -> list[Question]:
-    """Sort the publishes by queue."""
+def _group_publishes(channel: Channel, transaction: Transaction) -> list[Question]:
+    """Group the transaction's publishes by target queue."""
     by_queue: dict[int, Question] = {}
     for publish in transaction.publishes:
         for queue in targets(channel, publish):
-            _about(by_queue, queue).messages.append(publish.message)
+            _check_for_queue(by_queue, queue).messages.append(publish.message)
     return list(by_queue.values())
 
 
-def _about(questions: dict[int, Question], queue: Queue) -> Question:
-    found = questions.get(queue.id)
+def _check_for_queue(checks: dict[int, Question], queue: Queue) -> Question:
+    found = checks.get(queue.id)
     if found is None:
         found = Question(queue)
-        questions[queue.id] = found
+        checks[queue.id] = found
     return found
 
 
-def _questions(
-    channel: Channel, transaction: Transaction, others: ClusterApi, outputs: list[Question]
+def _remote_checks(
+    channel: Channel, transaction: Transaction, cluster: ClusterApi, outputs: list[Question]
 ) -> list[Question]:
-    """Find what only other nodes know. Raises 406 if a queue takes no publishes at all."""
-    # The refusal of a single message leaves nothing behind.
+    """Return the checks that other nodes must perform.
+
+    Raises 406 if a queue is not accepting publishes or a delivery is known to be revoked.
+    """
+    # A single message needs no check: if it is rejected, there is no partial commit.
     is_single = len(outputs) == 1 and len(outputs[0].messages) == 1
-    if not is_single and not all(others.takes_publishes(each.queue) for each in outputs):
+    if not is_single and not all(cluster.takes_publishes(each.queue) for each in outputs):
         raise refusal()
     doubtful = {
         int(each.queue.id): each
         for each in outputs
         if each.queue.role == ELSEWHERE
-        and (_rejects(each.queue) or not others.is_up(each.queue.leader))
+        and (_rejects_when_full(each.queue) or not cluster.is_up(each.queue.leader))
     }
-    can_ask = not others.lacks_release(CHECKS_SINCE)
-    questions = doubtful if can_ask and not is_single else {}
-    transaction.has_room = len(questions) == len(doubtful)
+    can_ask = not cluster.lacks_release(CHECKS_SINCE)
+    checks = doubtful if can_ask and not is_single else {}
+    transaction.has_room = len(checks) == len(doubtful)
     for settle in transaction.settles:
         if settle.outcome not in (ACK, REJECT):
             continue
@@ -156,22 +163,24 @@ def _questions(
             queue = entry.line.queue
             if entry.file != HELD_ELSEWHERE or queue.deleted:
                 continue
-            # The leader's tag is cleared when the session or the term ends.
+            # The delivery's tag on the leader is cleared when the session or term ends.
             was_interrupted = entry.deliveries == 0
             if queue.role != ELSEWHERE or (was_interrupted and not is_claimed(queue)):
-                # This node leads the queue now, and did not find the message for this channel. Or
-                # the leader requeued it when the session ended.
+                # Either this node became the leader and could not restore the delivery to this
+                # channel, or the leader requeued it when the session ended.
                 raise precondition_failed(TAKEN_BACK_TEXT)
             consumer = entry.consumer if isinstance(entry.consumer, ChannelConsumer) else None
             is_in_doubt = was_interrupted or timeout_ms(channel, queue, consumer) != NO_LIMIT
-            if is_in_doubt and can_ask and others.can_be_led(queue):
-                _about(questions, queue).deliveries.append(entry)
-    return list(questions.values())
+            if is_in_doubt and can_ask and cluster.can_be_led(queue):
+                _check_for_queue(checks, queue).deliveries.append(entry)
+    return list(checks.values())
 
 
 def spare(channel: Channel, tags: list[int]) -> bool:
-    """Keep these deliveries of a proxy from timing out, as its client is about to commit. Return
-    False if one has timed out already."""
+    """Exempt a proxy's deliveries from the consumer timeout, because a commit will settle them.
+
+    Return False if any of them has already timed out.
+    """
     outstanding = {int(entry.delivery_tag): True for entry in channel.unacked.entries()}
     spared = dict.fromkeys(tags, True)
     for watch in channel.ack_watches:
@@ -181,7 +190,7 @@ def spare(channel: Channel, tags: list[int]) -> bool:
 
 @final
 class WaitingCommit(Committer):
-    """A commit that waits for the verdict of other nodes."""
+    """A commit that is waiting for other nodes to approve it."""
 
     def __init__(self, channel: Channel, transaction: Transaction) -> None:
         super().__init__(channel.client.id, int(channel.number))
@@ -189,11 +198,11 @@ class WaitingCommit(Committer):
         self._transaction = transaction
 
     def decided(self, verdict: int) -> None:
-        """Run the commit again, unless its channel is closed."""
+        """Record the verdict and execute the commit again, unless the channel has closed."""
         channel = self._channel
         if channel.transaction is not self._transaction:
             return
-        # A delivery may have been revoked meanwhile.
+        # Keep a negative verdict from a delivery that was revoked in the meantime.
         if self._transaction.verdict == UNDECIDED:
             self._transaction.verdict = verdict
         channel.committing = False

@@ -1,8 +1,8 @@
-"""Keeps commands about a queue in order with the publishes before them.
+"""Orders commands on a queue after the publishes that preceded them.
 
-A client that publishes and then sends basic.get expects its message, although the queue delivers it
-only once it is committed (queues/watermark.py). So a command that takes, counts or redirects
-messages first waits for the messages that are uncommitted when it arrives.
+A client that publishes and then sends basic.get expects to receive its message, but a queue
+delivers only committed messages (queues/watermark.py). A command that takes, counts or redirects
+messages therefore waits until the messages published before it are committed.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ if TYPE_CHECKING:
 
 
 def waits_for_commit(channel: Channel, queue: Queue | None, frame: Frame) -> bool:
-    """Defer the command if the queue has uncommitted messages; it then runs again from its start.
+    """Defer the command if the queue has uncommitted messages, and return whether it was deferred.
 
-    A command waits only once, so that a steady flow of publishes cannot starve it. Administrators
-    have no connection on which a command could wait.
+    A deferred command is later executed from the beginning. It waits only once, so that a steady
+    flow of publishes cannot starve it. Administrative commands have no connection and never wait.
     """
     waited = channel.waiting_get
     if isinstance(waited, CommitWait) and waited.frame is frame:
@@ -42,18 +42,18 @@ def waits_for_commit(channel: Channel, queue: Queue | None, frame: Frame) -> boo
 
 @final
 class CommitWait(WaitingGet):
-    """A deferred command, and its channel."""
+    """A command that is waiting for a queue's messages to be committed."""
 
     def __init__(self, channel: Channel, frame: Frame) -> None:
         self.channel = channel
         self.frame = frame
 
     def is_wanted(self) -> bool:
-        """Whether the channel is still open."""
+        """Return whether the channel is still waiting on this command."""
         return self.channel.waiting_get is self
 
     def answer(self) -> None:
-        """Run the command, and those behind it."""
+        """Execute the command and those deferred after it."""
         channel = self.channel
         channel.waiting_position = 0
         channel.client.run(channel.take_deferred())

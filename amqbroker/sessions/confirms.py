@@ -1,15 +1,16 @@
-"""Publisher confirms of one channel, by journal position.
+"""Tracks a channel's publisher confirms by journal position.
 
-A publish waits for the position of the batch that holds it, or for nothing. Confirms leave in
-publish order, so that one basic.ack with `multiple` serves all publishes that became durable
-together; a publish with nothing to wait for waits at most for the one batch that is under way.
-Publishes of one batch share a run, so a publish costs three comparisons and no object. A publish
-that a queue refused waits for its turn like the others, and is answered with basic.nack.
+A publish is confirmed once the journal batch that contains it is durable. Confirms are sent in
+publish order, so a single basic.ack with `multiple` covers all publishes that became durable
+together. A publish that writes nothing to the journal waits only for the publishes before it.
+Consecutive publishes in one batch share a `Run`, so a publish costs three comparisons and no
+allocation. A rejected publish keeps its place in the order and gets a basic.nack.
 
-In a cluster a publish may wait for a node that is in trouble. It is answered by itself, and holds
-up no others. Meanwhile no answer of the channel has `multiple`.
+In a cluster, a publish may be waiting for a slow or unreachable node. Such a publish is "held": it
+is confirmed individually and does not delay later ones. While any publish is held, the channel does
+not use `multiple`.
 
-Source: RabbitMQ's `rabbit_channel` (confirms may be batched, `multiple` never jumps over a pending
+Source: RabbitMQ's `rabbit_channel` (confirms may be batched, and `multiple` never covers a pending
 tag).
 """
 
@@ -26,7 +27,7 @@ from amqbroker.wire.writer import write_ack, write_nack
 
 @final
 class Run:
-    """The publishes up to `last` that wait for `position`."""
+    """Consecutive publishes, up to sequence number `last`, that wait for one journal position."""
 
     __slots__ = ("last", "position")
 
@@ -37,28 +38,27 @@ class Run:
 
 @final
 class Confirms:
-    """The publishes of one confirm channel that are not answered yet."""
+    """The unconfirmed publishes of a channel in confirm mode."""
 
     __slots__ = ("_confirmed", "_held", "_late", "_refused", "_runs", "first_nacked", "publish_seq")
 
     def __init__(self) -> None:
         # The sequence number of the last publish.
         self.publish_seq: i64 = 0
-        # Every publish up to this one was answered, but for those that are held.
+        # All publishes up to this sequence number have been acked or nacked, except held ones.
         self._confirmed: i64 = 0
-        # Publishes that are answered by themselves, each with the number of queues that it waits
-        # for; and those of them that are to be answered now, with whether it is an ack.
+        # `_held` maps each held publish to the number of queues it is waiting for. `_late` maps
+        # formerly held publishes that are ready to be sent to True (ack) or False (nack).
         self._held: dict[int, int] = {}
         self._late: dict[int, bool] = {}
         self._runs: list[Run] = []
-        # Sequence numbers of publishes that are to be nacked, in order.
+        # The sequence numbers to nack, in ascending order.
         self._refused: list[int] = []
-        # The first publish that was nacked; 0 if none was.
+        # The lowest sequence number that was nacked, or 0.
         self.first_nacked: i64 = 0
 
     def add(self, position: i64) -> None:
-        """Add a publish that waits for this position. 0 waits for nothing, and REFUSED is to be
-        nacked."""
+        """Add a publish that waits for `position`. Pass 0 for no wait, or REFUSED to nack it."""
         seq = self.publish_seq + 1
         self.publish_seq = seq
         if position < 0:
@@ -74,7 +74,7 @@ class Confirms:
         runs.append(Run(position, seq))
 
     def refuse(self, seq: i64) -> None:
-        """Nack a publish after all that waited for another node."""
+        """Nack a publish that another node has rejected."""
         is_held = self._held.pop(seq, 0) > 0
         if seq > self._confirmed:
             if seq not in self._refused:
@@ -83,11 +83,14 @@ class Confirms:
             self._late[seq] = False
 
     def hold(self, seq: i64) -> None:
-        """Answer this publish, which may be the next one, by itself."""
+        """Hold a publish for one more queue, so that it is confirmed individually.
+
+        `seq` may belong to the next publish, which has not been added yet.
+        """
         self._held[seq] = self._held.get(seq, 0) + 1
 
     def release(self, seq: i64) -> None:
-        """Count one queue less that this publish waits for."""
+        """Record that one of the queues a held publish was waiting for has accepted it."""
         count = self._held.get(seq, 0)
         if count > 1:
             self._held[seq] = count - 1
@@ -97,20 +100,19 @@ class Confirms:
                 self._late[seq] = True
 
     def last_position(self) -> i64:
-        """The journal position that the last publish waits for; 0 if it waits for none or was
-        answered."""
+        """Return the journal position that the latest publish is waiting for, or 0."""
         return self._runs[-1].position if self._runs else 0
 
     def is_refused(self) -> bool:
-        """Whether any publish is to be nacked, as a queue had no room for it."""
+        """Return whether any rejected publish is waiting to be nacked."""
         return bool(self._refused)
 
     def pending(self) -> bool:
-        """Whether any publish was not answered yet."""
+        """Return whether any publish is still unconfirmed."""
         return self._confirmed < self.publish_seq or bool(self._held) or bool(self._late)
 
     def answered_count(self) -> i64:
-        """The number of publishes that were answered."""
+        """Return the number of publishes that have been acked or nacked."""
         owed: i64 = len(self._late)
         for seq in self._held:
             if seq <= self._confirmed:
@@ -118,12 +120,11 @@ class Confirms:
         return self._confirmed - owed
 
     def pending_count(self) -> i64:
-        """The number of publishes that were not answered yet."""
+        """Return the number of unconfirmed publishes."""
         return self.publish_seq - self.answered_count()
 
     def flush(self, out: Outbox, channel: i64, synced_position: i64) -> bool:
-        """Write the acks for all that is durable up to this position; whether there was anything to
-        write."""
+        """Write the confirms that are due at `synced_position`. Return whether any were due."""
         runs = self._runs
         done: i64 = 0
         upto = self._confirmed
@@ -131,7 +132,7 @@ class Confirms:
             upto = runs[done].last
             done += 1
         if self._late:
-            self._answer_late(out, channel)
+            self._write_late(out, channel)
         elif done == 0:
             return False
         if done == len(runs):
@@ -139,7 +140,7 @@ class Confirms:
         else:
             del runs[:done]
         if self._held:
-            self._answer_others(out, channel, upto)
+            self._write_individually(out, channel, upto)
         if self._refused:
             self._nack_refused(out, channel, upto)
         if upto > self._confirmed:
@@ -148,45 +149,47 @@ class Confirms:
         return True
 
     def _nack_refused(self, out: Outbox, channel: i64, upto: i64) -> None:
-        """Nack the refused publishes up to this one, and ack those before and between."""
+        """Nack the rejected publishes up to `upto`, and ack the publishes that precede each of
+        them.
+        """
         refused = self._refused
         count: i64 = len(refused)
-        place: i64 = 0
-        while place < count and refused[place] <= upto:
-            first: i64 = refused[place]
+        index: i64 = 0
+        while index < count and refused[index] <= upto:
+            first: i64 = refused[index]
             last = first
-            place += 1
-            while place < count and refused[place] <= upto and refused[place] == last + 1:
+            index += 1
+            while index < count and refused[index] <= upto and refused[index] == last + 1:
                 last += 1
-                place += 1
+                index += 1
             if first - 1 > self._confirmed:
                 write_ack(out, channel, first - 1, first - 1 - self._confirmed > 1)
-            self._note_nack(first)
+            self._record_nack(first)
             write_nack(out, channel, last, last > first)
             self._confirmed = last
-        del refused[:place]
+        del refused[:index]
 
-    def _note_nack(self, seq: i64) -> None:
+    def _record_nack(self, seq: i64) -> None:
         if self.first_nacked == 0 or seq < self.first_nacked:
             self.first_nacked = seq
 
-    def _answer_late(self, out: Outbox, channel: i64) -> None:
-        """Answer the publishes that were held when others around them were answered."""
-        for seq, is_taken in self._late.items():
-            if is_taken:
+    def _write_late(self, out: Outbox, channel: i64) -> None:
+        """Write the acks and nacks of formerly held publishes whose result is now known."""
+        for seq, is_ack in self._late.items():
+            if is_ack:
                 write_ack(out, channel, seq, False)
             else:
-                self._note_nack(seq)
+                self._record_nack(seq)
                 write_nack(out, channel, seq, False)
         self._late = {}
 
-    def _answer_others(self, out: Outbox, channel: i64, upto: i64) -> None:
-        """Ack all publishes up to this one, one by one, except those that are held."""
+    def _write_individually(self, out: Outbox, channel: i64, upto: i64) -> None:
+        """Ack or nack each publish up to `upto` individually, skipping held ones."""
         refused = dict.fromkeys(self._refused)
         seq = self._confirmed + 1
         while seq <= upto:
             if seq in refused:
-                self._note_nack(seq)
+                self._record_nack(seq)
                 write_nack(out, channel, seq, False)
             elif seq not in self._held:
                 write_ack(out, channel, seq, False)
@@ -195,9 +198,9 @@ class Confirms:
         self._confirmed = upto
 
     def refuse_pending(self, out: Outbox, channel: i64) -> None:
-        """Nack every publish that waits for the journal, as the disk has failed."""
+        """Nack all unconfirmed publishes after a disk failure."""
         if self.pending():
-            self._note_nack(min([*self._held, self._confirmed + 1]))
+            self._record_nack(min([*self._held, self._confirmed + 1]))
             is_multiple = bool(self._held) or self.publish_seq - self._confirmed > 1
             write_nack(out, channel, self.publish_seq, is_multiple)
             self._held = {}

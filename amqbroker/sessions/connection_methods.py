@@ -1,4 +1,4 @@
-"""The connection class: protocol header, start-ok, tune-ok, open, close, update-secret.
+"""Handlers for the protocol header and the connection.* methods.
 
 Source: RabbitMQ's `rabbit_reader` (`handle_method0`), `rabbit_access_control`.
 """
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def receive_header(client: Client, data: bytes) -> bytes:
-    """Take the protocol header; the octets behind it."""
+    """Consume the protocol header and return the bytes that follow it."""
     verdict = client.handshake.receive_header(data)
     if verdict.verdict == handshake.ACCEPTED:
         client.send(0, client.handshake.start())
@@ -39,7 +39,7 @@ def receive_header(client: Client, data: bytes) -> bytes:
 
 
 def handle(client: Client, frame: Frame) -> None:
-    """Carry out a method on channel 0. Raises 504 for one that has no place in this state."""
+    """Execute a method on channel 0. Raises 504 if it is not valid in the current state."""
     if isinstance(frame, m.ConnectionStartOk):
         _start_ok(client, frame)
     elif isinstance(frame, m.ConnectionTuneOk):
@@ -53,7 +53,8 @@ def handle(client: Client, frame: Frame) -> None:
     elif isinstance(frame, m.ConnectionClose):
         client.closed_by_peer(frame.reply_code or 0, frame.reply_text)
     elif isinstance(frame, m.ConnectionUpdateSecret) and not client.is_closing():
-        # Only tokens that expire need one; users with a password may send any, as in RabbitMQ.
+        # Only expiring tokens need a new secret. Like RabbitMQ, accept any value from a password
+        # user.
         client.send(0, m.ConnectionUpdateSecretOk())
     elif not client.is_closing():
         raise client.handshake.out_of_order(frame)
@@ -67,8 +68,8 @@ def _start_ok(client: Client, frame: Frame) -> None:
         return
     credentials = read_response(mechanism, client.introduction.response, decode_table)
     authenticators = client.broker.authenticators
-    # A loopback-only user who connects remotely always pays for the full check, so that timing does
-    # not reveal whether the password was correct.
+    # A loopback-only user who connects remotely always goes through the full password check, so
+    # that timing does not reveal whether the password was correct.
     if client.broker.users.may_come_from(credentials.user, client.host):
         user = authenticators.cached_user(credentials)
         if user is not None:
@@ -80,17 +81,16 @@ def _start_ok(client: Client, frame: Frame) -> None:
 
 
 def _log_in_by_certificate(client: Client) -> None:
-    """Log in with EXTERNAL, by the client's verified certificate. The response has no more to
-    say."""
+    """Authenticate with SASL EXTERNAL, using the verified certificate and ignoring the response."""
     assert client.tls is not None
     assert client.tls.has_certificate
     credentials = Credentials(client.tls.user, b"")
     users = client.broker.users
     user = users.get(credentials.user)
     if not credentials.user:
-        _login_refused(client, credentials, "the client's certificate has no name of a user")
+        _login_refused(client, credentials, "the client's certificate contains no user name")
     elif not users.may_come_from(credentials.user, client.host):
-        _login_refused(client, credentials, _loopback_only(credentials.user))
+        _login_refused(client, credentials, _loopback_only_error(credentials.user))
     elif user is None:
         _login_refused(client, credentials, f"user '{credentials.user}' does not exist")
     else:
@@ -98,7 +98,7 @@ def _log_in_by_certificate(client: Client) -> None:
         _login_accepted(client, user)
 
 
-def _loopback_only(user: str) -> str:
+def _loopback_only_error(user: str) -> str:
     return f"user '{user}' can only connect from this host (loopback)"
 
 
@@ -110,7 +110,7 @@ def password_checked(client: Client, check: PasswordCheck, passed: bool) -> None
         return
     users = client.broker.users
     if not users.may_come_from(credentials.user, client.host):
-        _login_refused(client, credentials, _loopback_only(credentials.user))
+        _login_refused(client, credentials, _loopback_only_error(credentials.user))
     elif passed:
         _complete_login(client, credentials, check)
     else:
@@ -136,7 +136,7 @@ def _login_accepted(client: Client, user: User) -> None:
 
 
 def _login_refused(client: Client, credentials: Credentials, why: str) -> None:
-    """Refuse a login: with 403 for clients that understand it, with silence for others."""
+    """Refuse a login, sending 403 if the client supports it and nothing otherwise."""
     introduction = client.introduction
     assert introduction is not None
     client.refuse(f"login with {introduction.mechanism} refused: {why}")
@@ -155,7 +155,7 @@ def _tune_ok(client: Client, frame: Frame) -> None:
 def _open(client: Client, frame: Frame) -> None:
     name = client.handshake.open_received(frame)
     try:
-        vhost = _enter(client, name)
+        vhost = _authorize_vhost(client, name)
     except AmqpError as error:
         client.refuse(error.reply_text)
         raise
@@ -178,8 +178,10 @@ def _open(client: Client, frame: Frame) -> None:
 
 
 def channel_limit(client: Client) -> str:
-    """The limit that one more channel would break; empty if none. For a proxy, the client's own
-    node has checked this."""
+    """Return an error text if opening another channel would exceed a limit, otherwise "".
+
+    Proxies are exempt, because the client's own node has already checked the limits.
+    """
     if client.proxy_for:
         return ""
     if client.channel_max and len(client.channels) >= client.channel_max:
@@ -188,8 +190,8 @@ def channel_limit(client: Client) -> str:
             f"the negotiated channel_max ({client.channel_max})"
         )
     user = client.user
-    there = user.channels + user.channels_elsewhere
-    if user.max_channels != NO_LIMIT and there >= user.max_channels:
+    total = user.channels + user.channels_elsewhere
+    if user.max_channels != NO_LIMIT and total >= user.max_channels:
         return (
             f"number of channels opened for user '{user.name}' has reached "
             f"the maximum allowed user limit of ({user.max_channels})"
@@ -197,8 +199,11 @@ def channel_limit(client: Client) -> str:
     return ""
 
 
-def _enter(client: Client, name: str) -> VirtualHost:
-    """The virtual host, if this user may open one more connection; the order is RabbitMQ's."""
+def _authorize_vhost(client: Client, name: str) -> VirtualHost:
+    """Return the virtual host if the user may connect to it, or raise 530.
+
+    The checks run in the same order as in RabbitMQ.
+    """
     broker = client.broker
     limit = broker.config.limits.connections_max
     text = f"access to vhost '{name}' refused for user '{client.user.name}'"
@@ -207,12 +212,12 @@ def _enter(client: Client, name: str) -> VirtualHost:
     vhost = broker.vhosts.get(name)
     if vhost is None:
         raise not_allowed(f"vhost {name} not found")
-    there = vhost.connections + vhost.connections_elsewhere
-    if vhost.max_connections != NO_LIMIT and there >= vhost.max_connections:
+    total = vhost.connections + vhost.connections_elsewhere
+    if vhost.max_connections != NO_LIMIT and total >= vhost.max_connections:
         raise not_allowed(f"{text}: connection limit ({vhost.max_connections}) is reached")
     user = client.user
-    there = user.connections + user.connections_elsewhere
-    if user.max_connections != NO_LIMIT and there >= user.max_connections:
+    total = user.connections + user.connections_elsewhere
+    if user.max_connections != NO_LIMIT and total >= user.max_connections:
         raise not_allowed(
             f"connection refused for user '{user.name}': user connection limit "
             f"({user.max_connections}) is reached"
@@ -221,7 +226,7 @@ def _enter(client: Client, name: str) -> VirtualHost:
         raise not_allowed(text)
     if is_in_arrears(broker, user):
         raise not_allowed(
-            f"connection refused for user '{user.name}': messages of its closed connections still "
-            "wait for the publish limit, and the buffers are full"
+            f"connection refused for user '{user.name}': the publish buffers are full, and "
+            "messages from this user's closed connections still wait for the publish limit"
         )
     return vhost

@@ -1,4 +1,4 @@
-"""A consumer on a channel, which gets its messages as basic.deliver."""
+"""AMQP consumers, which receive messages through basic.deliver."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 @final
 class ChannelConsumer(Consumer):
-    """A basic.consume on one channel."""
+    """A consumer created by basic.consume."""
 
     __slots__ = ("blocked_at", "channel", "prefix")
 
@@ -39,32 +39,36 @@ class ChannelConsumer(Consumer):
     ) -> None:
         super().__init__(queue, tag, no_ack, exclusive, priority, prefetch, arguments)
         self.channel = channel
-        # When it was blocked, on the channel's count: in this order they come back.
+        # The channel's block counter when this consumer was blocked. Consumers are unblocked in
+        # this order.
         self.blocked_at: i64 = 0
         self.prefix = deliver_prefix(tag)
 
     def join(self) -> None:
-        """Begin to consume."""
+        """Register the consumer with its queue."""
         self.queue.consumers.add(self)
         events.consumer_created(self)
 
     def leave(self) -> None:
-        """Stop consuming."""
+        """Remove the consumer from its queue."""
         self.queue.consumers.remove(self)
-        # Last, as the event may make this queue deliver.
+        # Emit the event last, because publishing it may trigger a delivery from this queue.
         events.consumer_deleted(self)
 
     def can_take(self) -> bool:
         channel = self.channel
         if not channel.client.has_room():
             return False
-        # Without acks it has nothing unacked, yet the channel's limit may be reached by others.
+        # A no-ack consumer has no unacknowledged messages, but other consumers may have used up the
+        # channel's limit.
         if self.prefetch != 0 and self.unacked >= self.prefetch:
             return False
         return channel.prefetch_global == 0 or channel.unacked_global < channel.prefetch_global
 
     def room(self) -> i64:
-        """How many messages may be sent now, if the channel's other consumers get none."""
+        """Return how many messages can be sent now if the channel's other consumers receive
+        none.
+        """
         room = super().room()
         channel = self.channel
         if channel.prefetch_global != 0:
@@ -72,15 +76,17 @@ class ChannelConsumer(Consumer):
         return room
 
     def must_wait(self, publisher: int) -> bool:
-        """Whether a message of this connection may only come at the end of the turn: it is its own,
-        or another queue may have waited for longer, for room in the channel's limit or in an output
-        buffer that was too small for all."""
+        """Return whether delivery of a newly published message must wait until the end of the turn.
+
+        It must if `publisher` is this consumer's own connection, or if other queues may have been
+        waiting longer for the channel's prefetch limit or for a contended output buffer.
+        """
         channel = self.channel
         client = channel.client
         return client.id == publisher or channel.prefetch_global != 0 or client.is_contended
 
     def send(self, entry: QueueEntry) -> None:
-        """Write one delivery, and settle it at once for no-ack."""
+        """Deliver a queue entry. In no-ack mode it is settled immediately."""
         channel = self.channel
         entry.line.is_taken(entry)
         original = entry.message
@@ -102,17 +108,17 @@ class ChannelConsumer(Consumer):
             self.queue.hand_out(entry)
             channel.unacked.add(entry)
         if channel.vhost.traced:
-            # Last, as the copy's queue may deliver by that, on this channel too.
+            # Trace last, because the trace copy may trigger another delivery on this channel.
             trace_delivery(channel, self.queue.name, original, entry.redelivered)
 
     def pass_on(self, message: Message) -> None:
-        """Write one delivery of a message that nobody has to settle."""
+        """Deliver a message that has no queue entry and needs no acknowledgement."""
         self.write(message, False)
         if self.channel.vhost.traced:
             trace_delivery(self.channel, self.queue.name, message, False)
 
     def write(self, message: Message, redelivered: bool) -> i64:
-        """Write a basic.deliver; its delivery tag."""
+        """Write a basic.deliver and return its delivery tag."""
         channel = self.channel
         client = channel.client
         if self.no_ack:
@@ -139,12 +145,11 @@ class ChannelConsumer(Consumer):
         return tag
 
     def is_full(self) -> bool:
-        """Whether the consumer has as many messages as its own prefetch allows."""
+        """Return whether the consumer has reached its own prefetch limit."""
         return self.prefetch != 0 and self.unacked >= self.prefetch
 
     def became_blocked(self) -> None:
-        """Note whether the consumer waits for its own prefetch, the channel's limit or the output
-        buffer."""
+        """Record which limit blocked the consumer, so that it can be unblocked later."""
         channel = self.channel
         channel.blocks += 1
         self.blocked_at = channel.blocks
@@ -153,16 +158,16 @@ class ChannelConsumer(Consumer):
         channel.client.consumer_blocked()
 
     def rules_changed(self) -> None:
-        """Watch the consumer with the time to acknowledge that its queue has now."""
+        """Apply the queue's new consumer timeout."""
         watch_consumer(self)
 
     def queue_deleted(self) -> None:
-        """Tell the client that its queue was deleted, if it understands basic.cancel."""
+        """Cancel the consumer because its queue was deleted, and notify the client."""
         self.leave()
         self.channel.consumers.pop(self.tag, None)
         self.channel.client.cancels.tell(self.channel, self.tag)
 
 
 def left_at(consumer: ChannelConsumer) -> int:
-    """The sort key of a channel's consumers that are blocked."""
+    """Return the sort key that orders consumers by when they were blocked."""
     return consumer.blocked_at

@@ -1,4 +1,4 @@
-"""basic.consume, cancel, get and qos.
+"""Handlers for basic.consume, basic.cancel, basic.get and basic.qos.
 
 Source: RabbitMQ's `rabbit_channel` (`basic.consume`, `basic.get`, `basic.qos`),
 `rabbit_amqqueue_process`, `rabbit_limiter`.
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 
 def consume(channel: Channel, frame: Frame) -> None:
-    """basic.consume."""
+    """Handle basic.consume."""
     method = cast("m.BasicConsume", frame)
     if method.queue == REPLY_QUEUE:
         _consume_replies(channel, method)
@@ -55,8 +55,9 @@ def consume(channel: Channel, frame: Frame) -> None:
         return
     arguments: Table = dict(method.arguments or {})
     resource = queue_resource(name, vhost.name)
-    # In RabbitMQ's order: the values that the queue's type knows, then what it does not know.
-    priority = _priority(resource, arguments)
+    # Validate in RabbitMQ's order: first the values of supported arguments, then arguments that the
+    # queue type does not support.
+    priority = _consumer_priority(resource, arguments)
     if "x-cancel-on-ha-failover" in queue.type.consumer_arguments:
         _check_failover(resource, arguments)
     check_consumer_arguments(resource, queue.type, arguments)
@@ -77,20 +78,20 @@ def consume(channel: Channel, frame: Frame) -> None:
         channel.prefetch_default,
         arguments,
     )
-    # The messages that were published before are for the older consumers.
+    # Offer messages that were published earlier to the existing consumers first.
     queue.catch_up()
     channel.consumers[tag] = consumer
     queue.consumers.had_consumer = True
     if not method.nowait:
-        # Before anything else: that it is there is an event, which may come back by this queue.
+        # Send consume-ok first: the consumer.created event may be delivered to this very consumer.
         channel.send(m.BasicConsumeOk(tag))
     consumer.join()
     watch_consumer(consumer)
     queue.wake()
 
 
-def _priority(resource: str, arguments: Table) -> int:
-    """The x-priority argument. Raises 406 unless it is an integer."""
+def _consumer_priority(resource: str, arguments: Table) -> int:
+    """Return the x-priority argument. Raises 406 unless it is an integer."""
     value = arguments.get("x-priority", 0)
     if isinstance(value, int) and not isinstance(value, bool):
         return value
@@ -100,7 +101,7 @@ def _priority(resource: str, arguments: Table) -> int:
 
 
 def _check_failover(resource: str, arguments: Table) -> None:
-    """x-cancel-on-ha-failover must be a bool, also without a cluster. Raises 406 otherwise."""
+    """Raise 406 unless x-cancel-on-ha-failover is a boolean. This applies on a single node too."""
     value = arguments.get("x-cancel-on-ha-failover", False)
     if not isinstance(value, bool):
         raise precondition_failed(
@@ -110,7 +111,7 @@ def _check_failover(resource: str, arguments: Table) -> None:
 
 
 def _check_timeout(resource: str, arguments: Table) -> None:
-    """The x-consumer-timeout argument. Raises 406 unless it is a time."""
+    """Raise 406 if x-consumer-timeout is present and is not a valid duration."""
     if TIMEOUT_ARGUMENT not in arguments:
         return
     reason = value_error(ARGUMENTS[TIMEOUT_ARGUMENT].values, arguments[TIMEOUT_ARGUMENT])
@@ -123,7 +124,7 @@ def _is_reply_tag(channel: Channel, tag: str) -> bool:
 
 
 def _consume_replies(channel: Channel, method: m.BasicConsume) -> None:
-    """A consumer of amq.rabbitmq.reply-to."""
+    """Create the channel's direct reply-to consumer."""
     if channel.reply_consumer is not None:
         raise precondition_failed("reply consumer already set")
     if not method.no_ack:
@@ -134,7 +135,7 @@ def _consume_replies(channel: Channel, method: m.BasicConsume) -> None:
     tag = method.consumer_tag or made_up_name("amq.ctag", broker.random)
     key = made_up_name("g", broker.random)
     if broker.others is not None:
-        # Whoever replies knows by it which node has the requester.
+        # The prefix tells the replier's node where the requester is connected.
         key = f"{broker.others.home}.{key}"
     channel.reply_consumer = ReplyConsumer(channel, tag, key, deliver_prefix(tag))
     broker.reply_consumers[key] = channel.reply_consumer
@@ -143,7 +144,7 @@ def _consume_replies(channel: Channel, method: m.BasicConsume) -> None:
 
 
 def cancel(channel: Channel, frame: Frame) -> None:
-    """basic.cancel: an unknown tag is fine."""
+    """Handle basic.cancel. An unknown consumer tag is not an error."""
     method = cast("m.BasicCancel", frame)
     tag = method.consumer_tag or ""
     remote_sessions.must_have(channel, tag)
@@ -154,7 +155,7 @@ def cancel(channel: Channel, frame: Frame) -> None:
     if consumer is not None:
         del channel.consumers[tag]
         queue = consumer.queue
-        # It still gets the messages that were published before.
+        # Deliver messages that were published before the cancel.
         queue.catch_up()
         consumer.leave()
         queue.wake()
@@ -170,7 +171,7 @@ def cancel(channel: Channel, frame: Frame) -> None:
 
 
 def get(channel: Channel, frame: Frame) -> None:
-    """basic.get."""
+    """Handle basic.get."""
     method = cast("m.BasicGet", frame)
     name = channel.queue_name(method.queue)
     vhost = channel.vhost
@@ -182,7 +183,7 @@ def get(channel: Channel, frame: Frame) -> None:
     if not queue.has_committed_head() and waits_for_commit(channel, queue, frame):
         return
     client.broker.queue_used(vhost, queue)
-    # Administrators have no connection.
+    # Connection id 0 marks an administrative command.
     if not queue.is_head_known(client.id == 0):
         held = HeldGet(channel, queue, method.no_ack)
         channel.waiting_get = held
@@ -190,12 +191,12 @@ def get(channel: Channel, frame: Frame) -> None:
         queue.consumers.waiting_gets.append(held)
         queue.wake()
         return
-    _answer_get(channel, queue, method.no_ack)
+    _reply_to_get(channel, queue, method.no_ack)
 
 
 @final
 class HeldGet(WaitingGet):
-    """A basic.get that waits for the disk; so does its channel."""
+    """A basic.get that blocks its channel until the next message is paged in."""
 
     def __init__(self, channel: Channel, queue: Queue, no_ack: bool) -> None:
         self.channel = channel
@@ -203,31 +204,31 @@ class HeldGet(WaitingGet):
         self.no_ack = no_ack
 
     def is_wanted(self) -> bool:
-        """Whether the channel is still there."""
+        """Return whether the channel is still waiting on this request."""
         return self.channel.waiting_get is self
 
     def takes_all(self) -> bool:
-        """Whether an administrator asked."""
+        """Return whether the request comes from an administrative command."""
         return self.channel.client.id == 0
 
     def answer(self) -> None:
-        """Answer with get-ok or get-empty, and let the channel go on."""
+        """Reply with get-ok or get-empty, then run the channel's deferred commands."""
         channel = self.channel
         channel.waiting_get = None
         channel.waiting_position = 0
-        _answer_get(channel, self.queue, self.no_ack)
+        _reply_to_get(channel, self.queue, self.no_ack)
         channel.client.run(channel.take_deferred())
 
     def give_up(self) -> None:
-        """Ask the node that leads the queue now."""
+        """Retry the request on the queue's new leader."""
         self.channel.waiting_get = None
         self.channel.waiting_position = 0
         leader_changes.ask_again(self.channel, self.queue, self.no_ack)
 
 
-def _answer_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
+def _reply_to_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
     client = channel.client
-    # Only administrators have no connection, and take messages of a paused queue.
+    # Administrative commands (connection id 0) can take messages even from a paused queue.
     is_administrator = client.id == 0
     is_stopped = queue.consumers.is_paused and not is_administrator
     entry = None if is_stopped else queue.take(is_administrator)
@@ -265,12 +266,12 @@ def _answer_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
         channel.unacked.add(entry)
         watch_get(channel, queue)
     if channel.vhost.traced:
-        # Last, as the copy's queue may deliver by that, on this channel too.
+        # Trace last, because the trace copy may trigger another delivery on this channel.
         trace_delivery(channel, queue.name, original, entry.redelivered)
 
 
 def count_get(channel: Channel, queue: Queue, no_ack: bool, redelivered: bool) -> None:
-    """Count a message that basic.get took."""
+    """Update the traffic counters for a successful basic.get."""
     for traffic in (channel.traffic, queue.traffic):
         if no_ack:
             traffic.got_no_ack += 1
@@ -281,26 +282,30 @@ def count_get(channel: Channel, queue: Queue, no_ack: bool, redelivered: bool) -
 
 
 def qos(channel: Channel, frame: Frame) -> None:
-    """basic.qos: the default of later consumers, or with global a limit on the whole channel.
+    """Handle basic.qos: set the prefetch count for new consumers, or with `global` for the channel.
 
-    The former lifts the latter, as in RabbitMQ's `rabbit_channel`: for both, it comes first.
+    As in RabbitMQ, setting the per-consumer count clears the channel limit. A client that wants
+    both must set the per-consumer count first.
     """
     method = cast("m.BasicQos", frame)
     if method.prefetch_size:
         raise not_implemented(f"prefetch_size!=0 ({method.prefetch_size})")
     if method.global_:
-        _limit_channel(channel, method.prefetch_count)
+        _set_channel_prefetch(channel, method.prefetch_count)
     else:
         channel.prefetch_default = method.prefetch_count
         if channel.prefetch_global != 0:
-            _limit_channel(channel, 0)
+            _set_channel_prefetch(channel, 0)
     remote_sessions.limit(channel, method)
     channel.send(m.BasicQosOk())
 
 
-def _limit_channel(channel: Channel, limit: int) -> None:
-    """Set the channel's limit, or lift it with 0. Where there was none, what is outstanding now
-    counts too: basic.get, and what a transaction has settled but not committed."""
+def _set_channel_prefetch(channel: Channel, limit: int) -> None:
+    """Set the channel's prefetch limit; 0 removes it.
+
+    A newly introduced limit also counts existing unacknowledged deliveries, including those from
+    basic.get and those settled in an uncommitted transaction.
+    """
     was_full = channel.is_full()
     if limit == 0 or channel.prefetch_global == 0:
         entries = channel.held()

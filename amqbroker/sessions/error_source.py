@@ -1,4 +1,4 @@
-"""Finds the channel and the method that caused a peer's mistake."""
+"""Identifies the channel and method that caused a protocol error."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ ACK_METHOD: Final = frames.BASIC_ACK & 0xFFFF
 
 
 def channel_of(command: object) -> int:
-    """The channel number that a command came on."""
+    """Return the number of the channel on which a command arrived."""
     if isinstance(command, Message):
         return int(command.channel)
     if isinstance(command, Ack):
@@ -26,13 +26,13 @@ def channel_of(command: object) -> int:
 
 
 def caused_by(error: AmqpError) -> str:
-    """The name of the method that caused an error, for the log; empty if none did."""
+    """Return a log suffix that names the method that caused the error, or "" if there is none."""
     name = m.method_name(error.class_id, error.method_id)
     return f", caused by {name}" if name else ""
 
 
 def blame(error: AmqpError, command: object) -> None:
-    """Name the offending method in the error, if it does not yet."""
+    """Set the error's class and method ids from `command`, unless they are already set."""
     if error.class_id or error.method_id:
         return
     if isinstance(command, Message):

@@ -1,6 +1,6 @@
-"""Events of connections, channels and consumers (events.py).
+"""Emits login, connection, channel and consumer events, and updates the churn counters.
 
-Source: the plug-in rabbitmq_event_exchange.
+Source: RabbitMQ's rabbitmq_event_exchange plugin.
 """
 
 from __future__ import annotations
@@ -15,67 +15,61 @@ if TYPE_CHECKING:
     from amqbroker.sessions.consumer import ChannelConsumer
 
 
-def login(client: Client, user: str, why_not: str = "") -> None:
-    """Tell that a client has logged in, or why it was refused."""
-    facts: Table = {
+def login(client: Client, user: str, error: str = "") -> None:
+    """Emit an authentication event. A non-empty `error` marks the login as failed."""
+    fields: Table = {
         "name": user,
         "connection_name": client.name,
         "peer_host": client.host,
-        "error": why_not or None,
+        "error": error or None,
     }
-    client.broker.churn.count_login("amqp091", bool(why_not))
-    result = "failure" if why_not else "success"
-    client.broker.events.emit(f"user.authentication.{result}", facts)
+    client.broker.churn.count_login("amqp091", bool(error))
+    result = "failure" if error else "success"
+    client.broker.events.emit(f"user.authentication.{result}", fields)
 
 
 def connection_created(client: Client) -> None:
-    """Tell that a client has opened its virtual host."""
     if client.id:
         client.broker.churn.connections_opened += 1
-    client.broker.events.emit("connection.created", _connection(client))
+    client.broker.events.emit("connection.created", _connection_fields(client))
 
 
 def connection_closed(client: Client) -> None:
-    """Tell that a connection is closed."""
     if client.id:
         client.broker.churn.connections_closed += 1
-    client.broker.events.emit("connection.closed", _connection(client))
+    client.broker.events.emit("connection.closed", _connection_fields(client))
 
 
 def channel_created(channel: Channel) -> None:
-    """Tell that a channel was opened."""
     if not channel.client.proxy_for:
         channel.client.broker.churn.channels_opened += 1
-        channel.client.broker.events.emit("channel.created", _channel(channel))
+        channel.client.broker.events.emit("channel.created", _channel_fields(channel))
 
 
 def channel_closed(channel: Channel) -> None:
-    """Tell that a channel is closed, or its connection is gone."""
     if not channel.client.proxy_for:
         channel.client.broker.churn.channels_closed += 1
-        channel.client.broker.events.emit("channel.closed", _channel(channel))
+        channel.client.broker.events.emit("channel.closed", _channel_fields(channel))
 
 
 def consumer_created(consumer: ChannelConsumer) -> None:
-    """Tell that a consumer was created."""
     events = consumer.channel.client.broker.events
     if events.has_listeners():
-        facts = _consumer(consumer)
-        facts["exclusive"] = consumer.exclusive
-        facts["ack_required"] = not consumer.no_ack
-        facts["prefetch_count"] = int(consumer.prefetch)
-        facts["arguments"] = consumer.arguments
-        events.emit("consumer.created", facts)
+        fields = _consumer_fields(consumer)
+        fields["exclusive"] = consumer.exclusive
+        fields["ack_required"] = not consumer.no_ack
+        fields["prefetch_count"] = int(consumer.prefetch)
+        fields["arguments"] = consumer.arguments
+        events.emit("consumer.created", fields)
 
 
 def consumer_deleted(consumer: ChannelConsumer) -> None:
-    """Tell that a consumer has ended."""
     events = consumer.channel.client.broker.events
     if events.has_listeners():
-        events.emit("consumer.deleted", _consumer(consumer))
+        events.emit("consumer.deleted", _consumer_fields(consumer))
 
 
-def _connection(client: Client) -> Table:
+def _connection_fields(client: Client) -> Table:
     return {
         "name": client.name,
         "peer_host": client.host,
@@ -86,7 +80,7 @@ def _connection(client: Client) -> Table:
     }
 
 
-def _channel(channel: Channel) -> Table:
+def _channel_fields(channel: Channel) -> Table:
     client = channel.client
     return {
         "connection": client.name,
@@ -96,7 +90,7 @@ def _channel(channel: Channel) -> Table:
     }
 
 
-def _consumer(consumer: ChannelConsumer) -> Table:
+def _consumer_fields(consumer: ChannelConsumer) -> Table:
     channel = consumer.channel
     return {
         "consumer_tag": consumer.tag,

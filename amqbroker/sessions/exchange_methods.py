@@ -1,4 +1,4 @@
-"""exchange.declare, delete, bind and unbind.
+"""Handlers for exchange.declare, exchange.delete, exchange.bind and exchange.unbind.
 
 Source: RabbitMQ's `rabbit_channel` (exchange methods), `rabbit_exchange`, `rabbit_binding`.
 """
@@ -36,14 +36,14 @@ ALTERNATE: Final = "alternate-exchange"
 
 
 def declare(channel: Channel, frame: Frame) -> None:
-    """exchange.declare."""
+    """Handle exchange.declare."""
     method = cast("m.ExchangeDeclare", frame)
     name = strip_line_ends(method.exchange)
     check_not_default(name)
     vhost = channel.vhost
     if method.passive:
         vhost.exchange(name)
-        _answer(channel, method.nowait, m.ExchangeDeclareOk(), 0)
+        _reply(channel, method.nowait, m.ExchangeDeclareOk(), 0)
         return
     access.check(channel.client, access.CONFIGURE, access.EXCHANGE, name)
     arguments: Table = dict(method.arguments or {})
@@ -65,9 +65,9 @@ def declare(channel: Channel, frame: Frame) -> None:
         position = vhost.add_exchange(exchange)
         position = max(position, make_partitions(channel.client.broker, vhost, exchange))
         position = max(position, delay_queues.make_shared(channel.client.broker, vhost, exchange))
-        _answer(channel, method.nowait, m.ExchangeDeclareOk(), position)
+        _reply(channel, method.nowait, m.ExchangeDeclareOk(), position)
         return
-    # An unknown type is refused before it is compared.
+    # Report an unknown type as such, not as a mismatch with the existing exchange.
     check_type(method.exchange_type)
     resource = exchange_resource(name, vhost.name)
     check_equivalent_flag("type", resource, method.exchange_type, existing.type_name)
@@ -81,12 +81,15 @@ def declare(channel: Channel, frame: Frame) -> None:
         must_decide(channel.client.broker.others)
     position = make_partitions(channel.client.broker, vhost, existing)
     position = max(position, vhost.changed_at(exchange_key(vhost.name, name)))
-    _answer(channel, method.nowait, m.ExchangeDeclareOk(), position)
+    _reply(channel, method.nowait, m.ExchangeDeclareOk(), position)
 
 
 def _check_alternate(channel: Channel, name: str, arguments: Table) -> None:
-    """Check that the alternate exchange is a name, and that the user may read this exchange and
-    write to the other one."""
+    """Validate the alternate-exchange argument.
+
+    It must be a string, and the user needs read access to this exchange and write access to the
+    alternate.
+    """
     if ALTERNATE not in arguments:
         return
     alternate = arguments[ALTERNATE]
@@ -99,7 +102,7 @@ def _check_alternate(channel: Channel, name: str, arguments: Table) -> None:
 
 
 def delete(channel: Channel, frame: Frame) -> None:
-    """exchange.delete: a missing exchange is fine."""
+    """Handle exchange.delete. Deleting a missing exchange is not an error."""
     method = cast("m.ExchangeDelete", frame)
     name = strip_line_ends(method.exchange)
     vhost = channel.vhost
@@ -112,7 +115,7 @@ def delete(channel: Channel, frame: Frame) -> None:
     exchange = vhost.exchanges.get(name)
     if exchange is None:
         position = vhost.changed_at(exchange_key(vhost.name, name))
-        _answer(channel, method.nowait, m.ExchangeDeleteOk(), position)
+        _reply(channel, method.nowait, m.ExchangeDeleteOk(), position)
         return
     if method.if_unused and in_use(vhost, exchange):
         raise precondition_failed(f"{exchange_resource(name, vhost.name)} in use")
@@ -121,43 +124,49 @@ def delete(channel: Channel, frame: Frame) -> None:
     must_decide(channel.client.broker.others)
     vhost.unbind_some(exchange)
     client = channel.client
-    # Partitions go with it, and may have consumers.
+    # The exchange's partition queues are deleted too, which may cancel consumers.
     client.cancels.hold()
     try:
         position = delete_exchange(client.broker, vhost, exchange)
-        _answer(channel, method.nowait, m.ExchangeDeleteOk(), position)
+        _reply(channel, method.nowait, m.ExchangeDeleteOk(), position)
     finally:
         client.cancels.send()
 
 
 def bind(channel: Channel, frame: Frame) -> None:
-    """exchange.bind: messages of the source go on to the destination."""
+    """Handle exchange.bind, which routes messages from one exchange to another."""
     method = cast("m.ExchangeBind", frame)
-    source, destination = _ends(channel, method.source, method.destination, method.routing_key)
+    source, destination = _check_binding(
+        channel, method.source, method.destination, method.routing_key
+    )
     binding = Binding(
         Destination(EXCHANGE, destination), method.routing_key, dict(method.arguments or {})
     )
     exchange = channel.vhost.exchange(source)
     channel.vhost.exchange(destination)
     must_decide(channel.client.broker.others)
-    _answer(channel, method.nowait, m.ExchangeBindOk(), channel.vhost.bind(exchange, binding))
+    _reply(channel, method.nowait, m.ExchangeBindOk(), channel.vhost.bind(exchange, binding))
 
 
 def unbind(channel: Channel, frame: Frame) -> None:
-    """exchange.unbind: a missing binding or exchange is fine."""
+    """Handle exchange.unbind. A missing binding or exchange is not an error."""
     method = cast("m.ExchangeUnbind", frame)
-    source, destination = _ends(channel, method.source, method.destination, method.routing_key)
+    source, destination = _check_binding(
+        channel, method.source, method.destination, method.routing_key
+    )
     binding = Binding(
         Destination(EXCHANGE, destination), method.routing_key, dict(method.arguments or {})
     )
     exchange = channel.vhost.exchanges.get(source)
     must_decide(channel.client.broker.others)
     position = 0 if exchange is None else channel.vhost.unbind(exchange, binding)
-    _answer(channel, method.nowait, m.ExchangeUnbindOk(), position)
+    _reply(channel, method.nowait, m.ExchangeUnbindOk(), position)
 
 
-def _ends(channel: Channel, source: str, destination: str, key: str) -> tuple[str, str]:
-    """The names of both ends, once the user may bind them."""
+def _check_binding(channel: Channel, source: str, destination: str, key: str) -> tuple[str, str]:
+    """Check the permissions for a binding, and return the normalized source and destination
+    names.
+    """
     source = strip_line_ends(source)
     destination = strip_line_ends(destination)
     check_not_default(source)
@@ -174,6 +183,6 @@ def check_not_default(name: str) -> None:
         raise access_refused("operation not permitted on the default exchange")
 
 
-def _answer(channel: Channel, nowait: bool, frame: Frame, position: int) -> None:
+def _reply(channel: Channel, nowait: bool, frame: Frame, position: int) -> None:
     if not nowait:
         channel.reply_when_durable(position, frame)

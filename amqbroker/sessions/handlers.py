@@ -1,7 +1,9 @@
-"""The table of the methods on a channel, and the functions that answer them.
+"""The dispatch table from channel methods to their handlers.
 
-Source: AMQP 0-9-1 and RabbitMQ's extensions; channel.open and close are the connection's
-(client.py), basic.publish and basic.ack do not come as methods.
+channel.open and channel.close are handled in client.py. basic.publish and basic.ack have fast paths
+in the parser and do not use this table.
+
+Source: AMQP 0-9-1 and RabbitMQ's extensions.
 """
 
 from __future__ import annotations
@@ -27,14 +29,14 @@ if TYPE_CHECKING:
 
 
 def _flow(channel: Channel, frame: Frame) -> None:
-    """channel.flow: RabbitMQ does not let clients stop it, nor does this broker."""
+    """Handle channel.flow. As in RabbitMQ, clients cannot pause deliveries with it."""
     if not cast("m.ChannelFlow", frame).active:
         raise not_implemented("active=false")
     channel.send(m.ChannelFlowOk(True))
 
 
 def _access_request(channel: Channel, frame: Frame) -> None:
-    """access.request: old clients still ask; every ticket is good."""
+    """Handle access.request, which old clients still send. The ticket is never checked."""
     channel.send(m.AccessRequestOk(1))
 
 

@@ -1,9 +1,9 @@
-"""Heartbeats of one connection, both ways.
+"""Sends heartbeats on a connection and detects dead peers.
 
-The broker sends one when nothing was written for half the interval. It looks once an interval
-whether anything was received, any bytes counting, and gives the peer up after two looks in vain: a
-dead peer is found between two and three intervals after its last byte. What a client sends while
-the broker does not read it stays in its socket, so then the edge says whether anything came.
+The broker sends a heartbeat after half an interval without output. Once per interval it checks
+whether any bytes have arrived, and it aborts the connection after two silent checks in a row. A
+dead peer is therefore detected two to three intervals after its last byte. While reading is paused,
+input stays in the socket, so the I/O layer is asked when data last arrived.
 
 Source: RabbitMQ's `rabbit_heartbeat`, AMQP 0-9-1 section 4.2.7.
 """
@@ -25,9 +25,9 @@ SILENT_CHECKS_MAX: Final = 2
 
 @final
 class Heartbeat(TimerTarget):
-    """The two timers of one running connection.
+    """The heartbeat send and check timers of an open connection.
 
-    `received` is set by whoever reads from the peer.
+    The connection sets `received` whenever input arrives.
     """
 
     def __init__(self, client: Client, timers: Timers, interval_s: int, now: float) -> None:
@@ -42,13 +42,12 @@ class Heartbeat(TimerTarget):
         self._check_timer: Timer = timers.set(now + interval_s, self, CHECK)
 
     def stop(self) -> None:
-        """Stop the timers, as the connection is being closed."""
+        """Cancel both timers."""
         self._timers.cancel(self._send_timer)
         self._timers.cancel(self._check_timer)
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Send a heartbeat half an interval after the last byte out, and look for bytes of the
-        client once in an interval."""
+        """Send a heartbeat or check for input, depending on which timer fired."""
         if kind == SEND:
             self._send(now)
         else:
@@ -68,20 +67,20 @@ class Heartbeat(TimerTarget):
         elif self._client.must_pause():
             self._client.broker.unheard.append(self._client.id)
         else:
-            self._missed()
+            self._record_silence()
 
     def last_heard(self, seconds: float) -> None:
-        """Take the time of the last bytes from a client that is not read."""
+        """Complete a check on a paused socket whose last data arrived `seconds` ago."""
         if seconds <= self._interval_s:
             self._silent_checks = 0
         else:
-            self._missed()
+            self._record_silence()
 
-    def _missed(self) -> None:
+    def _record_silence(self) -> None:
         self._silent_checks += 1
         if self._silent_checks == SILENT_CHECKS_MAX:
             self._client.give_up(
                 f"missed heartbeats from client, timeout: {self._interval_s}s",
-                f"Nothing was received for {2 * self._interval_s} s: the client is gone, its "
-                "network is, or it is too busy to send heartbeats",
+                f"Nothing was received for {2 * self._interval_s} s: the client has died, the "
+                "network has failed, or the client is too busy to send heartbeats",
             )

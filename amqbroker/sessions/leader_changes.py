@@ -1,9 +1,9 @@
-"""Keeps consumers and unacknowledged messages when the leader of their queue changes.
+"""Preserves consumers and unacknowledged deliveries when a queue's leader changes.
 
-The client notices nothing but a pause. Its consumers are detached while the queue has no leader
-that can be reached, and its unacknowledged messages stay with its channel. Then its node makes a
-claim for each consumer, with the places of the messages that were delivered to it. The new leader
-goes on from there. It also learns what the client settles meanwhile.
+Clients only notice a pause. While the queue has no reachable leader, its consumers are detached and
+their unacknowledged deliveries stay on their channels. The client's node then sends the new leader
+a claim for each consumer, listing the positions of the messages delivered to it. The new leader
+resumes from that state, and is also told about deliveries settled in the meantime.
 """
 
 from __future__ import annotations
@@ -24,14 +24,16 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
 
-# A consumer with this argument wants to be cancelled instead.
+# A consumer that sets this argument is cancelled on failover instead of being preserved.
 CANCEL_ON_FAILOVER: Final = "x-cancel-on-ha-failover"
 
 
 @final
 class Claim:
-    """A consumer of one channel (None for basic.get), with its unacknowledged messages in the order
-    of their tags."""
+    """A consumer and its unacknowledged deliveries, in tag order, to restore on a new leader.
+
+    `consumer` is None for deliveries from basic.get.
+    """
 
     def __init__(self, channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> None:
         self.channel = channel
@@ -41,28 +43,30 @@ class Claim:
 
 
 def stand_in(entry: QueueEntry) -> QueueEntry:
-    """Make the entry that a channel keeps for a message of another node."""
+    """Return the placeholder entry that a channel keeps for a message stored on another node."""
     groups = entry.line.queue.groups
     message = LET_GO if groups is None else only_key(groups.key_at(entry.index))
-    left = QueueEntry(message, entry.line, entry.index)
-    left.file = HELD_ELSEWHERE
-    left.delivery_tag = entry.delivery_tag
-    left.consumer = entry.consumer
-    left.limited = entry.limited
-    left.outstanding = entry.outstanding
-    return left
+    placeholder = QueueEntry(message, entry.line, entry.index)
+    placeholder.file = HELD_ELSEWHERE
+    placeholder.delivery_tag = entry.delivery_tag
+    placeholder.consumer = entry.consumer
+    placeholder.limited = entry.limited
+    placeholder.outstanding = entry.outstanding
+    return placeholder
 
 
 def leave(broker: Broker, queue: Queue) -> list[QueueEntry]:
-    """Take all entries of a queue that were not ready, as this node no longer leads it. This
-    node's own clients keep their messages; clients of other nodes and administrators have
-    nothing of the queue here any more."""
+    """Collect and return a queue's non-ready entries when this node stops leading it.
+
+    Local clients keep placeholders for their deliveries. Proxies and administrative commands lose
+    their consumers and deliveries of the queue.
+    """
     found: list[QueueEntry] = []
     for client in broker.clients.values():
         for channel in client.channels.values():
-            _leave_channel(channel, queue, bool(client.proxy_for), found)
+            _detach_channel(channel, queue, bool(client.proxy_for), found)
     for channel in [*broker.own_channels, *broker.leaving.values()]:
-        _leave_channel(channel, queue, True, found)
+        _detach_channel(channel, queue, True, found)
     for leases in broker.lenders:
         found.extend(leases.leave(queue))
     found.extend(queue.take_held_back())
@@ -75,7 +79,9 @@ def leave(broker: Broker, queue: Queue) -> list[QueueEntry]:
     return found
 
 
-def _leave_channel(channel: Channel, queue: Queue, is_proxy: bool, found: list[QueueEntry]) -> None:
+def _detach_channel(
+    channel: Channel, queue: Queue, is_proxy: bool, found: list[QueueEntry]
+) -> None:
     for tag, consumer in list(channel.consumers.items()):
         if consumer.queue is queue:
             del channel.consumers[tag]
@@ -100,13 +106,15 @@ def _leave_channel(channel: Channel, queue: Queue, is_proxy: bool, found: list[Q
     for entry in held:
         channel.unacked.take(entry.delivery_tag)
         entry.outstanding = False
-    # What they settle now was decided on their own node.
+    # Ignore late settlements: the client's own node now reports them to the new leader.
     channel.forgive(held)
 
 
 def gather(broker: Broker, queues: dict[int, Queue], *, is_failover: bool) -> list[Claim]:
-    """Make the claims of this node's clients on these queues, whose new leader does not know them.
-    After a failover, consumers that asked for that are cancelled."""
+    """Return the claims of local clients on queues that have a new leader.
+
+    After a failover, consumers with x-cancel-on-ha-failover are cancelled instead.
+    """
     claims: list[Claim] = []
     for client in broker.clients.values():
         if client.proxy_for:
@@ -114,11 +122,13 @@ def gather(broker: Broker, queues: dict[int, Queue], *, is_failover: bool) -> li
         for channel in list(client.channels.values()):
             if channel.closing:
                 continue
-            claims.extend(_gather_channel(channel, queues, is_failover))
+            claims.extend(_collect_channel_claims(channel, queues, is_failover))
     return claims
 
 
-def _gather_channel(channel: Channel, queues: dict[int, Queue], is_failover: bool) -> list[Claim]:
+def _collect_channel_claims(
+    channel: Channel, queues: dict[int, Queue], is_failover: bool
+) -> list[Claim]:
     number = int(channel.number)
     for session in channel.client.remote_sessions.values():
         remote = session.channels.get(number)
@@ -142,7 +152,7 @@ def _gather_channel(channel: Channel, queues: dict[int, Queue], is_failover: boo
         queue = entry.line.queue
         if entry.file != HELD_ELSEWHERE or queue.id not in queues:
             continue
-        # The tag that it had on the other node says nothing any more.
+        # The delivery's tag on the old leader is no longer valid.
         entry.deliveries = 0
         tag = "" if entry.consumer is None else entry.consumer.tag
         claim = found.get((int(queue.id), tag))
@@ -152,9 +162,12 @@ def _gather_channel(channel: Channel, queues: dict[int, Queue], is_failover: boo
     return list(found.values())
 
 
-def settle_in(claim: Claim, places: dict[tuple[int, int], QueueEntry]) -> None:
-    """Let a client's consumer go on, as this node leads the queue now. `places` has the queue's
-    entries that somebody holds, by line and index. Those of this claim are taken out."""
+def settle_in(claim: Claim, delivered: dict[tuple[int, int], QueueEntry]) -> None:
+    """Restore a claim's consumer and deliveries now that this node leads the queue.
+
+    `delivered` holds the queue's unacknowledged entries by line id and index. The entries that
+    belong to this claim are removed from it.
+    """
     channel = claim.channel
     if channel.closing or channel.client.is_closing():
         return
@@ -163,38 +176,38 @@ def settle_in(claim: Claim, places: dict[tuple[int, int], QueueEntry]) -> None:
         channel.consumers[consumer.tag] = consumer
         claim.queue.consumers.had_consumer = True
         claim.queue.consumers.add(consumer)
-    real: dict[int, QueueEntry] = {}
+    restored: dict[int, QueueEntry] = {}
     for held in claim.held:
-        entry = places.pop((int(held.queue_id), int(held.index)), None)
+        entry = delivered.pop((int(held.queue_id), int(held.index)), None)
         if entry is not None:
             entry.delivery_tag = held.delivery_tag
             entry.limited = held.limited
             entry.outstanding = held.outstanding
             entry.consumer = consumer
-            real[int(held.delivery_tag)] = entry
+            restored[int(held.delivery_tag)] = entry
             if claim.queue.groups is not None:
                 claim.queue.groups.hold(entry, held.message.address)
             claim.queue.hand_out(entry)
     if consumer is not None:
-        consumer.unacked += len(real)
-    channel.replace(real)
+        consumer.unacked += len(restored)
+    channel.replace(restored)
     watch_claim(channel, claim.queue, consumer)
 
 
 def ask_again(channel: Channel, queue: Queue, no_ack: bool) -> None:
-    """Ask the new leader for the message of a basic.get that waited for the disk of this node."""
+    """Retry on the new leader a basic.get that was waiting for a local page-in."""
     command = Method(channel.number, m.BasicGet(0, queue.name, no_ack))
     channel.client.run([command, *channel.take_deferred()])
 
 
 def detach(claim: Claim) -> None:
-    """Let the consumer of a claim wait for a leader again."""
+    """Detach the claim's consumer again until a leader is reachable."""
     if claim.consumer is not None and not claim.channel.closing:
         claim.channel.detached[claim.consumer.tag] = claim.consumer
 
 
 def cancel_detached(broker: Broker) -> None:
-    """Cancel the detached consumers whose queues are deleted: no leader will do it."""
+    """Cancel detached consumers whose queue was deleted, since no leader will cancel them."""
     for client in broker.clients.values():
         for channel in client.channels.values():
             for tag, consumer in list(channel.detached.items()):

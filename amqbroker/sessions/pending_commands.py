@@ -1,4 +1,4 @@
-"""Commands of a connection that came and are not carried out yet."""
+"""Commands that a connection has received but not yet executed."""
 
 from __future__ import annotations
 
@@ -12,49 +12,55 @@ if TYPE_CHECKING:
 
 @final
 class PendingCommands(Work):
-    """Commands of one connection that came and must wait: for another turn, for a password that is
-    being checked, or for the end of an alarm. While there are any, the connection is not read,
-    unless it is over a publish limit (read_ahead.py)."""
+    """A connection's commands that are waiting for the next turn, a password check or an alarm.
 
-    __slots__ = ("_client", "_is_listed", "commands", "input_time")
+    The socket is not read while commands are pending, unless the connection is over a publish limit
+    (read_ahead.py).
+    """
+
+    __slots__ = ("_client", "_is_scheduled", "commands", "input_time")
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._is_listed = False
+        self._is_scheduled = False
         self.commands: list[object] = []
-        # When the next command to be carried out arrived; 0 unless the input is delayed.
+        # The arrival time of the next command; 0 unless a publish limit is delaying input.
         self.input_time = 0.0
 
     def put_first(self, commands: list[object]) -> None:
-        """Put these commands before all others."""
+        """Insert commands at the front of the list."""
         self.commands = commands + self.commands
         self.want_turn()
 
     def want_turn(self) -> None:
-        """Ask for a part of this turn: the commands may have nothing to wait for any more."""
-        if self.commands and not self._is_listed:
-            self._is_listed = True
+        """Schedule the pending commands to be retried in this turn."""
+        if self.commands and not self._is_scheduled:
+            self._is_scheduled = True
             self._client.broker.works.append(self)
 
     def has_turn_due(self) -> bool:
-        """Whether the broker owes this client some work: then it cannot be blamed for silence, as
-        its socket may be full."""
+        """Return whether commands are waiting only for the broker to get to them.
+
+        Such a client has not missed a heartbeat: its socket may be full because it is not being
+        read.
+        """
         return bool(self.commands) and self._client.may_go_on()
 
     def go_on(self) -> None:
-        """Carry out the commands, unless they still wait for something else than a turn."""
-        self._is_listed = False
+        """Execute the pending commands, unless they are still blocked."""
+        self._is_scheduled = False
         client = self._client
         broker = client.broker
         must_wait = client.publishes and not client.is_closing() and broker.must_publishers_wait()
-        # The disk that they would wait for waits for the end of a transaction, perhaps of this one.
+        # Do not wait for the disk while an atomic commit holds the journal. The commit may be among
+        # these commands, which would deadlock.
         if must_wait and not broker.journal.is_held():
             broker.halted.append(self)
         elif client.may_go_on():
             self.run()
 
     def run(self) -> None:
-        """Carry out the commands, as far as the turn has time for them."""
+        """Execute the pending commands until the turn's budget is used up."""
         commands = self.commands
         self.commands = []
         client = self._client

@@ -1,7 +1,9 @@
-"""Proxies: clients of other nodes for which this one executes commands (remote_sessions.py).
+"""Proxies, which execute commands for clients connected to other nodes (remote_sessions.py).
 
-A proxy is a client whose socket is the link to its node. It has logged in there, has no heartbeat
-and counts in no limit here; its bytes are frames without a limit."""
+A proxy is a `Client` whose transport is the link to the client's node. The client logged in on that
+node, so the proxy has no handshake, heartbeats or frame size limit, and does not count towards
+connection limits.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,7 @@ from amqbroker.wire import handshake
 from amqbroker.wire import methods as m
 from amqbroker.wire.handshake import Introduction
 
-# What may be on the way to a proxy's node and was not taken there.
+# The flow control window: the maximum number of unacknowledged bytes sent to the client's node.
 WINDOW_BYTES: Final = 1024 * 1024
 
 
@@ -27,8 +29,8 @@ def open_proxy(
 
     Return None if the user or the virtual host is unknown on this node.
     """
-    place = broker.vhosts.get(vhost)
-    if place is None:
+    virtual_host = broker.vhosts.get(vhost)
+    if virtual_host is None:
         return None
     user: User | None = broker.authenticators.find_user(user_name)
     if user is None:
@@ -40,7 +42,7 @@ def open_proxy(
         m.ConnectionStartOk({"capabilities": {"consumer_cancel_notify": True}}, "PLAIN", "", "")
     )
     proxy.user = user
-    proxy.vhost = place
+    proxy.vhost = virtual_host
     proxy.vhost_name = vhost
     proxy.parser.limit_frames(0)
     proxy.payload_size_max = UNLIMITED_PAYLOAD
@@ -50,7 +52,7 @@ def open_proxy(
 
 
 def take_output(proxy: Client) -> bytes:
-    """Take the bytes for the client's node; none while too much is on the way."""
+    """Drain the proxy's output for the client's node. Return b"" while the window is full."""
     if proxy.under_way >= WINDOW_BYTES:
         proxy.has_output = False
         return b""
@@ -60,7 +62,7 @@ def take_output(proxy: Client) -> bytes:
 
 
 def give_room(proxy: Client, size: i64) -> None:
-    """Note that the client's node has passed on so many bytes."""
+    """Reopen the flow control window by `size` bytes that the client's node has passed on."""
     was_full = proxy.under_way >= WINDOW_BYTES
     proxy.under_way -= size
     if was_full and proxy.under_way < WINDOW_BYTES and proxy.output.size() > 0:

@@ -1,7 +1,7 @@
-"""Publishers wait while their user, or their virtual host, is over its limit of messages a second.
+"""Throttles publishers whose user or virtual host is over its publish rate limit.
 
-Their input is buffered meanwhile (read_ahead.py). Then they go on in turns: a connection that has
-published is behind all that still wait.
+Their input is buffered in the meantime (read_ahead.py). Throttled connections resume in round-robin
+order: one that has just published moves to the back of the list.
 """
 
 from __future__ import annotations
@@ -20,34 +20,34 @@ if TYPE_CHECKING:
     from amqbroker.core.vhost import VirtualHost
     from amqbroker.sessions.client import Client
 
-# How often it is looked who may go on.
+# The interval at which throttled publishers are checked.
 TURN_S: Final = 0.01
 
 
 def may_publish(broker: Broker, user: User, vhost: VirtualHost, size: i64) -> bool:
-    """Whether a message of this size may be published now. Then it counts."""
+    """Return whether a message of this size may be published now, and charge the limits if so."""
     now = broker.now
     if not user.publish_limit.is_due(now):
-        _tell(broker, user.publish_limit, f"user '{user.name}'")
+        _warn_once(broker, user.publish_limit, f"user '{user.name}'")
         return False
     if not vhost.publish_limit.is_due(now):
-        _tell(broker, vhost.publish_limit, f"vhost '{vhost.name}'")
+        _warn_once(broker, vhost.publish_limit, f"vhost '{vhost.name}'")
         return False
     user.publish_limit.count(size, now)
     vhost.publish_limit.count(size, now)
     return True
 
 
-def _tell(broker: Broker, limit: PublishLimit, subject: str) -> None:
-    """Say once that a limit holds somebody up."""
+def _warn_once(broker: Broker, limit: PublishLimit, subject: str) -> None:
+    """Log a warning the first time a limit throttles a publisher."""
     if not limit.is_told:
         limit.is_told = True
-        what = "has reached its limit of published messages: its publishers wait from time to time"
-        broker.log(log.WARNING, f"{subject} {what}")
+        text = f"{subject} has reached its publish rate limit: publishers are being throttled"
+        broker.log(log.WARNING, text)
 
 
 def must_wait(client: Client, size: i64) -> bool:
-    """Whether a client must wait before it publishes a message of this size."""
+    """Charge a publish to the client's limits, or throttle the client and return True."""
     broker = client.broker
     assert client.vhost is not None, client.name
     if may_publish(broker, client.user, client.vhost, size):
@@ -61,31 +61,31 @@ def must_wait(client: Client, size: i64) -> bool:
 
 @final
 class Turns(TimerTarget):
-    """Lets those who wait go on, as soon as their limits allow it."""
+    """A timer that resumes throttled publishers as their limits allow."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Look at all who wait."""
+        """Resume the publishers that are below their limits again."""
         broker = self._broker
-        looked_at = broker.over_limit.copy()
+        throttled = broker.over_limit.copy()
         waiting: list[Client] = []
-        for client in looked_at:
-            if _may_go_on(client, now):
+        for client in throttled:
+            if _can_resume(client, now):
                 client.is_over_limit = False
-                # It may have to wait again: then it is behind all others.
+                # If the client is throttled again, it rejoins the list at the back.
                 client.held.go_on()
             else:
                 waiting.append(client)
-        broker.over_limit = waiting + broker.over_limit[len(looked_at) :]
+        broker.over_limit = waiting + broker.over_limit[len(throttled) :]
         if broker.over_limit:
             broker.timers.set(now + TURN_S, self, kind)
 
 
-def _may_go_on(client: Client, now: float) -> bool:
+def _can_resume(client: Client, now: float) -> bool:
     vhost = client.vhost
     if vhost is None:
-        # It has ended.
+        # The connection has closed.
         return True
     return client.user.publish_limit.is_due(now) and vhost.publish_limit.is_due(now)

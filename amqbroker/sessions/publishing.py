@@ -1,12 +1,13 @@
-"""basic.publish and confirm.select: from a whole message to its queues.
+"""Handlers for basic.publish and confirm.select.
 
-The hot path is `publish` with the route of the last publish: no decoding, no lookup. What a message
-may carry that needs a rule (expiration, user-id, reply-to, CC and BCC) is seen by its property
-flags.
+On the hot path, `publish` reuses the route of the channel's previous publish, with no decoding or
+lookup. The property flags show whether a message needs further processing (expiration, user-id,
+reply-to, CC and BCC).
 
-The order of the checks is RabbitMQ's: immediate, size, permission, exchange, internal, reply-to,
-expiration, CC and BCC, user-id; but the topic permission of the routing key, which RabbitMQ checks
-before user-id, is checked with the route, so that it costs nothing while the route stays.
+Checks run in RabbitMQ's order: immediate, size, permission, exchange, internal, reply-to,
+expiration, CC and BCC, user-id. The exception is the topic permission. RabbitMQ checks it just
+before user-id; here it is checked with the route, so that it costs nothing while the route is
+cached.
 
 Source: `rabbit_channel` (`basic.publish`), `rabbit_basic`.
 """
@@ -41,13 +42,13 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
 
-# Properties that some rule looks at.
+# The flags of the properties that need validation or rewriting.
 RULED: Final = properties.HEADERS | properties.REPLY_TO | properties.EXPIRATION | properties.USER_ID
 NO_ROUTE_TEXT: Final = b"NO_ROUTE"
 
 
 def publish(channel: Channel, message: Message) -> None:
-    """Publish a message with its whole content."""
+    """Handle basic.publish, once the complete message has arrived."""
     if message.bits & IMMEDIATE != 0:
         raise not_implemented("immediate=true")
     size = properties.body_size_of(message.header)
@@ -66,11 +67,11 @@ def publish(channel: Channel, message: Message) -> None:
     queues = route.queues
     flags = properties.flags_of(message.header)
     if flags & RULED != 0 or route.by_headers or route.is_reply:
-        queues = _apply_rules(channel, message, route, flags)
+        queues = _process_properties(channel, message, route, flags)
     channel.traffic.published += 1
     route.exchange.traffic.published += 1
     route.exchange.traffic.routed += len(queues)
-    # One address object for all messages of a route, not one a message.
+    # Share one address object among all messages on a route, to save memory.
     message.address = route.address
     if channel.transaction is not None:
         channel.transaction.publishes.append(HeldPublish(message, queues))
@@ -79,8 +80,10 @@ def publish(channel: Channel, message: Message) -> None:
 
 
 def deliver(channel: Channel, message: Message, queues: list[Queue]) -> i64:
-    """Enqueue a routed message, or return it; the journal position to wait for, 0 for none, or
-    REFUSED if a queue had no room for it."""
+    """Enqueue a routed message, or handle it as unroutable if `queues` is empty.
+
+    Return the journal position to wait for, 0 if there is none, or REFUSED if a queue was full.
+    """
     position: i64 = 0
     refused = False
     client = channel.client
@@ -97,12 +100,12 @@ def deliver(channel: Channel, message: Message, queues: list[Queue]) -> i64:
         elif needed == REFUSED:
             refused = True
     if not queues:
-        _unroutable(channel, message)
+        _handle_unroutable(channel, message)
     return REFUSED if refused else position
 
 
-def _unroutable(channel: Channel, message: Message) -> None:
-    """Return a message that no queue gets, or drop it."""
+def _handle_unroutable(channel: Channel, message: Message) -> None:
+    """Return an unroutable message to its publisher if it is mandatory, otherwise drop it."""
     if message.bits & MANDATORY == 0:
         channel.traffic.dropped += 1
         return
@@ -115,7 +118,7 @@ def _unroutable(channel: Channel, message: Message) -> None:
 
 
 def _find_route(channel: Channel, address: bytes) -> Route:
-    """The route of an address that this channel may publish to, remembered for the next message."""
+    """Look up the route for an address, check permissions, and cache it on the channel."""
     end: i64 = 1 + i64(address[0])
     name = address[1:end].decode("utf-8", "surrogateescape")
     access.check(channel.client, access.WRITE, access.EXCHANGE, name)
@@ -130,8 +133,10 @@ def _find_route(channel: Channel, address: bytes) -> Route:
     return route
 
 
-def _apply_rules(channel: Channel, message: Message, route: Route, flags: i64) -> list[Queue]:
-    """Check the properties that have rules, and rewrite some; the queues for the message."""
+def _process_properties(
+    channel: Channel, message: Message, route: Route, flags: i64
+) -> list[Queue]:
+    """Validate and rewrite the message's properties, and return its target queues."""
     if flags & properties.REPLY_TO != 0:
         reply_to = properties.property_text(message.header, properties.REPLY_TO)
         if reply_to == REPLY_QUEUE:
@@ -155,22 +160,24 @@ def _apply_rules(channel: Channel, message: Message, route: Route, flags: i64) -
 
 
 def expect_expiry(message: Message, queues: list[Queue]) -> None:
-    """Tell queues that are about to get a message if it may expire."""
+    """Prepare the target queues for a message that has an expiration property."""
     if properties.flags_of(message.header) & properties.EXPIRATION != 0:
         for queue in queues:
             queue.expect_expiry()
 
 
 def has_cc(header: bytes) -> bool:
-    """Whether the headers may have CC or BCC; a false alarm costs time only."""
+    """Return whether the headers may contain CC or BCC. False positives only cost time."""
     return properties.may_have(header, CC_FIELD) or properties.may_have(header, BCC_FIELD)
 
 
 def _route_by_headers(
     channel: Channel, message: Message, route: Route, keys: list[str]
 ) -> list[Queue]:
-    """Route one message by its own headers and all its routing keys, which are added to `keys`.
-    Only queues keep BCC."""
+    """Route a message by its headers and all its routing keys, and return the target queues.
+
+    CC and BCC keys are appended to `keys`. The BCC header is kept only in enqueued messages.
+    """
     headers: Table = dict(properties.headers_of(message.header) or {})
     keys.extend(cc_keys(headers, "CC"))
     keys.extend(cc_keys(headers, "BCC"))
@@ -188,9 +195,9 @@ def _route_by_headers(
 
 
 def cc_keys(headers: Table, name: str) -> list[str]:
-    """The routing keys in a CC or BCC header.
+    """Return the routing keys in a CC or BCC header, ignoring elements that are not strings.
 
-    Raises 406 unless it is an array; elements of other types are ignored.
+    Raises 406 if the header is not an array.
     """
     if name not in headers:
         return []
@@ -216,7 +223,7 @@ def check_expiration(text: str) -> None:
     elif length < len(digits):
         reason = f'{{leftover_string,"{digits[length:]}"}}'
     else:
-        # No more digits than a short string has: int() is bounded.
+        # The value is a short string (at most 255 bytes), so int() is cheap.
         value = int(text[: sign + length])
         if value < 0:
             reason = f"{{value_negative,{value}}}"
@@ -227,7 +234,7 @@ def check_expiration(text: str) -> None:
 
 
 def _check_user_id(channel: Channel, user_id: str) -> None:
-    """Raise 406 unless the message names its own publisher."""
+    """Raise 406 unless user-id matches the authenticated user or that user is an impersonator."""
     user = channel.client.user
     if user_id != user.name and "impersonator" not in user.tags:
         raise precondition_failed(
@@ -236,7 +243,7 @@ def _check_user_id(channel: Channel, user_id: str) -> None:
 
 
 def confirm_select(channel: Channel, frame: Frame) -> None:
-    """confirm.select."""
+    """Handle confirm.select."""
     if channel.transaction is not None:
         raise precondition_failed("cannot switch from tx to confirm mode")
     if channel.confirms is None:

@@ -1,4 +1,4 @@
-"""queue.declare, bind, unbind, purge and delete.
+"""Handlers for queue.declare, queue.bind, queue.unbind, queue.purge and queue.delete.
 
 Source: RabbitMQ's `rabbit_channel` (queue methods), `rabbit_amqqueue`.
 """
@@ -42,13 +42,13 @@ if TYPE_CHECKING:
 
 
 def declare(channel: Channel, frame: Frame) -> None:
-    """queue.declare."""
+    """Handle queue.declare."""
     method = cast("m.QueueDeclare", frame)
     name = strip_line_ends(method.queue)
     if not method.nowait and waits_for_commit(channel, channel.vhost.queues.get(name), frame):
         return
     if not channel.client.proxy_for or not channel.client.id:
-        # A client of another node is counted there.
+        # A proxied client's declaration has already been counted on its own node.
         channel.client.broker.churn.queues_declared += 1
     if name == REPLY_QUEUE or name.startswith(REPLY_PREFIX):
         _declare_reply(channel, name, method.nowait)
@@ -58,9 +58,9 @@ def declare(channel: Channel, frame: Frame) -> None:
         must_stay(channel.client.broker.others, queue)
         access.check_owner(channel.client, queue, channel.vhost.name)
         must_lead(queue)
-        _declared(channel, queue, method.nowait, 0)
+        _finish_declare(channel, queue, method.nowait, 0)
         return
-    # The journal has no room for a queue that dies with its connection.
+    # An exclusive queue is deleted with its connection, so it is never journaled.
     durable = method.durable and not method.exclusive
     if name.startswith(RESERVED_PREFIX):
         raise access_refused(f"queue name '{name}' contains reserved prefix 'amq.*'")
@@ -82,9 +82,9 @@ def declare(channel: Channel, frame: Frame) -> None:
             channel, existing, method.exclusive, durable, method.auto_delete, arguments
         )
         must_lead(existing)
-        _warn_of_misspelt(channel, name, arguments)
+        _warn_misspelled_arguments(channel, name, arguments)
         position = channel.vhost.changed_at(queue_key(channel.vhost.name, name))
-        _declared(channel, existing, method.nowait, position)
+        _finish_declare(channel, existing, method.nowait, position)
         return
     check_new_queue(
         channel.client.broker.others,
@@ -103,11 +103,11 @@ def declare(channel: Channel, frame: Frame) -> None:
     queue, position = client.broker.create_queue(
         channel.vhost, name, durable, method.auto_delete, owner, arguments, client.proxy_for
     )
-    _warn_of_misspelt(channel, name, arguments)
-    _declared(channel, queue, method.nowait, position)
+    _warn_misspelled_arguments(channel, name, arguments)
+    _finish_declare(channel, queue, method.nowait, position)
 
 
-def _warn_of_misspelt(channel: Channel, name: str, arguments: Table) -> None:
+def _warn_misspelled_arguments(channel: Channel, name: str, arguments: Table) -> None:
     client = channel.client
     if arguments:
         resource = queue_resource(name, channel.vhost.name)
@@ -123,9 +123,11 @@ def _check_equivalent(
     auto_delete: bool,
     arguments: Table,
 ) -> None:
-    """Compare the declaration with the queue, in RabbitMQ's order: exclusive, durable, auto_delete,
-    then the arguments that the queue's type knows. How long consumers may take is not compared, as
-    in RabbitMQ: the first declaration decides."""
+    """Raise an error unless the declaration is equivalent to the existing queue.
+
+    The order is RabbitMQ's: exclusive, durable, auto_delete, then the arguments that the queue type
+    supports. As in RabbitMQ, the consumer timeout is not compared, and the first declaration wins.
+    """
     if exclusive != (queue.owner != 0):
         raise access.locked(queue.name, channel.vhost.name)
     resource = queue_resource(queue.name, channel.vhost.name)
@@ -138,7 +140,7 @@ def _check_equivalent(
         check_equivalent_arguments(resource, arguments, queue.arguments, queue.type.arguments)
 
 
-def _declared(channel: Channel, queue: Queue, nowait: bool, position: int) -> None:
+def _finish_declare(channel: Channel, queue: Queue, nowait: bool, position: int) -> None:
     channel.last_queue = queue.name
     channel.client.broker.queue_used(channel.vhost, queue)
     if not nowait:
@@ -147,8 +149,11 @@ def _declared(channel: Channel, queue: Queue, nowait: bool, position: int) -> No
 
 
 def _declare_reply(channel: Channel, name: str, nowait: bool) -> None:
-    """Answer the declaration of a direct reply-to name. For a requester's name this tells whether
-    the requester is still there. The name that requesters consume from is always there."""
+    """Handle queue.declare for a direct reply-to name.
+
+    Declaring a requester's address tests whether the requester is still connected. Declaring
+    amq.rabbitmq.reply-to itself always succeeds.
+    """
     broker = channel.client.broker
     key = name.removeprefix(REPLY_PREFIX)
     if name != REPLY_QUEUE and key not in broker.reply_consumers:
@@ -161,9 +166,9 @@ def _declare_reply(channel: Channel, name: str, nowait: bool) -> None:
 
 
 def bind(channel: Channel, frame: Frame) -> None:
-    """queue.bind."""
+    """Handle queue.bind."""
     method = cast("m.QueueBind", frame)
-    name, source, key = _ends(channel, method.queue, method.exchange, method.routing_key)
+    name, source, key = _check_binding(channel, method.queue, method.exchange, method.routing_key)
     if name.startswith(REPLY_PREFIX):
         if not method.nowait:
             channel.send(m.QueueBindOk())
@@ -180,9 +185,13 @@ def bind(channel: Channel, frame: Frame) -> None:
 
 
 def unbind(channel: Channel, frame: Frame) -> None:
-    """queue.unbind: a missing binding, queue or exchange is fine, whose ever the queue is."""
+    """Handle queue.unbind.
+
+    A missing binding, queue or exchange is not an error, even if the queue is exclusive to another
+    connection.
+    """
     method = cast("m.QueueUnbind", frame)
-    name, source, key = _ends(channel, method.queue, method.exchange, method.routing_key)
+    name, source, key = _check_binding(channel, method.queue, method.exchange, method.routing_key)
     vhost = channel.vhost
     queue = vhost.queues.get(name)
     exchange = vhost.exchanges.get(source)
@@ -198,9 +207,12 @@ def unbind(channel: Channel, frame: Frame) -> None:
     channel.reply_when_durable(position, m.QueueUnbindOk())
 
 
-def _ends(channel: Channel, queue: str, exchange: str, key: str) -> tuple[str, str, str]:
-    """The queue, the exchange and the key of a binding. An empty queue name means the last one, for
-    an empty key too."""
+def _check_binding(channel: Channel, queue: str, exchange: str, key: str) -> tuple[str, str, str]:
+    """Check the permissions for a binding, and return its queue name, exchange name and key.
+
+    An empty queue name refers to the last declared queue. If the key is empty too, it defaults to
+    that queue's name.
+    """
     name = strip_line_ends(queue)
     if not name:
         name = channel.queue_name(name)
@@ -214,7 +226,7 @@ def _ends(channel: Channel, queue: str, exchange: str, key: str) -> tuple[str, s
 
 
 def purge(channel: Channel, frame: Frame) -> None:
-    """queue.purge: ready, blocked and delayed messages."""
+    """Handle queue.purge, which removes ready, blocked and delayed messages."""
     method = cast("m.QueuePurge", frame)
     name = channel.queue_name(strip_line_ends(method.queue))
     vhost = channel.vhost
@@ -230,14 +242,14 @@ def purge(channel: Channel, frame: Frame) -> None:
 
 
 def delete(channel: Channel, frame: Frame) -> None:
-    """queue.delete: a missing queue is fine."""
+    """Handle queue.delete. Deleting a missing queue is not an error."""
     method = cast("m.QueueDelete", frame)
     name = channel.queue_name(strip_line_ends(method.queue))
     vhost = channel.vhost
     access.check(channel.client, access.CONFIGURE, access.QUEUE, name)
     queue = vhost.queues.get(name)
     if queue is None:
-        # This node may not have heard of it yet; the controller knows all queues.
+        # This node may not have learned of the queue yet, so let the controller decide.
         must_decide(channel.client.broker.others)
         if not method.nowait:
             position = vhost.changed_at(queue_key(vhost.name, name))

@@ -1,17 +1,17 @@
-"""Input that a connection has sent and the broker cannot carry out yet.
+"""Buffers input that a connection has sent but the broker cannot execute yet.
 
 A connection that is over its publish limit is still read, because some clients drop a connection
-whose socket accepts nothing for a second (py-amqp sets TCP_USER_TIMEOUT). Its bytes wait here, up
-to `limits.publish_buffer_bytes_max`, and are carried out in order. The buffers of all connections
-together take at most an eighth of the memory watermark. Beyond either limit the socket is not read.
+whose socket accepts nothing for a second (py-amqp sets TCP_USER_TIMEOUT). Its input is buffered
+here, up to `limits.publish_buffer_bytes_max`, and executed in order. All buffers together may use
+an eighth of the memory watermark. Reading stops when either limit is reached.
 
-The input outlives the socket. A client that closes or resets its connection loses its consumers and
-exclusive queues at once, and so the deliveries that its remaining input does not settle. It stays
-in the list of connections until that input is carried out. Only an alarm is an exception: a
-connection that it has blocked loses its input with its socket.
+Buffered input outlives the socket. When a client disconnects, its consumers and exclusive queues
+are removed immediately, and deliveries that the buffered input does not settle are requeued. The
+connection stays listed until its input has been executed. The exception is a connection blocked by
+an alarm, whose input is discarded with the socket.
 
-Consumer timeouts go by `HeldCommands.input_time`, the arrival time of the next command. So an ack
-that waits here is judged by when it arrived.
+Consumer timeouts use `PendingCommands.input_time`, the arrival time of the next command, so a
+buffered ack counts from when it arrived.
 """
 
 from __future__ import annotations
@@ -39,22 +39,24 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.client import Client
 
-# All buffers together take at most this part of the memory watermark.
+# All buffers together may use the memory watermark divided by this number.
 WATERMARK_DIVISOR: Final = 8
-# The memory of a chunk, or of a command other than a publish, besides its bytes.
+# The estimated memory overhead of a chunk, and of each command other than a publish.
 OVERHEAD_BYTES: Final = 200
-# Commands are handed on in lists of this length: a publish that must wait copies the rest.
+# The maximum number of parsed commands in a chunk. It is small because each throttled publish
+# copies the rest of its chunk.
 CHUNK_COMMANDS: Final = 256
 LOOK_S: Final = 0.05
-# After a socket was not read, its input counts as delayed until it has been read for this long.
+# After reading was paused, input counts as delayed until reading has run for this long.
 CATCH_UP_S: Final = 1.0
-# A flush gives up on a command that takes more turns than this: it waits for other work.
+# A flush stops after this many attempts without progress, because the command must then be waiting
+# for other work.
 ATTEMPTS_MAX: Final = 1024
 
 
 @final
 class Chunk:
-    """Bytes, or commands that are already parsed, and the time of their arrival."""
+    """A piece of buffered input, either raw bytes or parsed commands, with its arrival time."""
 
     __slots__ = ("arrived_at", "commands", "data", "size")
 
@@ -70,44 +72,44 @@ class Chunk:
 
 @final
 class ReadAhead(TimerTarget):
-    """The buffer of one connection. It exists only while the connection is behind its input."""
+    """The input buffer of one connection. It exists only while the connection has a backlog."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._chunks: deque[Chunk] = deque()
         self.size: i64 = 0
-        # Since when the socket may hold unread bytes (0 if it does not), and when it was last seen
-        # paused.
+        # The time since which the socket may have had unread bytes (0 if it has none), and the last
+        # time reading was seen to be paused.
         self._unread_since = 0.0
         self._paused_at = 0.0
-        # Set once the peer sends no more.
+        # Set once the peer has stopped sending.
         self.departure: Departure | None = None
         self._timer: Timer = client.broker.timers.set(client.broker.now + LOOK_S, self, 0)
         client.held.input_time = client.broker.now
-        self._tell_delay(1)
+        self._report_delay(1)
 
     def add(self, data: bytes) -> None:
-        """Keep bytes behind all others."""
+        """Append received bytes to the buffer and execute as much input as possible."""
         client = self._client
         self._append(Chunk(data, [], self._unread_since or client.broker.now))
         if self.is_full():
-            self._note_pause()
+            self._record_pause()
         self.go_on()
 
     def _append(self, chunk: Chunk) -> None:
         self._chunks.append(chunk)
-        self._count(chunk.size)
+        self._adjust_size(chunk.size)
 
-    def _count(self, size: i64) -> None:
+    def _adjust_size(self, size: i64) -> None:
         self.size += size
         self._client.broker.read_ahead_bytes += size
 
-    def _note_pause(self) -> None:
+    def _record_pause(self) -> None:
         self._paused_at = self._client.broker.now
         self._unread_since = self._unread_since or self._paused_at
 
     def is_full(self) -> bool:
-        """Whether the socket must not be read."""
+        """Return whether reading from the socket must pause."""
         client = self._client
         if not self._has_commands():
             return client.must_hold_input()
@@ -118,11 +120,11 @@ class ReadAhead(TimerTarget):
         return bool(self._chunks) or bool(self._client.held.commands)
 
     def go_on(self) -> None:
-        """Carry out as much as the limits and this turn allow."""
+        """Execute buffered input as far as the publish limits and the turn's budget allow."""
         client = self._client
         broker = client.broker
         work_max = broker.turn.share()
-        while self._chunks and not client.held.commands and self._may_go_on():
+        while self._chunks and not client.held.commands and self._can_resume():
             if broker.turn.work >= work_max:
                 broker.works.append(Rest(client))
                 return
@@ -131,10 +133,10 @@ class ReadAhead(TimerTarget):
         if self.departure is not None and not self._has_commands() and client.deferred_bytes == 0:
             self.departure.end()
 
-    def _may_go_on(self) -> bool:
+    def _can_resume(self) -> bool:
         client = self._client
         if self.departure is not None and not self.departure.has_socket:
-            # Nobody reads the answers.
+            # The socket is closed, so discard the replies.
             client.take_output()
         if client.is_closing():
             return True
@@ -144,12 +146,14 @@ class ReadAhead(TimerTarget):
     def _run_next(self) -> None:
         client = self._client
         chunk = self._chunks.popleft()
-        self._count(-chunk.size)
+        self._adjust_size(-chunk.size)
         client.held.input_time = chunk.arrived_at
         client.run(client.parse(chunk.data) if chunk.data else chunk.commands)
 
     def flush(self) -> None:
-        """Carry out all commands that wait only for the publish limit, however long it takes."""
+        """Execute all commands that only the publish limit is delaying, ignoring the turn's
+        budget.
+        """
         client = self._client
         broker = client.broker
         client.is_over_limit = False
@@ -164,40 +168,42 @@ class ReadAhead(TimerTarget):
             attempts = attempts + 1 if before == (self.size, len(client.held.commands)) else 0
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Go on after a wait for the disk or for other nodes, and end when all is caught up."""
+        """Retry input that was waiting for the disk or other nodes, and close the buffer once
+        idle.
+        """
         client = self._client
         self._timer = client.broker.timers.set(now + LOOK_S, self, kind)
         if self.departure is not None:
             self.departure.release()
         elif self._has_commands() and client.must_pause():
-            self._note_pause()
+            self._record_pause()
         elif now - self._paused_at >= CATCH_UP_S:
             self._unread_since = 0.0
         if any(channel.unacked.count > 0 for channel in client.channels.values()):
-            self._tell_delay(max(1, int((now - client.held.input_time) * 1000)))
+            self._report_delay(max(1, int((now - client.held.input_time) * 1000)))
         if self.departure is not None or self._has_commands():
             self.go_on()
         elif not self._unread_since and not client.is_over_limit:
             self.close()
 
     def close(self) -> None:
-        """Drop the buffer with all that is left in it."""
+        """Remove the buffer from its client and discard any remaining input."""
         client = self._client
         client.broker.timers.cancel(self._timer)
         self._chunks.clear()
-        self._count(-self.size)
+        self._adjust_size(-self.size)
         self.departure = None
         client.read_ahead = None
         client.held.input_time = 0.0
-        self._tell_delay(0)
+        self._report_delay(0)
 
-    def _tell_delay(self, delay_ms: int) -> None:
-        """Tell other nodes, which watch the timeouts of the queues that they lead."""
+    def _report_delay(self, delay_ms: int) -> None:
+        """Report the input delay to remote queue leaders, which enforce the consumer timeouts."""
         for session in self._client.remote_sessions.values():
             session.others.delay_session(session.node, self._client.id, delay_ms)
 
     def log_discard(self) -> None:
-        """Log that the broker ends the connection while input waits."""
+        """Log a warning if closing the connection discards buffered input."""
         client = self._client
         if self._chunks or has_publish(client.held.commands):
             size = self.size + Chunk(b"", client.held.commands, 0.0).size
@@ -210,14 +216,14 @@ class ReadAhead(TimerTarget):
             )
 
     def depart(self) -> Departure:
-        """Prepare the input for a peer that sends no more."""
+        """Parse and filter the remaining input after the peer has stopped sending."""
         client = self._client
         departure = Departure(client)
         self.departure = departure
         chunks = [Chunk(b"", client.held.commands, client.held.input_time), *self._chunks]
         client.held.commands = []
         self._chunks.clear()
-        self._count(-self.size)
+        self._adjust_size(-self.size)
         for chunk in chunks:
             commands = departure.sift(client.parse(chunk.data) if chunk.data else chunk.commands)
             for start in range(0, len(commands), CHUNK_COMMANDS):
@@ -229,46 +235,53 @@ class ReadAhead(TimerTarget):
 
 @final
 class Rest(Work):
-    """Goes on with a buffer in the next turn."""
+    """A job that continues executing a client's buffered input in the next turn."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
 
     def go_on(self) -> None:
-        """Carry out some more."""
         if self._client.read_ahead is not None:
             self._client.read_ahead.go_on()
 
 
 @final
 class Departure:
-    """A client that sends no more, and whose input is not all carried out. While it `has_socket` it
-    has closed only its own side, and may still read answers."""
+    """The state of a client that has stopped sending while it still has buffered input.
+
+    If `has_socket` is true, the connection is only half-closed and the client can still read
+    replies.
+    """
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self.has_socket = True
         owned = client.broker.exclusive.get(client.id, {})
         self._exclusive = {queue.name: True for queue in owned.values()}
-        # The deliveries that the input settles: by channel and tag, and up to a tag by channel.
+        # The deliveries that the buffered input will settle: single ones by (channel, tag), and for
+        # `multiple` settlements the highest tag on each channel.
         self._settled: dict[tuple[int, int], bool] = {}
         self._settled_until: dict[int, int] = {}
-        # By channel, the delivery tag that was next when its deliveries were last released.
+        # Each channel's next delivery tag at the time its deliveries were last requeued.
         self._released: dict[int, int] = {}
 
     def sift(self, commands: list[object]) -> list[object]:
-        """Return the commands that are still to be carried out, and note what they settle."""
+        """Return the commands that should still be executed, and record the tags they settle."""
         for command in commands:
             if isinstance(command, Ack):
-                self._note(int(command.channel), int(command.delivery_tag), command.multiple)
+                self._record_settlement(
+                    int(command.channel), int(command.delivery_tag), command.multiple
+                )
             elif isinstance(command, Method):
                 frame = command.frame
                 if isinstance(frame, (m.BasicNack, m.BasicReject)):
                     multiple = isinstance(frame, m.BasicNack) and bool(frame.multiple)
-                    self._note(int(command.channel), frame.delivery_tag or 0, multiple)
-        return [each for each in commands if not isinstance(each, Method) or self._is_wanted(each)]
+                    self._record_settlement(int(command.channel), frame.delivery_tag or 0, multiple)
+        return [
+            each for each in commands if not isinstance(each, Method) or self._should_execute(each)
+        ]
 
-    def _note(self, number: int, tag: int, multiple: bool) -> None:
+    def _record_settlement(self, number: int, tag: int, multiple: bool) -> None:
         channel = self._client.channels.get(number)
         if not multiple:
             self._settled[(number, tag)] = True
@@ -276,11 +289,14 @@ class Departure:
             until = tag or int(channel.next_delivery_tag)
             self._settled_until[number] = max(until, self._settled_until.get(number, 0))
 
-    def _is_wanted(self, method: Method) -> bool:
-        """Whether a method has an effect that outlasts the client. It must not take messages."""
+    def _should_execute(self, method: Method) -> bool:
+        """Return whether a method should still be executed after the client has disconnected.
+
+        Methods that would take messages or use the client's exclusive queues are dropped.
+        """
         frame = method.frame
         if isinstance(frame, m.BasicConsume):
-            # Requests are refused without it.
+            # Buffered RPC requests would be rejected without their reply consumer.
             return frame.queue == REPLY_QUEUE
         if isinstance(frame, m.QueueDeclare) and frame.exclusive:
             return frame.queue not in self._exclusive
@@ -293,7 +309,9 @@ class Departure:
         return "" if channel is None else channel.last_queue
 
     def begin(self) -> None:
-        """Free all that the client would keep from others, or from its own next connection."""
+        """Release the consumers, deliveries and exclusive queues that other connections may
+        need.
+        """
         client = self._client
         client.stop_timers()
         for channel in client.channels.values():
@@ -304,14 +322,14 @@ class Departure:
         ExclusiveQueues(client.broker, client.vhost, client.id).go_on()
 
     def release(self) -> None:
-        """End the consumers, and return the deliveries that the input does not settle."""
+        """Cancel the consumers, and requeue deliveries that the buffered input will not settle."""
         client = self._client
         for channel in list(client.channels.values()):
             if not channel.closing:
-                self._end_consumers(channel)
-                self._return_deliveries(channel)
+                self._cancel_consumers(channel)
+                self._requeue_deliveries(channel)
 
-    def _end_consumers(self, channel: Channel) -> None:
+    def _cancel_consumers(self, channel: Channel) -> None:
         client = self._client
         consumers = list(channel.consumers.values())
         channel.consumers = {}
@@ -327,7 +345,7 @@ class Departure:
                     session.tell(int(channel.number), m.BasicCancel(tag, True))
                 remote.consumers = {}
 
-    def _return_deliveries(self, channel: Channel) -> None:
+    def _requeue_deliveries(self, channel: Channel) -> None:
         number = int(channel.number)
         if self._released.get(number, 0) == channel.next_delivery_tag:
             return
@@ -343,7 +361,7 @@ class Departure:
             finish(channel, entries, FAIL)
 
     def end(self) -> None:
-        """End the client, as all its input is carried out."""
+        """Close the client now that all its input has been executed."""
         client = self._client
         if self.has_socket:
             if not client.is_done():
@@ -354,25 +372,25 @@ class Departure:
 
 
 def read_ahead_of(client: Client) -> ReadAhead:
-    """Return the buffer of a client, which is created if it has none."""
+    """Return the client's read-ahead buffer, creating it if necessary."""
     if client.read_ahead is None:
         client.read_ahead = ReadAhead(client)
     return client.read_ahead
 
 
 def are_all_full(broker: Broker) -> bool:
-    """Whether the buffers of this node have all the memory that they may take together."""
+    """Return whether the node's read-ahead buffers exceed their shared memory limit."""
     watermark = broker.alarms.memory_watermark
     return watermark >= 0 and broker.read_ahead_bytes > watermark // WATERMARK_DIVISOR
 
 
 def has_publish(commands: list[object]) -> bool:
-    """Whether one of these commands is a publish."""
+    """Return whether any of the commands is a publish."""
     return any(isinstance(command, Message) for command in commands)
 
 
 def has_deferred(client: Client) -> bool:
-    """Whether publishes, or their commit, wait on a channel for an answer."""
+    """Return whether any channel has deferred a publish, or the commit of buffered publishes."""
     for channel in client.channels.values():
         is_open = channel.transaction is not None and bool(channel.transaction.publishes)
         if has_publish(channel.deferred) or (is_open and channel.deferred):
@@ -381,7 +399,7 @@ def has_deferred(client: Client) -> bool:
 
 
 def depart(client: Client, *, has_socket: bool) -> bool:
-    """Note that the peer sends no more. Return whether the client stays, to finish its input."""
+    """Handle the end of the peer's input. Return whether the client must stay to finish it."""
     buffer = client.read_ahead
     if client.vhost is None or client.is_closing():
         return False
@@ -390,7 +408,8 @@ def depart(client: Client, *, has_socket: bool) -> bool:
         if not has_input and not has_deferred(client):
             return False
         if buffer is None and client.reading_blocked:
-            # During an alarm there is no room to keep what each new connection leaves behind.
+            # During an alarm, keeping the input of every closed connection would use unbounded
+            # memory.
             read_ahead_of(client).log_discard()
             return False
         departure = read_ahead_of(client).depart()
@@ -401,16 +420,19 @@ def depart(client: Client, *, has_socket: bool) -> bool:
 
 
 def is_in_arrears(broker: Broker, user: User) -> bool:
-    """Whether this user must not connect: the buffers are full, and some hold publishes of its
-    closed connections. Otherwise each new connection could leave more."""
+    """Return whether the buffers are full and hold publishes from this user's closed connections.
+
+    The user must not connect in that case, or each new connection could add to the backlog.
+    """
     return are_all_full(broker) and any(
         client.user is user and client.has_departed() for client in broker.over_limit
     )
 
 
 def flush_all(broker: Broker) -> None:
-    """Carry out all buffered input whatever the publish limits, as the node is about to close its
-    connections."""
+    """Execute all buffered input, ignoring publish limits, before the node closes its
+    connections.
+    """
     limits_publishes = broker.limits_publishes
     broker.limits_publishes = False
     for client in broker.own_clients():

@@ -1,4 +1,4 @@
-"""Tells a channel the fate of publishes to nodes that are in trouble."""
+"""Reports the results of publishes that involve other nodes to the publishing channel."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ if TYPE_CHECKING:
 
 @final
 class ChannelPublisher(Publisher):
-    """The publisher of one channel. Once the channel is closed, nobody waits for answers."""
+    """The receiver of a channel's remote publish results. It ignores them once the channel
+    closes.
+    """
 
     __slots__ = ("_channel",)
 
@@ -24,18 +26,18 @@ class ChannelPublisher(Publisher):
         self._channel = channel
 
     def waits(self, sequence: i64) -> None:
-        """Let this publish wait for an answer of its own."""
+        """Hold the publish, so that it is confirmed individually when its result arrives."""
         if self._channel.confirms is not None:
             self._channel.confirms.hold(sequence)
 
     def taken(self, sequence: i64) -> None:
-        """Confirm a publish that waited."""
+        """Release a held publish that its queue has accepted."""
         if self._channel.confirms is not None:
             self._channel.confirms.release(sequence)
             self._channel.confirms_changed()
 
     def refused(self, sequence: i64) -> None:
-        """Nack this publish. A transaction that is being committed fails."""
+        """Nack a rejected publish, or fail the commit that it belongs to."""
         channel = self._channel
         if sequence != 0:
             if channel.confirms is not None:

@@ -1,17 +1,18 @@
-"""Remote sessions: commands of this node's clients that other nodes execute.
+"""Remote sessions, which forward the commands of local clients to other nodes.
 
-A queue's messages are with the node that leads it, definitions are the controller's. A method that
-needs either raises `Redirect`. The client then has a remote session on that node, where a proxy
-(proxies.py) runs the same frame on a channel of the same number, by the same code. What it answers
-comes back in the frames that the client would get: answers are passed on as they are, deliveries
-get a tag of this channel.
+A queue's messages live on its leader, and only the controller changes definitions. A handler that
+needs one of those nodes raises `Redirect`. The client then opens a remote session on that node,
+where a proxy (proxies.py) executes the same frame, with the same code, on a channel with the same
+number. The proxy's output is ordinary AMQP frames. Replies are relayed unchanged, and deliveries
+get a new tag from the local channel.
 
-While an answer is under way the channel waits, as it does for the journal. A command whose node is
-not there, or that gets no answer, is carried out anew when the cluster has changed.
+The channel defers later commands while it waits for a reply. If the node is unreachable or the
+session is lost, the command is retried after the next change in the cluster.
 
-Two clients may declare a queue at once, and a node hear of it before another does. A proxy that
-would itself need another node asks none: it answers with channel.flow, which has no other use
-between nodes, once its node's changes are in force everywhere.
+Nodes can briefly disagree, for example when two clients declare the same queue at once. A proxy
+never forwards a command a second time. Instead, once its node's changes have been applied
+everywhere, it bounces the command by replying with channel.flow, which has no other use between
+nodes.
 """
 
 from __future__ import annotations
@@ -45,17 +46,19 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.client import Client
 
-# Channel.waiting_position of a channel that waits for another node.
+# The value of `Channel.waiting_position` while the channel waits for another node.
 OTHER_NODE: Final = -2
-# The other node is told when the client has taken so much more. It sends on until a window of a
-# MiB is full (proxies.py).
+# Flow control credit is returned to the other node in steps of at least this size. That node keeps
+# sending until its 1 MiB window is full (proxies.py).
 ROOM_BYTES: Final = 64 * 1024
 
 
 @final
 class RemoteCommand:
-    """A command that another node executes. `queue` is set if the node was chosen because it leads
-    this queue. `is_asked` is set while the node has it and has not answered."""
+    """A command forwarded to another node.
+
+    `queue` is set if the node was chosen as that queue's leader.
+    """
 
     __slots__ = ("is_asked", "method", "node", "queue", "term")
 
@@ -67,8 +70,11 @@ class RemoteCommand:
         self.is_asked = False
 
     def is_outdated(self) -> bool:
-        """Whether the queue's leader knows nothing of this. If the same node leads it anew, it has
-        forgotten its consumers, but not what a purge did."""
+        """Return whether a leader change has invalidated the command's result.
+
+        If the same node leads the queue in a new term, only basic.consume and basic.get are
+        invalid. Other effects, such as a purge, survive.
+        """
         queue = self.queue
         if queue is None or queue.leader != self.node:
             return queue is not None
@@ -78,28 +84,32 @@ class RemoteCommand:
 
 @final
 class RemoteChannel:
-    """A channel of the client, as another node has it."""
+    """The local state of a client's channel on another node."""
 
     __slots__ = ("consumers", "expected", "full", "rejoining", "revoked")
 
     def __init__(self) -> None:
-        # Whose answers come next, None for those of no concern.
+        # The commands awaiting replies, in order. None marks a reply that will be ignored.
         self.expected: deque[RemoteCommand | None] = deque()
         self.consumers: dict[str, ChannelConsumer] = {}
-        # Deliveries that the limit of the whole channel has no room for yet.
+        # Deliveries held back by the channel's prefetch limit.
         self.full: deque[Content] = deque()
-        # By consumer: what comes before the answer to this command is from an earlier term.
+        # A barrier command for each reattached consumer. Deliveries that arrive before its reply
+        # belong to an earlier term.
         self.rejoining: dict[str, RemoteCommand] = {}
-        # Tags of deliveries that were revoked (revoked.py), and may still be on their way here.
+        # The tags of revoked deliveries (revoked.py) that may still be in flight to this node.
         self.revoked: set[int] = set()
 
     def revoke(self, tags: list[int]) -> None:
-        """Do not pass these deliveries on to the client."""
+        """Prevent these deliveries from being relayed to the client."""
         self.revoked.update(tags)
         self.full = deque([each for each in self.full if each.delivery_tag not in self.revoked])
 
     def is_revoked(self, tag: int) -> bool:
-        """Whether the delivery that has just arrived is revoked. Lower tags cannot follow it."""
+        """Return whether an arriving delivery was revoked, and forget all tags up to it.
+
+        Tags arrive in ascending order, so the lower ones are no longer needed.
+        """
         found = tag in self.revoked
         self.revoked = {each for each in self.revoked if each > tag}
         return found
@@ -107,7 +117,7 @@ class RemoteChannel:
 
 @final
 class RemoteSession:
-    """One client's session on another node."""
+    """A client's session on another node."""
 
     __slots__ = ("_acks", "channels", "client", "closing", "node", "others", "owed")
 
@@ -116,12 +126,12 @@ class RemoteSession:
         self.node = node
         self.others = others
         self.channels: dict[int, RemoteChannel] = {}
-        # How many channels of a number are closed here, and not yet there: what comes from them is
-        # of no concern, though there may be another one of that number.
+        # The number of unanswered channel.close methods for each channel number. Frames with such a
+        # number are ignored, even if the client has reopened the channel.
         self.closing: dict[int, int] = {}
-        # Acknowledgements that are to be sent, and before anything else.
+        # Batched acks, which must be sent before any other frame.
         self._acks = BytesWriter()
-        # What the client has not taken yet of what came for it.
+        # Bytes received for which flow control credit has not been returned yet.
         self.owed: i64 = 0
         others.open_session(
             node,
@@ -133,8 +143,9 @@ class RemoteSession:
         )
 
     def remote_channel(self, channel: Channel) -> RemoteChannel:
-        """The channel's counterpart on the other node. If need be it is opened there, with the
-        limits that the channel has here."""
+        """Return the channel's remote counterpart, opening it with the same prefetch limits if
+        needed.
+        """
         number = int(channel.number)
         remote = self.channels.get(number)
         if remote is None:
@@ -148,8 +159,12 @@ class RemoteSession:
         return remote
 
     def rejoin(self, channel: Channel, remote: RemoteChannel, tag: str) -> None:
-        """Let a consumer go on with a node that may have led its queue before. What that node sent
-        then, and is late, goes to consumers once more: nobody may see it here."""
+        """Reattach a consumer to a node that may have led its queue in an earlier term.
+
+        Deliveries from that term may still be in flight. The leader will redeliver them, so they
+        must not reach the client. A no-op basic.qos serves as a barrier: the consumer's deliveries
+        are requeued until its reply arrives.
+        """
         frame = m.BasicQos(0, int(channel.prefetch_default), False)
         command = RemoteCommand(self.node, Method(channel.number, frame), None)
         remote.rejoining[tag] = command
@@ -157,23 +172,23 @@ class RemoteSession:
         self.ask(int(channel.number), frame, command)
 
     def ask(self, number: int, frame: Frame, command: RemoteCommand | None) -> None:
-        """Send a method that is answered."""
+        """Send a method that expects a reply."""
         self.channels[number].expected.append(command)
         self.tell(number, frame)
 
     def tell(self, number: int, frame: Frame) -> None:
-        """Send a method without an answer."""
+        """Send a method without registering for a reply."""
         self.send_acks()
         self.others.send(self.node, self.client.id, m.encode_method(number, frame))
 
     def send_acks(self) -> None:
-        """Send the acknowledgements that were collected."""
+        """Send the batched acks."""
         if len(self._acks) > 0:
             self.others.send(self.node, self.client.id, self._acks.getvalue())
             self._acks.truncate(0)
 
     def receive(self, data: bytes) -> None:
-        """Take the frames that the proxy got for this client."""
+        """Process frames that the proxy has produced for this client."""
         self.owed += len(data)
         for reply in read_replies(data):
             if isinstance(reply, Content):
@@ -184,46 +199,46 @@ class RemoteSession:
                     continue
                 if remote.revoked and remote.is_revoked(int(reply.delivery_tag)):
                     if reply.tag is None:
-                        _get_again(channel, remote.expected.popleft())
+                        _retry_get(channel, remote.expected.popleft())
                 elif reply.tag is None:
-                    self._got(channel, remote, reply)
+                    self._relay_get_ok(channel, remote, reply)
                 elif reply.tag not in remote.rejoining and (remote.full or channel.is_full()):
                     remote.full.append(reply)
                 else:
                     self.deliver(channel, remote, reply)
             elif isinstance(reply, Method):
-                self._method(reply)
+                self._handle_method(reply)
         self.give_room()
 
     def give_room(self) -> None:
-        """Let the other node send more, as soon as the client takes the bytes that are here."""
+        """Return flow control credit to the other node if the client's output buffer has space."""
         if self.owed >= ROOM_BYTES and self.client.has_room():
             self.others.give_room(self.node, self.client.id, self.owed)
             self.owed = 0
 
     def deliver(self, channel: Channel, remote: RemoteChannel, content: Content) -> None:
-        """Pass a message on to a consumer of this channel."""
+        """Relay a delivery to its consumer on the local channel."""
         tag = content.tag or ""
         consumer = remote.consumers.get(tag)
         if consumer is None or tag in remote.rejoining:
-            # It was cancelled, or has another leader, since this was sent: nobody has seen the
-            # message.
+            # The consumer was cancelled or changed leader while the delivery was in flight. The
+            # client never saw the message, so requeue it.
             self.settle(int(channel.number), content.delivery_tag, REQUEUE)
             return
         delivery_tag = consumer.write(content.message, content.redelivered)
         if not consumer.no_ack:
-            _hold(channel, consumer.queue, content, delivery_tag, consumer)
+            _track_delivery(channel, consumer.queue, content, delivery_tag, consumer)
 
-    def _got(self, channel: Channel, remote: RemoteChannel, content: Content) -> None:
-        """Pass on the answer to basic.get."""
+    def _relay_get_ok(self, channel: Channel, remote: RemoteChannel, content: Content) -> None:
+        """Relay a basic.get-ok to the client."""
         command = remote.expected.popleft()
         if command is None or command.queue is None or channel.remote_command is not command:
-            # Another leader was asked meanwhile.
+            # The basic.get has since been retried on another leader.
             self.settle(int(channel.number), content.delivery_tag, REQUEUE)
             return
         if command.is_outdated():
             self.settle(int(channel.number), content.delivery_tag, REQUEUE)
-            _get_again(channel, command)
+            _retry_get(channel, command)
             return
         client = self.client
         tag = channel.next_delivery_tag
@@ -244,15 +259,15 @@ class RemoteSession:
             channel.traffic.got_no_ack += 1
         else:
             channel.traffic.got += 1
-            _hold(channel, command.queue, content, tag, None)
-        _go_on(channel)
+            _track_delivery(channel, command.queue, content, tag, None)
+        _resume_channel(channel)
 
-    def _method(self, reply: Method) -> None:
+    def _handle_method(self, reply: Method) -> None:
         client = self.client
         frame = reply.frame
         number = int(reply.channel)
         if isinstance(frame, m.ConnectionClose):
-            client.close(ConnectionException(*_reason(frame)))
+            client.close(ConnectionException(*_close_reason(frame)))
             return
         if number in self.closing:
             if isinstance(frame, m.ChannelCloseOk):
@@ -267,7 +282,7 @@ class RemoteSession:
         if isinstance(frame, m.ChannelClose):
             del self.channels[number]
             self.tell(number, m.ChannelCloseOk())
-            client.fail_channel(channel, ChannelException(*_reason(frame)))
+            client.fail_channel(channel, ChannelException(*_close_reason(frame)))
         elif isinstance(frame, m.BasicCancel):
             tag = frame.consumer_tag or ""
             if remote.consumers.pop(tag, None) is not None:
@@ -281,36 +296,38 @@ class RemoteSession:
                 return
             command.is_asked = False
             if isinstance(frame, m.ChannelFlow):
-                self._sent_away(channel, command)
+                self._retry_bounced(channel, command)
             elif command.is_outdated():
                 if isinstance(frame, m.BasicConsumeOk):
-                    # In case that the leader did it in its new term.
+                    # The leader may have created the consumer in its new term, so cancel it.
                     self.tell(number, m.BasicCancel(frame.consumer_tag or "", True))
-                _begin_anew(channel)
+                _retry_command(channel)
             else:
-                self._answered(channel, remote, command, frame)
+                self._relay_reply(channel, remote, command, frame)
 
-    def _sent_away(self, channel: Channel, command: RemoteCommand) -> None:
-        """Retry a command that the node sent back. If this node is the controller, the command
-        waits until all nodes know the same. If the controller has sent it back, it is retried at
-        once. Otherwise the controller is asked."""
+    def _retry_bounced(self, channel: Channel, command: RemoteCommand) -> None:
+        """Retry a command that the other node bounced.
+
+        On the controller, wait until all nodes have applied its changes. If the controller bounced
+        the command, retry immediately. Otherwise forward it to the controller.
+        """
         others = self.others
         if others.is_controller():
             self.client.broker.sent_away.append(channel)
         elif self.node == others.controller():
-            _begin_anew(channel)
+            _retry_command(channel)
         else:
-            _start(channel, RemoteCommand(others.controller(), command.method, command.queue))
+            _dispatch(channel, RemoteCommand(others.controller(), command.method, command.queue))
 
-    def _answered(
+    def _relay_reply(
         self, channel: Channel, remote: RemoteChannel, command: RemoteCommand, frame: Frame
     ) -> None:
-        asked = command.method.frame
+        request = command.method.frame
         if isinstance(frame, m.QueueDeclareOk):
             channel.last_queue = frame.queue or ""
         elif isinstance(frame, m.BasicConsumeOk):
             assert command.queue is not None
-            consume = cast("m.BasicConsume", asked)
+            consume = cast("m.BasicConsume", request)
             tag = frame.consumer_tag or ""
             arguments: Table = dict(consume.arguments or {})
             priority = arguments.get("x-priority", 0)
@@ -328,12 +345,12 @@ class RemoteSession:
             remote.consumers.pop(frame.consumer_tag or "", None)
         elif isinstance(frame, m.BasicGetEmpty):
             channel.traffic.got_nothing += 1
-        if not getattr(asked, "nowait", False):
+        if not getattr(request, "nowait", False):
             channel.send(frame)
-        _go_on(channel)
+        _resume_channel(channel)
 
     def settle(self, number: int, tag: i64, outcome: int) -> None:
-        """Settle a message on the other node. After an ACK, `send_acks` must follow."""
+        """Settle a delivery on the other node. After an ACK, the caller must call `send_acks`."""
         if outcome == ACK:
             append_ack(self._acks, number, tag, False)
         elif outcome == FAIL:
@@ -343,26 +360,30 @@ class RemoteSession:
 
 
 def is_claimed(queue: Queue) -> bool:
-    """Whether clients of other nodes keep their messages of this queue when a link breaks. Those
-    of other queues are requeued."""
+    """Return whether remote clients keep their deliveries from this queue when a link breaks.
+
+    Deliveries from other queues are requeued.
+    """
     return queue.placement is not None or queue.groups is not None
 
 
 def term_of(queue: Queue | None) -> int:
-    """The term of a queue's leader; 0 for a queue without mirrors."""
+    """Return the leadership term of a queue, or 0 if it has no mirrors."""
     placement = None if queue is None else queue.placement
     return 0 if placement is None else int(placement.term)
 
 
-def _hold(
+def _track_delivery(
     channel: Channel,
     queue: Queue,
     content: Content,
     tag: i64,
     consumer: ChannelConsumer | None,
 ) -> None:
-    """Keep a message of another node's queue until the client settles it. `deliveries` of the entry
-    is the delivery tag on that node."""
+    """Add a placeholder for a remote delivery to the channel's unacknowledged entries.
+
+    The placeholder's `deliveries` field stores the delivery tag on the remote node.
+    """
     groups = queue.groups
     left = LET_GO if groups is None else only_key(key_of(content.message, groups.header))
     entry = QueueEntry(left, queue.line, content.index)
@@ -377,49 +398,49 @@ def _hold(
     channel.unacked.add(entry)
 
 
-def _get_again(channel: Channel, command: RemoteCommand | None) -> None:
-    """Repeat a basic.get whose answer cannot be passed on, if the channel still waits for it."""
+def _retry_get(channel: Channel, command: RemoteCommand | None) -> None:
+    """Retry a basic.get whose reply had to be discarded, if the channel is still waiting for it."""
     if command is not None and channel.remote_command is command:
         command.is_asked = False
-        _begin_anew(channel)
+        _retry_command(channel)
 
 
-def _go_on(channel: Channel) -> None:
+def _resume_channel(channel: Channel) -> None:
     channel.waiting_position = 0
     channel.remote_command = None
     channel.client.run(channel.take_deferred())
 
 
-def _reason(close: Frame) -> tuple[int, str, int, int]:
-    """The code, the explanation, the class and the method of a close method."""
+def _close_reason(close: Frame) -> tuple[int, str, int, int]:
+    """Return the reply code, explanation, class id and method id of a close method."""
     found = cast("m.ChannelClose", close)
     _, _, explanation = found.reply_text.partition(" - ")
     return found.reply_code or 0, explanation, found.class_id or 0, found.method_id or 0
 
 
-# What a session calls.
+# Entry points for connections and channels.
 
 
-def go(client: Client, method: Method, elsewhere: Redirect) -> None:
-    """Let another node execute a command. Raises 404 if that node is gone with the queue."""
+def go(client: Client, method: Method, redirect: Redirect) -> None:
+    """Forward a command to another node. Raises 404 if a durable queue's node is down."""
     others = client.broker.others
     channel = client.channels[int(method.channel)]
     assert others is not None
     if client.proxy_for:
         channel.reply_when_durable(int(client.broker.journal.position), m.ChannelFlow(False))
         return
-    queue = elsewhere.queue
-    node = others.controller() if elsewhere.node == CONTROLLER else elsewhere.node
+    queue = redirect.queue
+    node = others.controller() if redirect.node == CONTROLLER else redirect.node
     if queue is not None and queue.durable and not others.can_be_led(queue):
         raise not_found(
             f"home node '{others.name_of(node)}' of durable "
             f"{queue_resource(queue.name, channel.vhost.name)} is down or inaccessible"
         )
-    _start(channel, RemoteCommand(node, method, queue))
+    _dispatch(channel, RemoteCommand(node, method, queue))
 
 
-def _start(channel: Channel, command: RemoteCommand) -> None:
-    """Send a command to its node, and let the channel wait for the answer."""
+def _dispatch(channel: Channel, command: RemoteCommand) -> None:
+    """Send a command to its node and make the channel wait for the reply."""
     client = channel.client
     others = client.broker.others
     assert others is not None
@@ -430,12 +451,11 @@ def _start(channel: Channel, command: RemoteCommand) -> None:
         client.broker.awaiting_others.append(channel)
         return
     follow(client, channel, node, None)
-    _ask(client.remote_sessions[node], channel, command)
+    _send_command(client.remote_sessions[node], channel, command)
 
 
-def _ask(session: RemoteSession, channel: Channel, command: RemoteCommand) -> None:
-    """Send a method as the client sent it, except that it is always answered and names its
-    queue."""
+def _send_command(session: RemoteSession, channel: Channel, command: RemoteCommand) -> None:
+    """Send the client's method with no-wait cleared and an empty queue name filled in."""
     frame = command.method.frame
     nowait = getattr(frame, "nowait", False)
     if nowait:
@@ -452,23 +472,23 @@ def _ask(session: RemoteSession, channel: Channel, command: RemoteCommand) -> No
 
 
 def try_again(broker: Broker) -> None:
-    """Retry the commands that wait for another node, as the cluster has changed."""
+    """Retry the commands that are waiting for another node, after a change in the cluster."""
     channels = broker.awaiting_others
     broker.awaiting_others = []
     for channel in channels:
-        _begin_anew(channel)
+        _retry_command(channel)
 
 
 def all_know(broker: Broker) -> None:
-    """Retry the commands that waited until all nodes have applied this controller's changes."""
+    """Retry bounced commands now that all nodes have applied this controller's changes."""
     channels = broker.sent_away
     broker.sent_away = []
     for channel in channels:
-        _begin_anew(channel)
+        _retry_command(channel)
 
 
-def _begin_anew(channel: Channel) -> None:
-    """Retry the command of a channel, unless a node has it already."""
+def _retry_command(channel: Channel) -> None:
+    """Retry the channel's remote command, unless it is already in flight."""
     command = channel.remote_command
     if command is None or command.is_asked:
         return
@@ -478,15 +498,17 @@ def _begin_anew(channel: Channel) -> None:
 
 
 def heard(client: Client, node: str, data: bytes) -> None:
-    """Take bytes from a client's proxy on another node."""
+    """Process output from the client's proxy on `node`."""
     session = client.remote_sessions.get(node)
     if session is not None:
         session.receive(data)
 
 
 def lost(client: Client, node: str) -> None:
-    """End a client's session on a node that cannot be reached, or that closed it. Its consumers are
-    cancelled or detached, and its commands are retried."""
+    """Clean up a client's session after `node` became unreachable or closed it.
+
+    Its consumers are cancelled or detached, and its commands are retried.
+    """
     session = client.remote_sessions.pop(node, None)
     if session is None:
         return
@@ -496,7 +518,7 @@ def lost(client: Client, node: str) -> None:
             continue
         for entry in channel.held():
             if entry.file == HELD_ELSEWHERE and entry.line.queue.leader == node:
-                # The next proxy gives its tags to other messages.
+                # The remote tag is now invalid: the next proxy will reuse it for another message.
                 entry.deliveries = 0
         for tag, consumer in remote.consumers.items():
             if consumer.queue.placement is not None and not consumer.queue.deleted:
@@ -510,8 +532,7 @@ def lost(client: Client, node: str) -> None:
 
 
 def follow(client: Client, channel: Channel, node: str, consumer: ChannelConsumer | None) -> None:
-    """Open the channel's counterpart on the node that leads a queue now, and let it have this
-    consumer."""
+    """Open the channel's counterpart on `node`, and attach `consumer` to it if one is given."""
     others = client.broker.others
     assert others is not None
     session = client.remote_sessions.get(node)
@@ -527,7 +548,7 @@ def follow(client: Client, channel: Channel, node: str, consumer: ChannelConsume
 
 
 def close_channel(channel: Channel) -> None:
-    """Close the counterparts of a channel that is closed."""
+    """Close a channel's counterparts on all other nodes."""
     number = int(channel.number)
     for session in channel.client.remote_sessions.values():
         if session.channels.pop(number, None) is not None:
@@ -536,20 +557,20 @@ def close_channel(channel: Channel) -> None:
 
 
 def end(client: Client) -> None:
-    """End all remote sessions of a client that is gone."""
+    """Close all remote sessions of a disconnected client."""
     for session in client.remote_sessions.values():
         session.others.end_session(session.node, client.id)
     client.remote_sessions = {}
 
 
 def has_room(client: Client) -> None:
-    """Let other nodes send more, as the client's socket has taken the bytes that waited."""
+    """Return flow control credit to other nodes after the client's output buffer was drained."""
     for session in client.remote_sessions.values():
         session.give_room()
 
 
 def must_have(channel: Channel, tag: str) -> None:
-    """Raise Elsewhere if another node has this consumer."""
+    """Raise Redirect if the consumer with this tag is on another node."""
     for session in channel.client.remote_sessions.values():
         remote = session.channels.get(int(channel.number))
         if remote is not None and tag in remote.consumers:
@@ -557,7 +578,7 @@ def must_have(channel: Channel, tag: str) -> None:
 
 
 def knows(channel: Channel, tag: str) -> bool:
-    """Whether another node has a consumer of this tag."""
+    """Return whether the channel has a remote or detached consumer with this tag."""
     number = int(channel.number)
     return tag in channel.detached or any(
         number in session.channels and tag in session.channels[number].consumers
@@ -566,7 +587,7 @@ def knows(channel: Channel, tag: str) -> bool:
 
 
 def limit(channel: Channel, method: m.BasicQos) -> None:
-    """Set the channel's limits on other nodes as well."""
+    """Forward basic.qos to the channel's counterparts on other nodes."""
     number = int(channel.number)
     for session in channel.client.remote_sessions.values():
         if number in session.channels:
@@ -574,7 +595,9 @@ def limit(channel: Channel, method: m.BasicQos) -> None:
 
 
 def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[QueueEntry]:
-    """Tell other nodes which of their messages were settled; the entries of this node."""
+    """Forward the settlement of remote deliveries to their leaders, and return the local
+    entries.
+    """
     own: list[QueueEntry] = []
     released: i64 = 0
     for entry in entries:
@@ -600,7 +623,7 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
 
 
 def deliver_full(channel: Channel) -> None:
-    """Deliver messages that had to wait, as the channel's limit has room again."""
+    """Relay the deliveries that were held back by the channel's prefetch limit."""
     number = int(channel.number)
     for session in channel.client.remote_sessions.values():
         remote = session.channels.get(number)
@@ -609,8 +632,9 @@ def deliver_full(channel: Channel) -> None:
 
 
 def publish(channel: Channel, queue: Queue, message: Message) -> i64:
-    """Publish a message to a queue that another node leads. The answer is that of
-    `Queue.publish`."""
+    """Publish to a replicated or remote queue. The result has the same meaning as
+    `Queue.publish`.
+    """
     others = channel.client.broker.others
     assert others is not None
     confirms = channel.confirms

@@ -1,11 +1,11 @@
-"""Direct reply-to: an RPC client consumes from a queue that does not exist.
+"""Direct reply-to, which lets an RPC client receive replies without declaring a queue.
 
-A channel that consumes from `amq.rabbitmq.reply-to` gets a made-up name,
-`amq.rabbitmq.reply-to.<key>`, which the broker puts into the reply-to of its requests. A reply is
-published to the default exchange with that name as routing key and is written straight to the
-requester's connection: no queue, no ack, and none if the requester is gone. That is done when the
-reply is routed, so it does not wait for the commit of a transaction; and for all its routing keys,
-CC and BCC included.
+A channel that consumes from `amq.rabbitmq.reply-to` gets a generated address,
+`amq.rabbitmq.reply-to.<key>`, which the broker substitutes into the reply-to property of its
+requests. The server publishes its reply to the default exchange with that address as a routing key,
+CC key or BCC key. The reply is written directly to the requester's connection, needs no ack, and is
+dropped if the requester has disconnected. This happens during routing, so a reply does not wait for
+its transaction to commit.
 
 Source: RabbitMQ's `rabbit_direct_reply_to`, `rabbit_exchange` (`route`), `rabbit_channel`
 (`override_reply_to`, `deliver_reply`).
@@ -26,16 +26,16 @@ if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
     from amqbroker.sessions.channel import Channel
 
-# Replies are not held back by the requester's buffer, but dropped when it has this many times its
-# limit.
+# Replies are not subject to backpressure. They are dropped once the requester's output buffer
+# exceeds its limit by this factor.
 BACKLOG_FACTOR: Final = 64
 
 
 @final
 class ReplyConsumer:
-    """The consumer of amq.rabbitmq.reply-to on one channel.
+    """A channel's consumer of amq.rabbitmq.reply-to.
 
-    `key` is the secret part of its made-up name.
+    `key` is the unguessable part of its reply address.
     """
 
     def __init__(self, channel: Channel, tag: str, key: str, prefix: bytes) -> None:
@@ -46,10 +46,7 @@ class ReplyConsumer:
 
 
 def own_reply_address(channel: Channel) -> str:
-    """The name that replies to this channel are sent to.
-
-    Raises 406 if it does not consume from the reply queue.
-    """
+    """Return the channel's reply address. Raises 406 if it has no direct reply-to consumer."""
     consumer = channel.reply_consumer
     if consumer is None:
         raise precondition_failed("fast reply consumer does not exist")
@@ -57,8 +54,10 @@ def own_reply_address(channel: Channel) -> str:
 
 
 def reply(channel: Channel, exchange: str, keys: list[str], message: Message) -> None:
-    """Write a published message to each requester whom one of its routing keys names. If one gets
-    it, the message counts as routed and is not returned."""
+    """Deliver a message to every requester whose reply address is among `keys`.
+
+    A message that reaches a requester counts as routed and is not returned to its publisher.
+    """
     if exchange != DEFAULT_EXCHANGE:
         return
     broker = channel.client.broker
@@ -81,16 +80,16 @@ def reply(channel: Channel, exchange: str, keys: list[str], message: Message) ->
 
 
 def node_of(broker: Broker, key: str) -> str:
-    """The other node of the cluster that has this requester; empty if it cannot be reached."""
+    """Return the remote node that a reply key belongs to, or "" if it is local or unreachable."""
     others = broker.others
     node = key.partition(".")[0]
     return node if others is not None and node != others.home and others.is_up(node) else ""
 
 
 def deliver_reply(consumer: ReplyConsumer, message: Message) -> None:
-    """Write a reply to its requester, or drop it if that one reads too little.
+    """Write a reply to its requester, or drop it if the requester's backlog is too large.
 
-    The delivery tag is the channel's next, and stays so: RabbitMQ 3.13 does not count replies.
+    The reply uses the channel's next delivery tag without incrementing it, as in RabbitMQ 3.13.
     """
     channel = consumer.channel
     client = channel.client

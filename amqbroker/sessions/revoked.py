@@ -1,9 +1,10 @@
-"""Forgets deliveries that their queue's leader has revoked.
+"""Removes deliveries from a channel after their queue's leader has revoked them.
 
-A leader revokes a delivery to a client of another node when it times out, and when it cannot grant
-a claim (leader_changes.py). The client's node must forget it, or would claim it from the next
-leader, although another client has the message by then. As after a timeout on a single node, the
-client may still settle the delivery, without effect, and a transaction that acknowledges it fails.
+A leader revokes a remote client's delivery when it times out, or when the leader cannot grant a
+claim for it (leader_changes.py). The client's node must drop the delivery. Otherwise it would claim
+it from the next leader, although another client may have the message by then. As with a timeout on
+a single node, settling the delivery later has no effect, and a transaction that acknowledges it
+fails.
 """
 
 from __future__ import annotations
@@ -21,8 +22,10 @@ if TYPE_CHECKING:
 
 
 def on_revoked(channel: Channel, queue: Queue, deliveries: list[tuple[int, int, int]]) -> None:
-    """Forget the deliveries that the queue's leader names: each by its tag on that node, its line
-    and its index. The tag of one that was claimed is 0."""
+    """Drop the deliveries that the queue's leader has revoked.
+
+    Each is given as (tag on the leader, line id, index). The tag is 0 for a claimed delivery.
+    """
     missing = dict.fromkeys(deliveries, True)
     found: list[QueueEntry] = []
     for entry in channel.held():
@@ -37,7 +40,7 @@ def on_revoked(channel: Channel, queue: Queue, deliveries: list[tuple[int, int, 
 
 
 def forget(channel: Channel, entries: list[QueueEntry]) -> None:
-    """Remove these deliveries from the channel, and from its transaction."""
+    """Remove the deliveries from the channel and from its transaction."""
     if not entries:
         return
     late = [entry for entry in entries if channel.unacked.take(entry.delivery_tag) is not None]

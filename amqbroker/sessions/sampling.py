@@ -1,7 +1,7 @@
-"""Takes samples of all counts, from which rates and charts are made.
+"""Samples the node's counters, from which rates and charts are computed.
 
-Once in SAMPLE_S the edge makes a `Sampling` and lets it go on until it is done, some things at a
-time: clients do not notice.
+Every SAMPLE_S seconds the I/O layer creates a `Sampling` and runs it in small steps, so that it
+does not delay clients.
 """
 
 from __future__ import annotations
@@ -19,28 +19,28 @@ from amqbroker.queues.unacked import Holder
 from amqbroker.sessions.client import Client
 from amqbroker.traffic import SAMPLE_S, SAMPLES_MAX, SAMPLES_MIN, SAMPLES_USUAL, Traffic
 
-# How much one step looks at, and how many samples of all things together are kept.
+# The number of objects sampled per step, and the budget for retained samples across all objects.
 THINGS_A_STEP: Final = 500
 SAMPLES_IN_ALL: Final = 200_000
-# More than the usual ones are only kept if all together are fewer than these.
+# Objects keep more than the usual number of samples only while the total stays below this.
 SAMPLES_OF_FEW: Final = 50_000
-# Of a virtual host, and of the node: an hour.
+# The number of samples kept for each virtual host and for the node: one hour's worth.
 LONG: Final = 721
-# Of the node also one in a minute, for a day.
+# The node also keeps one sample per minute for a day.
 MINUTE: Final = 60 // SAMPLE_S
 MINUTES: Final = 1441
 
 
-def kept_samples(things: int) -> int:
-    """How many samples are kept of each of so many things."""
-    if things * SAMPLES_USUAL < SAMPLES_OF_FEW:
-        return min(SAMPLES_MAX, SAMPLES_OF_FEW // max(1, things))
-    return max(SAMPLES_MIN, min(SAMPLES_USUAL, SAMPLES_IN_ALL // things))
+def kept_samples(object_count: int) -> int:
+    """Return how many samples to keep per object when there are `object_count` objects."""
+    if object_count * SAMPLES_USUAL < SAMPLES_OF_FEW:
+        return min(SAMPLES_MAX, SAMPLES_OF_FEW // max(1, object_count))
+    return max(SAMPLES_MIN, min(SAMPLES_USUAL, SAMPLES_IN_ALL // object_count))
 
 
 @final
 class Sampling:
-    """One round of samples through all objects of a node."""
+    """One sampling pass over all queues, clients and exchanges of a node."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -51,29 +51,31 @@ class Sampling:
         self._queues = [queue for queue in broker.all_queues() if queue.role != ELSEWHERE]
         self._clients = list(broker.clients.values())
         self._holders = broker.holders()
-        # The lowest index of the unacknowledged messages, by the id of their line.
+        # The lowest unacknowledged index in each line, by line id.
         self._oldest_unacked: dict[int, int] = {}
         self._sums: dict[str, _Sum] = {name: _Sum() for name in broker.vhosts}
-        things = len(self._queues) + 2 * len(self._clients)
-        self._rows_max: i64 = kept_samples(things)
+        object_count = len(self._queues) + 2 * len(self._clients)
+        self._rows_max: i64 = kept_samples(object_count)
 
     def go_on(self) -> bool:
-        """Take some more samples; False if all are done."""
+        """Sample the next batch of objects. Return False once the pass is complete."""
         for _ in range(THINGS_A_STEP):
             if self._holders:
-                if self._look_at_holder(self._holders.pop()) > THINGS_A_STEP:
+                if self._scan_holder(self._holders.pop()) > THINGS_A_STEP:
                     break
             elif self._queues:
-                self._look_at_queue(self._queues.pop())
+                self._sample_queue(self._queues.pop())
             elif self._clients:
-                self._look_at_client(self._clients.pop())
+                self._sample_client(self._clients.pop())
             else:
                 self._finish()
                 return False
         return True
 
-    def _look_at_holder(self, holder: Holder) -> int:
-        """Find the oldest messages of a holder, and return how many it has."""
+    def _scan_holder(self, holder: Holder) -> int:
+        """Record the holder's oldest unacknowledged entry in each line, and return its entry
+        count.
+        """
         entries = unacknowledged_of(holder)
         oldest = self._oldest_unacked
         line_id: i64 = -1
@@ -87,7 +89,7 @@ class Sampling:
                 oldest[line_id] = lowest
         return len(entries)
 
-    def _look_at_queue(self, queue: Queue) -> None:
+    def _sample_queue(self, queue: Queue) -> None:
         if queue.deleted or queue.vhost is None:
             return
         ready = queue.ready_count()
@@ -99,40 +101,40 @@ class Sampling:
         queue.consumers.sample(self._broker.now)
         for line in queue.lines():
             sample_ages(line, self._oldest_unacked.get(line.id, ALL))
-        found = self._sums.get(queue.vhost.name)
-        if found is not None and not queue.delays:
-            found.ready += ready
-            found.unacked += unacked
+        totals = self._sums.get(queue.vhost.name)
+        if totals is not None and not queue.delays:
+            totals.ready += ready
+            totals.unacked += unacked
 
-    def _look_at_client(self, client: Client) -> None:
+    def _sample_client(self, client: Client) -> None:
         for channel in client.channels.values():
             channel.look_at_deliveries(self._broker.now)
         if client.proxy_for:
-            # Its own node counts its messages.
+            # A proxied client's traffic is counted on its own node.
             return
         octets = client.octets
         octets.history.add(self._moment, [int(octets.received), int(octets.sent)], self._rows_max)
-        found = self._sums.get(client.vhost_name)
+        totals = self._sums.get(client.vhost_name)
         for channel in client.channels.values():
             traffic = channel.counted_traffic()
             traffic.history.add(self._moment, traffic.figures(), self._rows_max)
-            if found is not None:
-                found.traffic.add(traffic)
+            if totals is not None:
+                totals.traffic.add(traffic)
 
     def _finish(self) -> None:
-        """Add up the counts of virtual hosts and of the node."""
-        whole = _Sum()
-        for name, found in self._sums.items():
+        """Record the totals for each virtual host and for the node."""
+        node_totals = _Sum()
+        for name, totals in self._sums.items():
             vhost = self._broker.vhosts.get(name)
             if vhost is None:
                 continue
-            found.traffic.add(vhost.traffic)
-            found.traffic.routed += self._look_at_exchanges(vhost)
-            vhost.traffic.history.add(self._moment, found.figures(), LONG)
-            whole.traffic.add(found.traffic)
-            whole.ready += found.ready
-            whole.unacked += found.unacked
-        figures = whole.figures()
+            totals.traffic.add(vhost.traffic)
+            totals.traffic.routed += self._sample_exchanges(vhost)
+            vhost.traffic.history.add(self._moment, totals.figures(), LONG)
+            node_totals.traffic.add(totals.traffic)
+            node_totals.ready += totals.ready
+            node_totals.unacked += totals.unacked
+        figures = node_totals.figures()
         figures.extend(self._broker.churn.figures())
         figures.extend(self._broker.turn.deaths)
         self._broker.history.add(self._moment, figures, LONG)
@@ -142,8 +144,8 @@ class Sampling:
             turn.minute = minute
             turn.minutes.add(minute, figures, MINUTES)
 
-    def _look_at_exchanges(self, vhost: VirtualHost) -> i64:
-        """Sample the exchanges; the number of messages that they routed to queues."""
+    def _sample_exchanges(self, vhost: VirtualHost) -> i64:
+        """Sample the exchanges, and return the number of messages they have routed to queues."""
         routed: i64 = 0
         for exchange in vhost.exchanges.values():
             traffic = exchange.traffic
@@ -155,7 +157,7 @@ class Sampling:
 
 @final
 class _Sum:
-    """The sum of the counts of several channels or queues."""
+    """The combined counters of several channels or queues."""
 
     def __init__(self) -> None:
         self.traffic = Traffic()

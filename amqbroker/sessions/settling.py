@@ -1,4 +1,4 @@
-"""basic.ack, nack, reject and recover.
+"""Handlers for basic.ack, basic.nack, basic.reject and basic.recover.
 
 Source: RabbitMQ's `rabbit_channel` (`collect_acks`, `ack`, `reject`, `internal_reject`).
 """
@@ -24,18 +24,18 @@ from amqbroker.wire.commands import Ack
 if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
 
-# Of more deliveries than this some are settled after the others, perhaps in another turn.
+# Large settlements are split into batches of this size, which may run in different turns.
 SETTLED_AT_ONCE: Final = 512
 
 
 def ack(channel: Channel, command: Ack) -> None:
-    """basic.ack."""
+    """Handle basic.ack."""
     if channel.transaction is not None:
         settle(channel, int(command.delivery_tag), command.multiple, ACK)
     elif command.multiple:
-        _forget_late_below(channel, command.delivery_tag)
+        _forget_revoked_below(channel, command.delivery_tag)
         command.delivery_tag = command.delivery_tag or channel.unacked.last_tag()
-        _finish_part(channel, command.delivery_tag, ACK)
+        _settle_in_batches(channel, command.delivery_tag, ACK)
         finish(channel, take(channel, command.delivery_tag, True), ACK)
     else:
         entry = channel.unacked.take(command.delivery_tag)
@@ -52,51 +52,61 @@ def ack(channel: Channel, command: Ack) -> None:
 
 
 def nack(channel: Channel, frame: Frame) -> None:
-    """basic.nack: requeue, or drop."""
+    """Handle basic.nack."""
     method = cast("m.BasicNack", frame)
     outcome = REQUEUE if method.requeue else REJECT
     if method.multiple and channel.transaction is None:
-        _forget_late_below(channel, method.delivery_tag)
+        _forget_revoked_below(channel, method.delivery_tag)
         method.delivery_tag = method.delivery_tag or int(channel.unacked.last_tag())
-        _finish_part(channel, method.delivery_tag, outcome)
+        _settle_in_batches(channel, method.delivery_tag, outcome)
     settle(channel, method.delivery_tag, bool(method.multiple), outcome)
 
 
 def reject(channel: Channel, frame: Frame) -> None:
-    """basic.reject: requeue, or drop. Unlike a nack it says that the message was the reason."""
+    """Handle basic.reject. Unlike with basic.nack, a requeue counts as a failed delivery
+    attempt.
+    """
     method = cast("m.BasicReject", frame)
     outcome = FAIL if method.requeue else REJECT
     settle(channel, cast("int", method.delivery_tag), False, outcome)
 
 
 def settle(channel: Channel, delivery_tag: int, multiple: bool, outcome: int) -> None:
-    """Settle one delivery or all up to it; a transaction holds that back."""
+    """Settle one delivery, or all up to `delivery_tag`. In a transaction, buffer the settlement."""
     transaction = channel.transaction
     if transaction is None:
         finish(channel, take(channel, delivery_tag, multiple), outcome)
         return
-    if channel.forgiven and outcome in (ACK, REJECT) and _is_late(channel, delivery_tag, multiple):
+    if (
+        channel.forgiven
+        and outcome in (ACK, REJECT)
+        and _covers_revoked(channel, delivery_tag, multiple)
+    ):
         transaction.verdict = TAKEN_BACK
     transaction.settle(take(channel, delivery_tag, multiple), outcome)
 
 
-def _is_late(channel: Channel, delivery_tag: int, multiple: bool) -> bool:
-    """Whether an answer is about a delivery that a consumer timeout has taken back."""
+def _covers_revoked(channel: Channel, delivery_tag: int, multiple: bool) -> bool:
+    """Return whether a settlement covers a delivery that has been revoked."""
     if not multiple:
         return delivery_tag in channel.forgiven
     return delivery_tag == 0 or min(channel.forgiven) <= delivery_tag
 
 
-def _forget_late_below(channel: Channel, delivery_tag: i64) -> None:
-    """Forget the timed-out deliveries below the tag of a multiple ack or nack; all, for the tag 0.
-    They are answered now, and must not fail a later commit."""
+def _forget_revoked_below(channel: Channel, delivery_tag: i64) -> None:
+    """Forget the revoked tags below `delivery_tag` (all if it is 0) after a multiple ack or nack.
+
+    The client has now settled them, so they must not fail a later commit.
+    """
     if channel.forgiven:
         channel.forgiven = {tag: None for tag in channel.forgiven if 0 < delivery_tag <= tag}
 
 
-def _finish_part(channel: Channel, delivery_tag: i64, outcome: int) -> None:
-    """Settle the first of the deliveries up to this tag, until few are left. Raises TurnOver if
-    they are more than the turn has time for."""
+def _settle_in_batches(channel: Channel, delivery_tag: i64, outcome: int) -> None:
+    """Settle deliveries up to `delivery_tag` in batches, leaving the last batch to the caller.
+
+    Raises TurnOver if the turn's budget runs out.
+    """
     turn = channel.client.broker.turn
     work_max = turn.share()
     while entries := channel.unacked.take_part(delivery_tag, SETTLED_AT_ONCE):
@@ -106,7 +116,7 @@ def _finish_part(channel: Channel, delivery_tag: i64, outcome: int) -> None:
 
 
 def finish(channel: Channel, entries: list[QueueEntry], outcome: int) -> None:
-    """Settle or requeue deliveries that are not outstanding any more."""
+    """Apply `outcome` to entries already removed from the channel's unacknowledged deliveries."""
     if outcome == ACK:
         channel.traffic.acknowledged += len(entries)
         for entry in entries:
@@ -120,7 +130,7 @@ def finish(channel: Channel, entries: list[QueueEntry], outcome: int) -> None:
         return
     channel.client.broker.turn.work += len(entries)
     if outcome == ACK and not _have_one_consumer(entries):
-        _acknowledge_apart(channel, entries)
+        _ack_by_consumer(channel, entries)
         return
     for entry in entries:
         if outcome == REJECT:
@@ -131,15 +141,16 @@ def finish(channel: Channel, entries: list[QueueEntry], outcome: int) -> None:
 
 
 def _have_one_consumer(entries: list[QueueEntry]) -> bool:
-    """Whether all of these messages went to the same consumer."""
+    """Return whether all the entries were delivered to the same consumer."""
     first = entries[0].consumer if entries else None
     return all(entry.consumer is first for entry in entries)
 
 
-def _acknowledge_apart(channel: Channel, entries: list[QueueEntry]) -> None:
-    """Acknowledge deliveries of several consumers one after the other, by queue and tag, as
-    RabbitMQ's channel does. Each consumer gets the messages that it has room for before the next
-    one has any."""
+def _ack_by_consumer(channel: Channel, entries: list[QueueEntry]) -> None:
+    """Acknowledge deliveries one consumer at a time, ordered by queue name and consumer tag.
+
+    As in RabbitMQ, each consumer is refilled before the next one's deliveries are acknowledged.
+    """
     parts: dict[tuple[str, str], list[QueueEntry]] = {}
     for entry in entries:
         consumer = entry.consumer
@@ -159,7 +170,7 @@ def _acknowledge_apart(channel: Channel, entries: list[QueueEntry]) -> None:
 
 
 def take(channel: Channel, delivery_tag: i64, multiple: bool) -> list[QueueEntry]:
-    """Remove deliveries from the outstanding ones. Raises 406 for a tag that is not among them."""
+    """Remove and return unacknowledged deliveries. Raises 406 for an unknown tag."""
     if not multiple:
         entry = channel.unacked.take(delivery_tag)
         if entry is None:
@@ -176,34 +187,33 @@ def take(channel: Channel, delivery_tag: i64, multiple: bool) -> list[QueueEntry
 
 
 def check_forgiven(channel: Channel, delivery_tag: i64) -> None:
-    """Raise 406 for a tag that is not outstanding, unless its delivery went back to the queue
-    because this answer was late."""
+    """Raise 406 for an unknown delivery tag, unless it belongs to a revoked delivery."""
     if not channel.forgiven or delivery_tag not in channel.forgiven:
         raise unknown_delivery_tag(delivery_tag)
-    # After a rollback the client may answer again.
+    # In a transaction, keep the tag: the client may settle it again after a rollback.
     if channel.transaction is None:
         del channel.forgiven[delivery_tag]
 
 
 def unknown_delivery_tag(delivery_tag: i64) -> AmqpError:
-    """Make the error 406 for a delivery tag that is not outstanding on this channel."""
+    """Return the 406 error for a tag that matches no unacknowledged delivery."""
     unsigned = int(delivery_tag) & 0xFFFFFFFFFFFFFFFF
     return precondition_failed(f"unknown delivery tag {unsigned}")
 
 
 def recover(channel: Channel, frame: Frame) -> None:
-    """basic.recover."""
+    """Handle basic.recover."""
     recover_async(channel, frame)
     channel.send(m.BasicRecoverOk())
 
 
 def recover_async(channel: Channel, frame: Frame) -> None:
-    """basic.recover-async: requeue all that is outstanding on the channel."""
+    """Handle basic.recover-async, which requeues all unacknowledged deliveries on the channel."""
     if not cast("m.BasicRecover", frame).requeue:
         raise not_implemented("requeue=false")
     if channel.recovers_until == 0:
         channel.recovers_until = channel.unacked.last_tag()
-    _finish_part(channel, channel.recovers_until, REQUEUE)
+    _settle_in_batches(channel, channel.recovers_until, REQUEUE)
     entries = channel.unacked.take_below(channel.recovers_until + 1)
     channel.recovers_until = 0
     finish(channel, entries, REQUEUE)

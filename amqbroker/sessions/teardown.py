@@ -1,6 +1,4 @@
-"""Clears up after a channel or a connection that is closed. A turn does what it has time for, the
-next ones do the rest.
-"""
+"""Cleanup jobs for closed channels and connections, which may span several turns."""
 
 from __future__ import annotations
 
@@ -20,14 +18,17 @@ if TYPE_CHECKING:
 
 @final
 class Deliveries(Work):
-    """Returns the outstanding messages of a closed channel to their queues. A commit that had begun
-    is carried out first. But it acknowledges nothing if its publishes are not safe yet."""
+    """A job that requeues the unacknowledged deliveries of a closed channel.
+
+    A commit in progress is finished first. Its deliveries are requeued instead of settled if its
+    publishes are not yet durable in the cluster.
+    """
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
 
     def go_on(self) -> None:
-        """Return as many messages as the turn has time for."""
+        """Requeue deliveries until the turn's budget is used up."""
         channel = self._channel
         broker = channel.client.broker
         turn = broker.turn
@@ -53,8 +54,11 @@ class Deliveries(Work):
 
 @final
 class ExclusiveQueues(Work):
-    """Deletes the exclusive queues of a closed connection. `queues` are those that are left,
-    `position` is the journal position to wait for."""
+    """A job that deletes the exclusive queues of a closed connection.
+
+    `queues` holds the queues still to delete, and `position` is the journal position at which the
+    deletions so far are durable.
+    """
 
     def __init__(self, broker: Broker, vhost: VirtualHost, owner: int) -> None:
         self._broker = broker
@@ -64,8 +68,10 @@ class ExclusiveQueues(Work):
         self.queues.reverse()
 
     def are_gone(self, owner: Client) -> bool:
-        """Whether the queues are gone on all nodes; if not, the owner is asked again later. Raises
-        TurnOver while this node has some."""
+        """Return whether the queues are deleted on all nodes. If not, the owner's close is retried.
+
+        Raises TurnOver while this node still has queues to delete.
+        """
         if self.queues:
             raise TurnOver
         if self._broker.is_durable(self.position) or self._broker.journal.broken:
@@ -74,7 +80,7 @@ class ExclusiveQueues(Work):
         return False
 
     def go_on(self) -> None:
-        """Delete as many queues as the turn has time for."""
+        """Delete queues until the turn's budget is used up."""
         turn = self._broker.turn
         work_max = turn.share()
         while self.queues:
@@ -83,7 +89,7 @@ class ExclusiveQueues(Work):
                 return
             queue = self.queues.pop()
             if not queue.deleted:
-                # What came back from the channels may have expired meanwhile, and dies before it.
+                # Requeued messages may have expired; dead-letter them before deleting the queue.
                 queue.catch_up()
                 _, position = self._broker.delete_queue(self._vhost, queue)
                 self.position = max(self.position, position)

@@ -1,8 +1,8 @@
-"""The firehose: a copy of each message that is published or delivered in a traced virtual host.
+"""The firehose tracer, which copies each message published or delivered in a traced virtual host.
 
-Copies go to the exchange `amq.rabbitmq.trace`, with the routing key `publish.` and the name of the
-exchange, or `deliver.` and the name of the queue. A copy has the message's body, and headers that
-say what it was and who sent or got it. Messages of the trace exchange itself are not traced.
+Copies go to the exchange `amq.rabbitmq.trace` with the routing key `publish.<exchange>` or
+`deliver.<queue>`. A copy has the original body, and headers that describe the message and its
+publisher or recipient. Messages published to the trace exchange itself are not traced.
 
 Source: RabbitMQ's `rabbit_trace`.
 """
@@ -28,35 +28,41 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
 
-# So much deeper a message's headers are nested in a copy: in `properties`, in its headers.
+# The nesting that a trace copy adds: the original headers end up in
+# headers["properties"]["headers"].
 COPY_DEPTH: Final = 2
 
 
 def trace_publish(channel: Channel, message: Message, queues: list[Queue]) -> None:
     """Trace a message that was routed to these queues."""
-    facts = _who(channel)
-    facts["routed_queues"] = [queue.name for queue in queues]
+    extra_headers = _client_headers(channel)
+    extra_headers["routed_queues"] = [queue.name for queue in queues]
     key = "publish." + _exchange_of(message)
-    _copy(channel.client.broker, channel.vhost, message, key, facts)
+    _publish_copy(channel.client.broker, channel.vhost, message, key, extra_headers)
 
 
 def trace_delivery(channel: Channel, queue: str, message: Message, redelivered: bool) -> None:
-    """Trace a message that is on its way to a consumer, or to a client that asked for one."""
-    facts = _who(channel)
-    facts["redelivered"] = int(redelivered)
-    _copy(channel.client.broker, channel.vhost, message, "deliver." + queue, facts)
+    """Trace a message sent by basic.deliver or basic.get-ok."""
+    extra_headers = _client_headers(channel)
+    extra_headers["redelivered"] = int(redelivered)
+    _publish_copy(channel.client.broker, channel.vhost, message, "deliver." + queue, extra_headers)
 
 
 def trace_loan(
     broker: Broker, vhost: VirtualHost, queue: str, message: Message, redelivered: bool
 ) -> None:
-    """Trace a message that is on its way to somebody without a connection."""
-    facts: Table = {"connection": "", "channel": 0, "user": "", "redelivered": int(redelivered)}
-    _copy(broker, vhost, message, "deliver." + queue, facts)
+    """Trace a message delivered through a lease, which has no connection."""
+    extra_headers: Table = {
+        "connection": "",
+        "channel": 0,
+        "user": "",
+        "redelivered": int(redelivered),
+    }
+    _publish_copy(broker, vhost, message, "deliver." + queue, extra_headers)
 
 
-def _who(channel: Channel) -> Table:
-    """The connection, channel and user that sent or got the message."""
+def _client_headers(channel: Channel) -> Table:
+    """Return the trace headers that identify the connection, channel and user."""
     client = channel.client
     return {
         "connection": client.name,
@@ -65,7 +71,9 @@ def _who(channel: Channel) -> Table:
     }
 
 
-def _copy(broker: Broker, vhost: VirtualHost, message: Message, key: str, facts: Table) -> None:
+def _publish_copy(
+    broker: Broker, vhost: VirtualHost, message: Message, key: str, extra_headers: Table
+) -> None:
     exchange = _exchange_of(message)
     trace = vhost.exchanges.get(TRACE_EXCHANGE)
     if trace is None or exchange == TRACE_EXCHANGE or not trace.has_bindings():
@@ -79,10 +87,10 @@ def _copy(broker: Broker, vhost: VirtualHost, message: Message, key: str, facts:
         "properties": properties,
         "node": broker.config.server_properties.cluster_name,
         "vhost": vhost.name,
-        **facts,
+        **extra_headers,
     }
     header = encode_header(len(message.body), {"headers": cast("FieldTable", headers)})
-    # A key that is too long for its octet of length could not be sent on.
+    # Truncate the routing key, which is encoded with a one-byte length.
     address = short(TRACE_EXCHANGE) + short(key[:255])
     copy = Message(0, address, 0, header, message.body, False)
     for queue in vhost.walk(trace, [key], headers, header).queues.values():
@@ -90,8 +98,10 @@ def _copy(broker: Broker, vhost: VirtualHost, message: Message, key: str, facts:
 
 
 def _is_nested_too_deep(header: bytes) -> bool:
-    """Whether a copy with these headers in its own would be nested deeper than messages may be. A
-    dead-letter exchange can lead to copies of copies."""
+    """Return whether a trace copy would exceed the nesting limit for headers.
+
+    This can happen when a dead-letter exchange causes trace copies to be traced again.
+    """
     position = find(header, HEADERS)
     if position >= 0:
         try:

@@ -1,4 +1,4 @@
-"""The publishes and acknowledgements that a transactional channel holds back until tx.commit."""
+"""The publishes and settlements that a transactional channel buffers until tx.commit."""
 
 from __future__ import annotations
 
@@ -10,14 +10,15 @@ from amqbroker.queues.entry import QueueEntry
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
 
-# HeldSettle.outcome
+# The possible outcomes of settling a delivery.
 ACK: Final = 0
 REQUEUE: Final = 1
 REJECT: Final = 2
-# Requeued, as the client failed to process it. Nodes of earlier releases do not know this one.
+# Requeue and count a failed attempt. Nodes of earlier releases do not support this outcome.
 FAIL: Final = 3
 
-# Transaction.verdict, and the answer of a leader that was asked (commit_checks.py).
+# The values of `Transaction.verdict`, also used in a leader's reply to a commit check
+# (commit_checks.py).
 UNDECIDED: Final = 0
 ACCEPTED: Final = 1
 NO_ROOM: Final = 2
@@ -26,7 +27,7 @@ TAKEN_BACK: Final = 3
 
 @final
 class HeldPublish:
-    """A publish, with the queues that it was routed to when it came."""
+    """A buffered publish and the queues it was routed to on arrival."""
 
     __slots__ = ("message", "queues")
 
@@ -37,7 +38,7 @@ class HeldPublish:
 
 @final
 class HeldSettle:
-    """Deliveries that are settled at the commit: acknowledged, requeued or rejected."""
+    """Deliveries to be settled with the same outcome when the transaction commits."""
 
     __slots__ = ("entries", "outcome")
 
@@ -48,7 +49,7 @@ class HeldSettle:
 
 @final
 class Transaction:
-    """The publishes and acknowledgements of one channel since its last commit or rollback."""
+    """The publishes and settlements of a channel since its last commit or rollback."""
 
     __slots__ = (
         "has_begun",
@@ -64,21 +65,20 @@ class Transaction:
     def __init__(self) -> None:
         self.publishes: list[HeldPublish] = []
         self.settles: list[HeldSettle] = []
-        # Whether the commit is under way, and goes on even if the channel goes: then these are what
-        # is left of it, the publishes in reverse. Whether the journal waits for its end, so that it
-        # has all or nothing. And what it came to so far: the journal position to wait for, and
-        # whether a queue refused a message.
+        # Commit progress. Once `has_begun` is set, the commit continues even if the channel closes,
+        # and the lists above hold the remaining work (publishes in reverse order). `is_atomic`
+        # means that the journal writes the whole commit as one batch. `position` is the journal
+        # position to wait for, and `refused` is set if a queue rejected a message.
         self.has_begun = False
         self.is_atomic = False
         self.position = 0
         self.refused = False
-        # Whether it can be committed, and whether all its queues were asked if they have room.
+        # The result of the commit checks, and whether all target queues were checked for capacity.
         self.verdict = UNDECIDED
         self.has_room = True
 
     def settle(self, entries: list[QueueEntry], outcome: int) -> None:
-        """Hold back deliveries with this outcome, together with those of the same outcome just
-        before."""
+        """Buffer a settlement, merging it into the previous one if the outcome is the same."""
         last = self.settles[-1] if self.settles else None
         if last is None or last.outcome != outcome:
             self.settles.append(HeldSettle(entries, outcome))
@@ -86,5 +86,5 @@ class Transaction:
             last.entries.extend(entries)
 
     def taken(self) -> list[QueueEntry]:
-        """Every delivery that waits to be settled."""
+        """Return all deliveries that the commit will settle."""
         return [entry for settle in self.settles for entry in settle.entries]

@@ -1,20 +1,21 @@
-"""tx.select, tx.commit and tx.rollback.
+"""Handlers for tx.select, tx.commit and tx.rollback.
 
-A transaction keeps the channel's publishes, routed when they came, and its acks, nacks and rejects.
-Commit publishes first, settles second, and answers once everything is durable. If a queue has no
-room for its messages, or a consumer timeout has taken its input back, nothing happens, and the
-channel is closed (commit_checks.py). Rollback drops the publishes and makes the settled deliveries
-outstanding again.
+A transaction buffers the channel's publishes, which are routed on arrival, and its acks, nacks and
+rejects. A commit applies the publishes, then the settlements, and replies once everything is
+durable. If a queue is full or a delivery has been revoked, nothing is applied and the channel is
+closed (commit_checks.py). A rollback discards the publishes and makes the settled deliveries
+unacknowledged again.
 
-On a single node a commit is atomic: one batch of the journal has all of it, and a crash leaves all
-or nothing. A very large one is not: it goes in pieces, each behind those before.
+On a single node a commit is atomic, because it is written as one journal batch. A very large commit
+is written as several batches, in order, and is not atomic.
 
-In a cluster it settles only when its publishes are with all nodes that must have them. If a node
-fails in between, the deliveries come again, and the publishes are there twice; neither is lost.
-Only a failure lets a queue refuse a message after others have theirs: then nothing is settled.
+In a cluster, the settlements are applied only after the publishes have reached all required nodes.
+If a node fails between the two steps, the input is redelivered and the output may be duplicated,
+but nothing is lost. Only a failure can make one queue reject a message after others have accepted
+theirs, and in that case nothing is settled.
 
-Source: AMQP 0-9-1 class tx. RabbitMQ's `rabbit_channel` (`tx.commit`) settles also if a queue
-refuses a message.
+Source: AMQP 0-9-1 class tx. RabbitMQ's `rabbit_channel` (`tx.commit`) differs: it applies the
+settlements even if a queue rejects a message.
 """
 
 from __future__ import annotations
@@ -40,14 +41,14 @@ from amqbroker.wire.commands import Method
 if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
 
-# While a commit is carried out nothing is written, and nobody's publishes are confirmed. So one
-# with more publishes and acks, or larger bodies, is not atomic.
+# An atomic commit stalls journal writes, and therefore the confirms of all clients. A commit with
+# more operations or body bytes than this is not made atomic.
 ATOMIC_COUNT_MAX: Final = 65_536
 ATOMIC_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 def select(channel: Channel, frame: Frame) -> None:
-    """tx.select."""
+    """Handle tx.select."""
     if channel.confirms is not None:
         raise precondition_failed("cannot switch from confirm to tx mode")
     if channel.transaction is None:
@@ -56,15 +57,14 @@ def select(channel: Channel, frame: Frame) -> None:
 
 
 def commit(channel: Channel, frame: Frame) -> None:
-    """tx.commit: publish first, then settle, then answer once all is durable. Raises TurnOver until
-    all is done."""
-    transaction = _transaction(channel)
+    """Handle tx.commit. Raises TurnOver, to be called again, until all the work is done."""
+    transaction = _require_transaction(channel)
     if not transaction.has_begun:
         if not check(channel, transaction, frame):
             return
         _begin(channel, transaction)
     if not carry_out(channel, transaction):
-        # From here on what was settled goes back if the channel goes.
+        # From here on, closing the channel requeues the deliveries instead of settling them.
         transaction.has_begun = False
         if transaction.refused:
             raise refusal()
@@ -81,7 +81,7 @@ def commit(channel: Channel, frame: Frame) -> None:
 
 
 def _begin(channel: Channel, transaction: Transaction) -> None:
-    """Begin a commit that has passed its checks."""
+    """Prepare a commit that has passed its checks, and hold the journal if it is to be atomic."""
     broker = channel.client.broker
     count: i64 = len(transaction.publishes)
     for settle in transaction.settles:
@@ -96,8 +96,8 @@ def _begin(channel: Channel, transaction: Transaction) -> None:
             log.WARNING,
             f"connection {channel.client.name}, channel {channel.number}: a transaction is not "
             f"atomic: it has {count} publishes and acknowledgements and {size} bytes, and the "
-            f"limits are {ATOMIC_COUNT_MAX} and {ATOMIC_BYTES_MAX}. After a crash some of it may "
-            "be missing: use smaller transactions",
+            f"limits are {ATOMIC_COUNT_MAX} and {ATOMIC_BYTES_MAX}. A crash may leave it partly "
+            "applied: use smaller transactions",
         )
     transaction.has_begun = True
     transaction.publishes.reverse()
@@ -108,12 +108,14 @@ def _begin(channel: Channel, transaction: Transaction) -> None:
 
 
 def carry_out(channel: Channel, transaction: Transaction) -> bool:
-    """Do the work of a commit, as much as the turn has time for. Raises TurnOver if that is not
-    all. False if the messages must stay outstanding: a queue refused a publish, or some nodes do
-    not have all publishes yet."""
+    """Apply a commit's publishes and settlements. Raises TurnOver if the turn's budget runs out.
+
+    Return False, without settling, if a queue rejected a publish or the publishes have not yet
+    reached all required nodes.
+    """
     broker = channel.client.broker
     turn = broker.turn
-    # Everybody waits for one that the journal waits for.
+    # An atomic commit gets a whole turn's budget, because it holds up the journal for all clients.
     work_max = turn.work + turn.work_max if transaction.is_atomic else turn.share()
     while transaction.publishes:
         if turn.work >= work_max:
@@ -126,9 +128,9 @@ def carry_out(channel: Channel, transaction: Transaction) -> bool:
         return False
     journal = broker.journal
     journal.replaces = transaction.position > 0 and broker.others is None
-    is_over = _settle(channel, transaction, work_max)
+    is_complete = _settle(channel, transaction, work_max)
     journal.replaces = False
-    if not is_over:
+    if not is_complete:
         raise TurnOver
     if transaction.is_atomic:
         journal.go_on(is_whole=transaction.position > 0)
@@ -136,7 +138,7 @@ def carry_out(channel: Channel, transaction: Transaction) -> bool:
 
 
 def _settle(channel: Channel, transaction: Transaction, work_max: i64) -> bool:
-    """Settle what the turn has time for; whether that was all."""
+    """Apply settlements until the turn's budget is used up. Return whether all were applied."""
     while transaction.settles:
         settle = transaction.settles[0]
         entries = settle.entries[:SETTLED_AT_ONCE]
@@ -166,13 +168,13 @@ def _publish(channel: Channel, transaction: Transaction, publish: HeldPublish) -
 
 
 def rollback(channel: Channel, frame: Frame) -> None:
-    """tx.rollback: what was settled is outstanding again, neither requeued nor redelivered."""
-    channel.unacked.restore(_transaction(channel).taken())
+    """Handle tx.rollback. Settled deliveries become unacknowledged again and are not requeued."""
+    channel.unacked.restore(_require_transaction(channel).taken())
     channel.transaction = Transaction()
     channel.send(m.TxRollbackOk())
 
 
-def _transaction(channel: Channel) -> Transaction:
+def _require_transaction(channel: Channel) -> Transaction:
     if channel.transaction is None:
         raise precondition_failed("channel is not transactional")
     return channel.transaction

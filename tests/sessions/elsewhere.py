@@ -1,4 +1,4 @@
-"""Clients that do the same at random, to compare what they see."""
+"""Seeded random clients, for comparing the behaviour of local and remote queues."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ ACTIONS = {
 
 
 class RandomClient:
-    """Uses one queue by two channels, and remembers what it may settle."""
+    """A client that performs random operations on one queue through two channels."""
 
     def __init__(
         self, cluster: MemoryCluster, node: str, queue: str, seed: int, consumers_max: int = 6
@@ -42,35 +42,35 @@ class RandomClient:
         self.channels = [peer.open_channel(), peer.open_channel()]
         self.tags: list[set[str]] = [set(), set()]
         self.unsettled: list[list[int]] = [[], []]
-        # And not committed.
+        # Tags that are settled but not yet committed.
         self.settled: list[list[int]] = [[], []]
         self.published = 0
         for number in range(2):
             self._begin(number)
 
     def step(self) -> list[str]:
-        """Do one thing; what it was, and all that came by then."""
+        """Perform one random action, and return its description followed by the frames received."""
         number = self.random.randrange(2)
         action = self.random.choices(list(ACTIONS), list(ACTIONS.values()))[0]
         getattr(self, f"_{action}")(number)
         return [f"{action} on channel {number}", *self.seen()]
 
     def seen(self) -> list[str]:
-        """All that came since the last look."""
+        """Return descriptions of the frames received since the previous call."""
         found = []
         for number, ch in enumerate(self.channels):
             for item in items(ch):
                 if isinstance(item, Message):
                     tag = getattr(item.method, "consumer_tag", "")
-                    # Without a consumer's tag it is the answer to basic.get.
+                    # A message without a consumer tag is a basic.get-ok.
                     if tag != "no-ack" and (tag or number == 0):
                         self.unsettled[number].append(item.tag)
                 found.append(f"{number}: {show(item)}".replace(self.queue, "q"))
-        # A commit that needs another node is answered a little later.
+        # Normalize the order: commit-ok arrives later if the commit involves another node.
         return sorted(found, key=lambda line: "Tx.CommitOk" not in line)
 
     def counts(self) -> list[int]:
-        """All that its connection is counted to have done."""
+        """Return the traffic counters, summed over the connection's channels."""
         client = self.core.clients[self.channels[0].peer.transport._id]
         found = [channel.counted_traffic().figures() for channel in client.channels.values()]
         return [sum(column) for column in zip(*found, strict=True)]

@@ -1,4 +1,4 @@
-"""Permissions by name, and exclusive owners."""
+"""Permission checks and exclusive queue ownership."""
 
 from __future__ import annotations
 

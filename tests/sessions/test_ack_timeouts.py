@@ -1,4 +1,4 @@
-"""Deliveries that are kept for too long: how a watch begins, ends, and what it costs."""
+"""Consumer timeouts: when tracking starts and stops, and what happens on expiry."""
 
 from __future__ import annotations
 
@@ -177,8 +177,8 @@ def test_the_channel_is_closed_where_that_is_configured(
     who = "consumer 'c'" if consumes else "basic.get"
     line = house.log_lines[0].partition(", ")[2]
     assert line == (
-        f"channel 1: {who} did not acknowledge its messages of queue 'q' within 8000 ms: the "
-        "channel is closed. If it needs longer, raise the consumer timeout"
+        f"channel 1: {who} did not acknowledge its messages from queue 'q' within 8000 ms: "
+        "channel closed. Raise the consumer timeout if it needs more time"
     )
     assert not any("PRECONDITION_FAILED" in line for line in house.log_lines)
 
@@ -285,9 +285,8 @@ def test_the_log_says_who_was_late(house: House, ch: Channel) -> None:
     lines = [line for line in house.log_lines if "did not acknowledge" in line]
     assert len(lines) == 1
     assert lines[0].endswith(
-        "channel 1: consumer 'c' did not acknowledge its messages of queue 'q' within 8000 ms: the "
-        "consumer is cancelled, back in the queue: 1. If it needs longer, raise the consumer "
-        "timeout"
+        "channel 1: consumer 'c' did not acknowledge its messages from queue 'q' within 8000 ms: "
+        "consumer cancelled, messages requeued: 1. Raise the consumer timeout if it needs more time"
     )
 
 

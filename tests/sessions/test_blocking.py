@@ -1,4 +1,4 @@
-"""The clients that hear of an alarm, and those that do not."""
+"""Which clients receive connection.blocked during an alarm."""
 
 from __future__ import annotations
 

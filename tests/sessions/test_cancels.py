@@ -1,4 +1,4 @@
-"""Consumers that the broker has ended: who is told, and when."""
+"""When the broker sends basic.cancel, and to which clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A channel's end, and replies that wait for the journal."""
+"""Channel teardown, and replies that wait for the journal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One connection: what it may hold up, where its mistakes end, and what ends with it."""
+"""Backpressure, error handling and cleanup on a single connection."""
 
 from __future__ import annotations
 

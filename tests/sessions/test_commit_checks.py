@@ -1,4 +1,4 @@
-"""A commit that fails changes nothing, on one node and through a node that leads no queue."""
+"""A failed commit has no effect, whether its queues are local or on another node."""
 
 import pytest
 from pamqp.commands import Basic, Tx

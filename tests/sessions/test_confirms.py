@@ -1,4 +1,4 @@
-"""Publisher confirms against a list of publishes and what each of them waits for."""
+"""Publisher confirms, checked against a simple model of the pending publishes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Steps of the handshake in odd orders, and who may open what."""
+"""Out-of-order handshake methods, and access checks on connection.open."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The limits of a consumer on a channel."""
+"""Prefetch and output buffer limits of a consumer."""
 
 from __future__ import annotations
 

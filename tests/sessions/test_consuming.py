@@ -1,4 +1,4 @@
-"""Consumers that come and go: what consume, cancel, get and qos leave behind."""
+"""Broker state after basic.consume, basic.cancel, basic.get and basic.qos."""
 
 from __future__ import annotations
 

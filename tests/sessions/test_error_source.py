@@ -1,4 +1,4 @@
-"""An error names the method that made it."""
+"""Protocol errors identify the method that caused them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""exchange.*: a refused method changes nothing, and replies wait for the journal."""
+"""Exchange methods: a refused method has no effect, and replies wait for the journal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every method a client may send on a channel is answered, refused, or known to be nothing."""
+"""Every channel method is answered, refused or deliberately ignored."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Heartbeats by the clock: when one goes out, and when the peer is given up."""
+"""Heartbeat timing: when heartbeats are sent, and when a silent peer is disconnected."""
 
 from __future__ import annotations
 

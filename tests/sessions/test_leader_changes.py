@@ -1,4 +1,4 @@
-"""Clients see no difference if the leader of their queue changes."""
+"""Leader changes are transparent to clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A client that asks for much is served in several turns, and others have answers meanwhile."""
+"""A large batch of commands is spread over several turns, so other clients are not starved."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Publishers that are over the limit of their user or virtual host wait, and go on in turns."""
+"""Publishers over a user or virtual host rate limit are throttled in round-robin order."""
 
 import pytest
 
@@ -81,7 +81,7 @@ def test_the_log_says_once_whose_limit_is_reached():
         for _ in range(5):
             ch.publish(key="nowhere")
         house.advance(3.0)
-    lines = [line for line in house.log_lines if " has reached its limit of " in line]
+    lines = [line for line in house.log_lines if "publish rate limit" in line]
     assert [line.partition(" has ")[0] for line in lines] == ["user 'guest'", "vhost 'other'"]
 
 

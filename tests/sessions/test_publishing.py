@@ -1,4 +1,4 @@
-"""Publishing: properties that have rules, and routes that channels remember."""
+"""Validation of message properties, and route caching on channels."""
 
 from __future__ import annotations
 

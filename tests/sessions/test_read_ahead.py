@@ -1,4 +1,4 @@
-"""Input behind a publish limit is read ahead, and is carried out even if its client is gone."""
+"""Throttled input is buffered, and is executed even after its client disconnects."""
 
 import pytest
 from msgspec.structs import replace

@@ -1,4 +1,4 @@
-"""Publishes that are answered by themselves, among others of their channel."""
+"""Publishes that are confirmed individually, interleaved with ordinary confirms."""
 
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,4 +1,4 @@
-"""Clients see no difference if another node leads their queue."""
+"""A queue led by another node behaves like a local queue."""
 
 from __future__ import annotations
 

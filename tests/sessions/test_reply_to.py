@@ -1,4 +1,4 @@
-"""Direct reply-to: who has an address, and replies that nobody reads."""
+"""Direct reply-to: reply addresses, and requesters that do not read their replies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A delivery that its leader has taken back stays taken back. `a` leads the queues at first."""
+"""A revoked delivery cannot be claimed or committed later. Node `a` is the initial leader."""
 
 import pytest
 from pamqp.commands import Basic, Tx
@@ -56,6 +56,22 @@ def stall(cluster, node):
 def resume(cluster):
     cluster.wake()
     cluster.advance(6)
+
+
+def assert_stalled_commit_fails(cluster, node, commits_in_stall):
+    """Stall `node` while a client on `c` commits the same message; only that commit may succeed."""
+    late, late_tag = take(cluster, node, in_transaction=True)
+    stall(cluster, node)
+    holder, tag = take(cluster, "c", in_transaction=True)
+    commit(holder, tag, b"holder")
+    holder.expect(Tx.CommitOk)
+    if commits_in_stall:
+        commit(late, late_tag, b"late")
+    resume(cluster)
+    if not commits_in_stall:
+        commit(late, late_tag, b"late")
+    late.expect_channel_close(406, TIMED_OUT)
+    assert channel(cluster, "c").get_bodies("out") == [b"holder"]
 
 
 @both_ways
@@ -126,36 +142,12 @@ def test_a_claim_that_was_refused_is_not_made_again(homes):
 def test_a_commit_fails_if_its_input_was_requeued_while_its_node_stalled(
     arguments, commits_in_stall
 ):
-    cluster = start(arguments)
-    late, late_tag = take(cluster, "b", in_transaction=True)
-    stall(cluster, "b")
-    holder, tag = take(cluster, "c", in_transaction=True)
-    commit(holder, tag, b"holder")
-    holder.expect(Tx.CommitOk)
-    if commits_in_stall:
-        commit(late, late_tag, b"late")
-    resume(cluster)
-    if not commits_in_stall:
-        commit(late, late_tag, b"late")
-    late.expect_channel_close(406, TIMED_OUT)
-    assert channel(cluster, "c").get_bodies("out") == [b"holder"]
+    assert_stalled_commit_fails(start(arguments), "b", commits_in_stall)
 
 
 @pytest.mark.parametrize("commits_in_stall", [False, True])
 def test_a_commit_fails_if_its_node_led_the_queue_and_was_replaced(commits_in_stall):
-    cluster = start(QUORUM)
-    late, late_tag = take(cluster, "a", in_transaction=True)
-    stall(cluster, "a")
-    holder, tag = take(cluster, "c", in_transaction=True)
-    commit(holder, tag, b"holder")
-    holder.expect(Tx.CommitOk)
-    if commits_in_stall:
-        commit(late, late_tag, b"late")
-    resume(cluster)
-    if not commits_in_stall:
-        commit(late, late_tag, b"late")
-    late.expect_channel_close(406, TIMED_OUT)
-    assert channel(cluster, "c").get_bodies("out") == [b"holder"]
+    assert_stalled_commit_fails(start(QUORUM), "a", commits_in_stall)
 
 
 @pytest.mark.parametrize("version", [None, "0.3.0"])

@@ -1,4 +1,4 @@
-"""The counts of queues, channels, exchanges and virtual hosts."""
+"""Sampling of queue, channel, exchange and virtual host counters."""
 
 from pamqp.commands import Basic
 

@@ -1,4 +1,4 @@
-"""The tags that may be settled: those that are outstanding, each once, on their own channel."""
+"""A delivery tag can be settled only once, and only on its own channel."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Work that takes a turn too long goes on in the next ones, and ends as if it had been done at
-once."""
+"""Cleanup that spans several turns has the same result as cleanup in one turn."""
 
 from __future__ import annotations
 

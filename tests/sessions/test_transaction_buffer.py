@@ -1,4 +1,4 @@
-"""A transaction holds publishes and acknowledgements in the order in which they came."""
+"""A transaction buffers publishes and settlements in arrival order."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transactions: what a commit leaves behind, and what a rollback and a lost channel undo."""
+"""The effects of commit, rollback and channel closure on a transaction."""
 
 from __future__ import annotations
 
