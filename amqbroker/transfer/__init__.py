@@ -1,1 +1,1 @@
-"""Transfers of messages without an AMQP client: moves between queues, and leases."""
+"""Message transfers that need no AMQP connection: moves between queues, and leases."""

@@ -1,8 +1,8 @@
-"""Messages that are lent to somebody without a connection, for some time.
+"""Leases, which hand out messages for a limited time to callers without an AMQP connection.
 
-A lease takes up to so many messages of one queue, as a consumer in turn with the others, and
-consumes no more once it has some. They are outstanding, like those that a channel has delivered. If
-they are not settled in time, they go back to their places.
+A lease competes with a queue's other consumers for a batch of messages, and then stops consuming.
+Its messages count as unacknowledged. If they are not settled before the lease expires, they are
+requeued at their original positions.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from amqbroker.timers import Timer, TimerTarget
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
 
-# One lease takes no more than this, and one message.
+# A lease stops taking messages at this total size, so it can exceed it by one message.
 LEASE_BYTES_MAX: Final = 16 * 1024 * 1024
 
 
 @final
 class Lent:
-    """A message as it was when it was taken, and its number in the lease."""
+    """A snapshot of a leased message, with its 1-based number within the lease."""
 
     __slots__ = ("deliveries", "message", "number", "redelivered")
 
@@ -49,40 +49,45 @@ class Lent:
 
 @final
 class Leases(Lender):
-    """All leases of a broker, by their names."""
+    """The registry of a broker's leases, by name."""
 
     def __init__(self, broker: Broker) -> None:
         self.broker = broker
-        # Messages that are out, and leases that wait for some.
+        # The number of unsettled leased messages, and the number of leases waiting for messages.
         self.lent = 0
         self.waiting = 0
         self._leases: dict[str, Lease] = {}
         broker.lenders.append(self)
 
     def knows(self, name: str) -> bool:
-        """Whether there is a lease of this name."""
+        """Return whether a lease with this name exists."""
         return name in self._leases
 
     def open(
-        self, name: str, vhost: VirtualHost, queue: Queue, count: int, heard: Callable[[], None]
+        self, name: str, vhost: VirtualHost, queue: Queue, count: int, on_ready: Callable[[], None]
     ) -> Lease:
-        """Take up to so many messages of a queue. `heard` is called when the first one has come, or
-        when none will. Raises AmqpError where a consumer would not be let in."""
+        """Open a lease for up to `count` messages from a queue.
+
+        `on_ready` is called when the first message arrives, or when it is clear that none will.
+        Raises AmqpError if the queue would refuse a consumer.
+        """
         if queue.owner != 0:
             raise locked(queue.name, vhost.name)
         must_lead(queue)
         if queue.consumers.has_exclusive():
             raise access_refused(f"queue '{queue.name}' in vhost '{vhost.name}' in exclusive use")
-        lease = Lease(self, name, vhost, queue, count, heard)
+        lease = Lease(self, name, vhost, queue, count, on_ready)
         self._leases[name] = lease
         queue.consumers.add(lease.taker)
-        # Who asks without waiting is answered by what is there.
+        # Deliver now, so that a caller that does not wait still gets the ready messages.
         queue.serve()
         return lease
 
     def settle(self, queue: Queue, name: str, number: int, outcome: int) -> bool:
-        """Settle a message of this queue, or with number 0 all of a lease; False if it is not out
-        any more."""
+        """Settle one leased message, or the whole lease if `number` is 0.
+
+        Return False if the lease or the message is no longer outstanding.
+        """
         lease = self._leases.get(name)
         if lease is None or lease.queue is not queue:
             return False
@@ -92,7 +97,7 @@ class Leases(Lender):
         return lease.settle(number, outcome)
 
     def leave(self, queue: Queue) -> list[QueueEntry]:
-        """End all leases of a queue that another node leads now; the messages that were out."""
+        """Abort the leases on a queue that this node no longer leads, and return their entries."""
         found: list[QueueEntry] = []
         for lease in list(self._leases.values()):
             if lease.queue is queue:
@@ -100,7 +105,7 @@ class Leases(Lender):
         return found
 
     def forget(self, lease: Lease) -> None:
-        """Forget a lease that has no messages any more. Another one may have its name by now."""
+        """Unregister an empty lease, unless a newer lease has taken over its name."""
         if self._leases.get(lease.name) is lease:
             del self._leases[lease.name]
 
@@ -116,8 +121,10 @@ class Leases(Lender):
 
 @final
 class Lease(TimerTarget):
-    """Messages of one queue that somebody takes at once. The lease waits for messages until `begin`
-    or `end`."""
+    """A batch of messages leased from one queue.
+
+    The lease collects messages until its expiry timer is started or it is ended.
+    """
 
     def __init__(
         self,
@@ -126,24 +133,24 @@ class Lease(TimerTarget):
         vhost: VirtualHost,
         queue: Queue,
         count: int,
-        heard: Callable[[], None],
+        on_ready: Callable[[], None],
     ) -> None:
         self.name = name
         self.vhost = vhost
         self.queue = queue
-        # Those that are out, by their numbers; all that came; and what they take.
+        # The unsettled entries by number, all messages received, and their total size.
         self.entries: dict[int, QueueEntry] = {}
         self.taken: list[Lent] = []
         self.bytes: i64 = 0
         self.is_waiting = True
         self._leases = leases
-        self._heard = heard
+        self._on_ready = on_ready
         self._timer: Timer | None = None
         leases.waiting += 1
         self.taker = Taker(self, made_up_name("amq.lease", leases.broker.random), count)
 
     def came(self, entry: QueueEntry) -> None:
-        """Take a message of the queue."""
+        """Add a message that the queue has delivered to the lease."""
         queue = self.queue
         entry.line.is_taken(entry)
         for traffic in (queue.traffic, self.vhost.traffic):
@@ -159,12 +166,14 @@ class Lease(TimerTarget):
         self.taken.append(lent)
         self._leases.lent += 1
         if lent.number == 1:
-            self._heard()
+            self._on_ready()
         if self.vhost.traced:
             trace_loan(self._leases.broker, self.vhost, queue.name, lent.message, lent.redelivered)
 
     def must_come(self) -> bool:
-        """Whether nothing came yet only because the next message is on disk."""
+        """Return whether the lease is empty only because the next message is still being paged
+        in.
+        """
         queue = self.queue
         consumers = queue.consumers
         if self.taken or not self.is_waiting or consumers.is_paused or queue.ready_count() == 0:
@@ -173,8 +182,8 @@ class Lease(TimerTarget):
         return is_served and not queue.first_line().is_loaded()
 
     def begin(self, seconds: float) -> list[Lent]:
-        """Take no more. The messages are out for this time, and then go back."""
-        self._leave()
+        """Stop collecting, start the expiry timer, and return the unsettled messages."""
+        self._stop_consuming()
         if self.entries:
             broker = self._leases.broker
             self._timer = broker.timers.set(broker.now + seconds, self, 0)
@@ -183,29 +192,28 @@ class Lease(TimerTarget):
         return [lent for lent in self.taken if lent.number in self.entries]
 
     def settle(self, number: int, outcome: int) -> bool:
-        """Settle one message; False if it is not out any more."""
+        """Settle one message. Return False if it is no longer outstanding."""
         entry = self.entries.pop(number, None)
         if entry is None:
             return False
-        self._finish([entry], outcome)
+        self._apply_outcome([entry], outcome)
         if not self.entries and not self.is_waiting:
             self._close()
         return True
 
     def end(self, outcome: int) -> None:
-        """Take no more, and settle all that is out."""
+        """Stop collecting and settle all remaining messages with `outcome`."""
         was_waiting = self.is_waiting
-        self._leave()
+        self._stop_consuming()
         entries = list(self.entries.values())
         self.entries = {}
-        self._finish(entries, outcome)
+        self._apply_outcome(entries, outcome)
         self._close()
         if was_waiting:
-            self._heard()
+            self._on_ready()
 
     def give_up(self) -> list[QueueEntry]:
-        """End the lease, as the queue has no consumers here any more; the messages that were
-        out."""
+        """Abort the lease after a leader change, and return its unsettled entries."""
         entries = list(self.entries.values())
         for entry in entries:
             entry.outstanding = False
@@ -215,21 +223,21 @@ class Lease(TimerTarget):
         if self.is_waiting:
             self.is_waiting = False
             self._leases.waiting -= 1
-            self._heard()
+            self._on_ready()
         return entries
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Return all messages that are still out, as their time is over."""
+        """Requeue the unsettled messages when the lease expires."""
         self._timer = None
         self.end(FAIL)
 
     def queue_deleted(self) -> None:
-        """End the wait: nothing will come."""
-        self._leave()
-        self._heard()
+        """Stop collecting and wake the caller, because the queue was deleted."""
+        self._stop_consuming()
+        self._on_ready()
 
-    def _leave(self) -> None:
-        """Stop consuming."""
+    def _stop_consuming(self) -> None:
+        """Remove the lease's consumer from the queue."""
         if not self.is_waiting:
             return
         self.is_waiting = False
@@ -242,7 +250,7 @@ class Lease(TimerTarget):
             self._leases.broker.timers.cancel(self._timer)
         self._leases.forget(self)
 
-    def _finish(self, entries: list[QueueEntry], outcome: int) -> None:
+    def _apply_outcome(self, entries: list[QueueEntry], outcome: int) -> None:
         queue = self.queue
         self._leases.lent -= len(entries)
         self._leases.broker.turn.work += len(entries)
@@ -262,7 +270,7 @@ class Lease(TimerTarget):
 
 @final
 class Taker(Consumer):
-    """The consumer of a lease that waits."""
+    """The consumer through which a lease collects its messages."""
 
     def __init__(self, lease: Lease, tag: str, count: int) -> None:
         super().__init__(lease.queue, tag, False, False, 0, count, {})
@@ -270,28 +278,29 @@ class Taker(Consumer):
         self._count = count
 
     def can_take(self) -> bool:
-        """Whether the lease may have one more."""
+        """Return whether the lease is below its count and size limits."""
         return len(self._lease.taken) < self._count and self._lease.bytes < LEASE_BYTES_MAX
 
     def must_wait(self, publisher: int) -> bool:
-        """Let all messages of one turn come together."""
+        """Defer deliveries to the end of the turn, so that the turn's messages arrive as one
+        batch.
+        """
         return True
 
     def send(self, entry: QueueEntry) -> None:
-        """Take a message for the lease."""
+        """Add the entry to the lease."""
         self.unacked += 1
         self._lease.came(entry)
 
     def pass_on(self, message: Message) -> None:
-        """Do nothing: a lease only takes messages that somebody settles."""
+        """Never called, because a lease does not consume in no-ack mode."""
         raise AssertionError(self.tag)
 
     def became_blocked(self) -> None:
-        """Do nothing: the lease has enough messages, and its consumer leaves soon."""
+        """Do nothing: the lease is full, and this consumer is about to be removed."""
 
     def rules_changed(self) -> None:
-        """Do nothing: a lease has a time of its own."""
+        """Do nothing: leases have their own expiry time and ignore consumer timeouts."""
 
     def queue_deleted(self) -> None:
-        """End the wait for more messages."""
         self._lease.queue_deleted()

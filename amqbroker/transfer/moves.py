@@ -1,9 +1,9 @@
-"""Messages on their way from one queue to another, or back to the queues where they died.
+"""Moves messages to another queue, or returns dead letters to their original queues.
 
-A move walks over the ready, blocked and delayed messages of a queue (queues/walk.py), and publishes
-each selected one directly to its target.
-A message leaves its queue when the target has it on disk, on all nodes that must have it: a crash
-may double some messages, and loses none. If the target refuses a message, it returns to its place.
+A move scans the ready, blocked and delayed messages of a queue (queues/walk.py) and publishes each
+selected message directly to its target. A message is removed from the source only once it is
+durable in the target on all required nodes, so a crash can duplicate messages but cannot lose them.
+A message that the target rejects returns to its original position.
 """
 
 from __future__ import annotations
@@ -32,14 +32,18 @@ if TYPE_CHECKING:
     from amqbroker.auth.users import User
     from amqbroker.core.broker import Broker
 
-# The ready messages that one move may skip. Each takes an entry in memory until the move ends.
+# The maximum number of ready messages that a move may skip. Each one keeps an entry in memory until
+# the move ends.
 HELD_MAX: Final = 1_000_000
 
 
 @final
 class Sent:
-    """A message that its target has when the journal has reached `position`, unless it
-    `is_refused`. If it `is_apart`, it waits for an answer of its own."""
+    """A message that has been published to its target but not yet removed from the source.
+
+    Unless it was rejected, it is safe once the journal is durable up to `position`. A message
+    delayed by another node waits for an individual confirm instead.
+    """
 
     __slots__ = ("found", "is_apart", "is_refused", "position", "target")
 
@@ -53,82 +57,86 @@ class Sent:
 
 @final
 class MovePublisher(Publisher):
-    """Hears which messages of a move the leaders of their targets did not take. A sequence is a
-    place in the list of those that were sent, from 1 on."""
+    """The receiver of a move's publish results. Sequence numbers are 1-based indexes into
+    `sent`.
+    """
 
     __slots__ = ("full", "sent")
 
     def __init__(self) -> None:
         super().__init__(0)
         self.sent: list[Sent] = []
-        # The ids of the queues that have refused one. Smaller messages must not overtake it.
+        # The ids of targets that have rejected a message. Nothing more is sent to them in this
+        # batch, so that smaller messages cannot overtake the rejected one.
         self.full: list[int] = []
 
     def waits(self, sequence: i64) -> None:
-        """Let this message wait for an answer of its own."""
+        """Mark the message as waiting for an individual confirm."""
         self.sent[sequence - 1].is_apart = True
 
     def taken(self, sequence: i64) -> None:
-        """Note that a message that waited is wherever it must be."""
+        """Mark a message that was waiting for an individual confirm as durable."""
         self.sent[sequence - 1].is_apart = False
         self.sent[sequence - 1].position = 0
 
     def refused(self, sequence: i64) -> None:
-        """Note that a queue does not take this message after all."""
+        """Mark the message as rejected by its target."""
         self.sent[sequence - 1].is_refused = True
 
 
 @final
 class HeadWanted(WaitingGet):
-    """Gives a move the next message, which is on its way from disk."""
+    """A request that resumes a move once the queue's first ready message is paged in."""
 
     def __init__(self, move: Move) -> None:
         self._move = move
 
     def is_wanted(self) -> bool:
-        """Whether the move still waits."""
+        """Return whether the move is still waiting for the message."""
         return self._move.awaits_head
 
     def can_be_answered(self, queue: Queue) -> bool:
-        """Whether the first ready message is in memory, whatever its group does."""
+        """Return whether the first ready message is in memory, even if its group is blocked."""
         return self._move.walk.is_head_known()
 
     def answer(self) -> None:
-        """Take the message now: later it may be on disk again."""
+        """Process the message immediately, before it can be paged out again."""
         self._move.head_came()
 
     def give_up(self) -> None:
-        """Let the move go on, and find that it is over."""
+        """Stop waiting after a leader change, so that the move can end."""
         self._move.awaits_head = False
 
 
 @final
 class Targets:
-    """The queues that a move has published to, and the messages that they have dropped since."""
+    """The target queues of a move, with counts of the messages they have dropped during it."""
 
     def __init__(self) -> None:
-        # By id: the queue, and the number of messages that it had pushed out before.
-        self._known: dict[int, tuple[Queue, int]] = {}
+        # By queue id: the queue and its overflow count before the move first published to it.
+        self._queues: dict[int, tuple[Queue, int]] = {}
         self._dropped: dict[int, int] = {}
 
     def add(self, target: Queue) -> None:
-        """Note a queue before a message is published to it."""
-        if target.id not in self._known:
-            self._known[target.id] = (target, target.pushed_out_count())
+        """Register a target. Must be called before publishing to it."""
+        if target.id not in self._queues:
+            self._queues[target.id] = (target, target.pushed_out_count())
 
     def look(self) -> None:
-        """Count again. A head that is on disk is dropped only after it was read."""
-        for target, before in self._known.values():
-            self._dropped[target.id] = target.pushed_out_count() - before + _excess(target)
+        """Refresh the drop counts, including messages that will be dropped once they are paged
+        in.
+        """
+        for target, before in self._queues.values():
+            self._dropped[target.id] = target.pushed_out_count() - before + _pending_drops(target)
 
     def dropped(self) -> int:
-        """The number of messages that length limits have dropped in the queues of this node."""
+        """Return the number of messages that length limits have dropped from local targets."""
         return sum(self._dropped.values())
 
     def warnings(self) -> list[str]:
-        """Name the queues that have dropped messages, or may have."""
+        """Return a warning for each target that has dropped messages or may have done so."""
         found: list[str] = []
-        for target, _ in self._known.values():
+        for target, _ in self._queues.values():
             rules = target.rules
             count = self._dropped.get(target.id, 0)
             has_limit = rules.max_length != NO_LIMIT or rules.max_length_bytes != NO_LIMIT
@@ -143,14 +151,16 @@ class Targets:
             if rules.message_ttl_ms == 0:
                 found.append(
                     f"queue '{target.name}' has a time to live of 0, and {verb} the messages that "
-                    "no consumer took at once"
+                    "no consumer received immediately"
                 )
         return found
 
 
-def _excess(queue: Queue) -> int:
-    """The number of messages that a queue has yet to drop. For a limit on bytes it is an estimate
-    from their average size."""
+def _pending_drops(queue: Queue) -> int:
+    """Return how many messages a drop-head queue must still drop to meet its limits.
+
+    For a byte limit, the result is estimated from the average message size.
+    """
     rules, count, size = queue.rules, int(queue.ready_count()), int(queue.ready_bytes())
     if rules.overflow != DROP_HEAD:
         return 0
@@ -162,8 +172,10 @@ def _excess(queue: Queue) -> int:
 
 @final
 class Move(Lender):
-    """Takes messages out of `queue`, and publishes them to `target`, or if that is None, to the
-    queue where each one died last."""
+    """An operation that moves selected messages from `queue` to `target`.
+
+    If `target` is None, each message goes to the queue from which it was last dead-lettered.
+    """
 
     def __init__(
         self,
@@ -174,22 +186,22 @@ class Move(Lender):
         selection: Selection,
         user: User | None = None,
     ) -> None:
-        """Messages that go back need the permission of `user`, if there is one, to write to their
-        queues."""
+        """Start a move. If `user` is given, dead letters return only to queues it may write to."""
         self.vhost = vhost
         self.queue = queue
         self.target = target
         self.moved = 0
-        # Messages that were selected, and have no queue to return to.
+        # The number of selected dead letters that have no queue to return to.
         self.skipped = 0
-        # The messages that it has yet to move or to leave; consumers may take some of them.
+        # The number of messages still to process. Consumers may take some of them first.
         self.left = int(queue.waiting_count())
         self.walk = Walk(queue)
         self.targets = Targets()
-        # Whether it waits for the first ready message, and whether it has looked at the last one.
+        # Whether the first ready message is being paged in, and whether the scan has reached the
+        # end.
         self.awaits_head = False
         self.is_done = False
-        # Whether another node leads the queue now.
+        # Whether this node has stopped leading the source queue.
         self.has_left = False
         self._broker = broker
         self._selection = selection
@@ -199,22 +211,25 @@ class Move(Lender):
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the next message is on its way from disk."""
+        """Whether the next message is still being read from disk."""
         return self.awaits_head or self.walk.is_reading()
 
-    def take(self, count: int, looks_max: int) -> int:
-        """Look at up to `looks_max` messages, and send on the selected ones until `count` are in
-        flight. Returns the number of looks."""
-        looks = 0
+    def take(self, count: int, scan_max: int) -> int:
+        """Scan up to `scan_max` messages and publish the selected ones, until `count` are in
+        flight.
+
+        Return the number of messages scanned.
+        """
+        scanned = 0
         if not self.is_over():
             self.queue.catch_up()
-        while looks < looks_max and len(self._publisher.sent) < count and self._look():
-            looks += 1
-        self._broker.turn.work += looks
-        return looks
+        while scanned < scan_max and len(self._publisher.sent) < count and self._scan_next():
+            scanned += 1
+        self._broker.turn.work += scanned
+        return scanned
 
-    def _look(self) -> bool:
-        """Look at the next message; False if the move is waiting, done or over."""
+    def _scan_next(self) -> bool:
+        """Process the next message. Return False if the move is waiting, finished or aborted."""
         if self.is_waiting or self.is_over():
             return False
         outcome = self.walk.look()
@@ -233,42 +248,44 @@ class Move(Lender):
         return outcome in (FOUND, AGAIN)
 
     def head_came(self) -> None:
-        """Look at the message that was on its way from disk."""
+        """Process the first ready message now that it has been paged in."""
         self.awaits_head = False
-        self._look()
+        self._scan_next()
 
     def is_over(self) -> bool:
-        """Whether the move takes no more: another node leads the queue, it is deleted, or the move
-        has skipped as many messages as it may."""
+        """Return whether the move must stop early.
+
+        It stops if the queue is deleted or changes leader, or if too many messages were skipped.
+        """
         skipped = self.queue.skipped
         has_too_many = skipped is not None and skipped.entries.count >= HELD_MAX
         return self.has_left or self.queue.deleted or has_too_many
 
     def warning(self) -> str:
-        """Tell the operator about messages that were dropped, or could not be moved."""
+        """Return a warning about dropped or unreadable messages, or "" if there were none."""
         found = self.targets.warnings()
         if self.walk.unreadable > 0:
-            found.append(f"{self.walk.unreadable} messages stayed, as they cannot be read on disk")
+            found.append(f"{self.walk.unreadable} messages stayed because they are unreadable")
         return "; ".join(found)
 
     def _send(self, found: Found) -> bool:
-        """Take a message and publish it to its target; False if it is not to move."""
+        """Publish a message if it is selected and has a target. Return whether it was published."""
         origin = origin_of(found.message.header)
         if not self._selection.has(found.message, origin):
             return False
         if self.target is not None:
             self._publish(found, self.target, as_address("", self.target.name))
             return True
-        home = None if origin is None else self._home_of(origin)
-        if origin is None or home is None:
+        original = None if origin is None else self._original_queue(origin)
+        if origin is None or original is None:
             if found.is_new:
                 self.skipped += 1
             return False
-        self._publish(found, home, as_address(origin.exchange, origin.routing_key))
+        self._publish(found, original, as_address(origin.exchange, origin.routing_key))
         return True
 
-    def _home_of(self, origin: Origin) -> Queue | None:
-        """The queue where a message died, if it is still there and the user may write to it."""
+    def _original_queue(self, origin: Origin) -> Queue | None:
+        """Return a dead letter's original queue, or None if it cannot be returned there."""
         queue = self.vhost.queues.get(origin.queue)
         if queue is None or queue is self.queue:
             return None
@@ -302,7 +319,7 @@ class Move(Lender):
             self._publisher.full.append(target.id)
 
     def is_answered(self) -> bool:
-        """Whether it is known of all messages that were sent if their targets have them."""
+        """Return whether every message in flight has been either stored durably or rejected."""
         for sent in self._publisher.sent:
             if not sent.is_refused and (
                 sent.is_apart or not self._broker.is_durable(sent.position)
@@ -311,8 +328,10 @@ class Move(Lender):
         return True
 
     def settle(self) -> list[Sent]:
-        """Let go of the messages that their targets have. The others return to their places, and
-        are the result."""
+        """Remove the confirmed messages from the source queue, and put the others back.
+
+        Return the messages that were put back.
+        """
         refused: list[Sent] = []
         done: list[QueueEntry] = []
         for sent in self._publisher.sent:
@@ -321,7 +340,7 @@ class Move(Lender):
             else:
                 done.append(sent.found.entry)
         self._publisher = MovePublisher()
-        self._let_go(done)
+        self._release(done)
         for entry in done:
             entry.line.settle(entry)
         for traffic in (self.queue.traffic, self.vhost.traffic):
@@ -329,21 +348,21 @@ class Move(Lender):
             traffic.acknowledged += len(done)
         self.moved += len(done)
         self.left -= len(done)
-        self._return([sent.found for sent in refused])
+        self._put_back([sent.found for sent in refused])
         self.targets.look()
         return refused
 
     def end(self) -> None:
-        """Return all messages that did not move."""
+        """Finish the move, and put back all messages that were not moved."""
         self.settle()
         self.awaits_head = False
         if not self.has_left:
             self.walk.end()
         self._broker.lenders.remove(self)
 
-    def _return(self, taken: list[Found]) -> None:
+    def _put_back(self, taken: list[Found]) -> None:
         entries = [each.entry for each in taken]
-        self._let_go(entries)
+        self._release(entries)
         if self.queue.deleted:
             for entry in entries:
                 entry.line.settle(entry)
@@ -351,12 +370,12 @@ class Move(Lender):
             self.walk.give_back(taken)
             self.is_done = False
 
-    def _let_go(self, entries: list[QueueEntry]) -> None:
+    def _release(self, entries: list[QueueEntry]) -> None:
         for entry in entries:
             self.queue.hand_in(entry)
             entry.outstanding = False
 
-    # As a lender.
+    # The `Lender` interface.
 
     def held(self) -> list[QueueEntry]:
         return [sent.found.entry for sent in self._publisher.sent]
@@ -368,7 +387,9 @@ class Move(Lender):
         self._publisher = MovePublisher()
 
     def leave(self, queue: Queue) -> list[QueueEntry]:
-        """End, if this is the queue that another node leads now; the messages that were out."""
+        """Abort the move if `queue` is its source and changed leader. Return the entries in
+        flight.
+        """
         if queue is not self.queue:
             return []
         found = self.held()

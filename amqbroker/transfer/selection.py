@@ -1,4 +1,4 @@
-"""Says which messages of a queue an administrator means."""
+"""Message filters for administrative commands."""
 
 from __future__ import annotations
 
@@ -17,34 +17,36 @@ FIELDS: Final = ("headers", "routing_key", "died_in", "reason")
 
 @final
 class Selection:
-    """Messages that agree with all given fields.
+    """A filter that matches the messages that satisfy all of the given fields.
 
-    `headers` have these values, as in a binding with `x-match: all-with-x`. `routing_key` is a
-    pattern, as in a binding of a topic exchange; a dead letter is compared by the key that it had
-    in the queue where it died last. `died_in` is that queue, and `reason` says why it died.
+    - `headers`: required header values, as in a binding with `x-match: all-with-x`.
+    - `routing_key`: a topic pattern. A dead letter is matched by the routing key it had before it
+      was last dead-lettered.
+    - `died_in`: the queue from which the message was last dead-lettered.
+    - `reason`: the reason it was last dead-lettered.
     """
 
     def __init__(self, fields: Table) -> None:
-        """Raises AmqpError for a field that is unknown, or has a wrong value."""
+        """Build the filter. Raises AmqpError for an unknown field or an invalid value."""
         for name in fields:
             if name not in FIELDS:
                 raise precondition_failed(
-                    f"messages cannot be selected by '{name}': {', '.join(FIELDS)} are known"
+                    f"messages cannot be selected by '{name}': use {', '.join(FIELDS)}"
                 )
         self._headers: Exchange | None = None
         headers = fields.get("headers", {})
         if not isinstance(headers, dict):
-            raise precondition_failed("'headers' is an object of headers and their values")
+            raise precondition_failed("'headers' must be an object of header names and values")
         if headers:
-            self._headers = _exchange(HEADERS, "", {**headers, MATCH: "all-with-x"})
+            self._headers = _create_matcher(HEADERS, "", {**headers, MATCH: "all-with-x"})
         self._routing_key: Exchange | None = None
         if "routing_key" in fields:
-            self._routing_key = _exchange(TOPIC, _text(fields, "routing_key"), {})
-        self._died_in = _text(fields, "died_in")
-        self._reason = _text(fields, "reason")
+            self._routing_key = _create_matcher(TOPIC, _string_field(fields, "routing_key"), {})
+        self._died_in = _string_field(fields, "died_in")
+        self._reason = _string_field(fields, "reason")
 
     def has(self, message: Message, origin: Origin | None) -> bool:
-        """Whether this message is meant. `origin` says where it died, if it did."""
+        """Return whether the message matches. `origin` is None unless it is a dead letter."""
         if origin is None:
             if self._died_in or self._reason:
                 return False
@@ -61,15 +63,15 @@ class Selection:
         return bool(self._headers.route("", dict(headers_of(message.header) or {})))
 
 
-def _text(fields: Table, name: str) -> str:
+def _string_field(fields: Table, name: str) -> str:
     value = fields.get(name, "")
     if not isinstance(value, str):
-        raise precondition_failed(f"'{name}' is a string")
+        raise precondition_failed(f"'{name}' must be a string")
     return value
 
 
-def _exchange(kind: str, key: str, arguments: Table) -> Exchange:
-    """An exchange with this binding, which routes the messages that agree with it."""
+def _create_matcher(kind: str, key: str, arguments: Table) -> Exchange:
+    """Return a private exchange with a single binding, for use as a matcher."""
     exchange = make_exchange("", kind, False, False, False, {})
     exchange.bind(Destination(QUEUE, ""), key, arguments)
     return exchange

@@ -1,4 +1,4 @@
-"""Messages that are lent for some time, and what becomes of them."""
+"""Opening, settling and expiry of leases."""
 
 from __future__ import annotations
 

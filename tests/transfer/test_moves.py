@@ -1,4 +1,4 @@
-"""Messages move between queues, and none is lost or marked on the way."""
+"""Moving messages between queues neither loses nor modifies them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Messages that an administrator means, by headers, routing key and death."""
+"""Message filters by headers, routing key and dead-letter origin."""
 
 from __future__ import annotations
 
@@ -74,9 +74,9 @@ def test_a_publisher_cannot_say_where_its_message_died():
     ("fields", "why"),
     [
         ({"header": {}}, "cannot be selected by 'header'"),
-        ({"headers": []}, "'headers' is an object"),
-        ({"routing_key": 5}, "'routing_key' is a string"),
-        ({"died_in": None}, "'died_in' is a string"),
+        ({"headers": []}, "'headers' must be an object"),
+        ({"routing_key": 5}, "'routing_key' must be a string"),
+        ({"died_in": None}, "'died_in' must be a string"),
     ],
 )
 def test_what_cannot_be_meant_is_said(fields, why):
