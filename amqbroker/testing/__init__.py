@@ -1,4 +1,4 @@
-"""Brokers inside your test: in this process, each in a thread of its own, on free ports.
+"""In-process brokers for tests. Each runs in its own thread and listens on a free port.
 
     from amqbroker.testing import broker, cluster
 
@@ -9,8 +9,9 @@
         connection = pika.BlockingConnection(pika.URLParameters(nodes.urls[0]))
         nodes.stop(1)
 
-They are what `amqbroker serve` starts, not imitations. Their data lies in temporary folders that go
-with them, unless `data_dir` is given. For pytest there is the fixture `amqp_broker`.
+These are real brokers, running the same code as `amqbroker serve`. Unless `data_dir` is given,
+their data is kept in temporary directories that are deleted on exit. With pytest, use the
+`amqp_broker` fixture.
 """
 
 from amqbroker.testing.brokers import Broker, broker

@@ -1,4 +1,4 @@
-"""A broker in a thread of its own, from its start to its end."""
+"""Runs a broker in a background thread."""
 
 from __future__ import annotations
 
@@ -25,18 +25,21 @@ from amqbroker.server.startup import serve
 
 START_TIMEOUT_S: Final = 20.0
 STOP_TIMEOUT_S: Final = 20.0
-# How long a stop waits for clients to answer connection.close. One in the test's own thread cannot.
+# How long shutdown waits for connection.close-ok. It is short because a blocking client in the
+# test's own thread cannot reply.
 CLOSE_TIMEOUT_S: Final = 0.1
 
 T = TypeVar("T")
 
-# What the brokers of this process wait for: their sockets.
-_watched: set[selectors.BaseSelector] = set()
+# The selectors of all brokers in this process, used to find their sockets after a fork.
+_selectors: set[selectors.BaseSelector] = set()
 
 
 class Clocks(Environment):
-    """The time for a broker in a test. A test that freezes `time.time` does not stop it, and
-    `ahead_s` sets the time of day."""
+    """The environment of a test broker, with clocks that keep running if a test freezes `time`.
+
+    `ahead_s` is an offset added to the wall clock.
+    """
 
     clock = staticmethod(partial(time.clock_gettime, time.CLOCK_MONOTONIC))
 
@@ -46,24 +49,25 @@ class Clocks(Environment):
         self.commands: Commands | None = None
 
     def wall(self) -> float:
-        """The time of day, as far as this broker knows."""
+        """Return the wall-clock time, including the offset."""
         return time.clock_gettime(time.CLOCK_REALTIME) + self.ahead_s
 
     def began(self, runner: Runner, commands: Commands) -> None:
-        """The broker is there."""
+        """Keep references to the broker's runner and commands once it has started."""
         self.runner, self.commands = runner, commands
 
 
 class Loop(asyncio.SelectorEventLoop):
-    """An event loop whose time goes on while a test freezes it."""
+    """An event loop whose clock keeps running if a test freezes `time`."""
 
     def time(self) -> float:
-        """The time for the node's timers."""
         return time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
 class BrokerThread:
-    """A running broker. It can be asked for things from the test's thread."""
+    """A broker running in a background thread, with methods to control it from the test's
+    thread.
+    """
 
     def __init__(self, config: Config, outside: Clocks) -> None:
         self.config = config
@@ -89,7 +93,9 @@ class BrokerThread:
             raise
 
     def wait(self) -> Listeners:
-        """Return when clients can connect. Raises StartError or DiskError if they never can."""
+        """Wait until the broker accepts connections. Raises StartError or DiskError if startup
+        fails.
+        """
         try:
             return self._ready.result(START_TIMEOUT_S)
         except BaseException:
@@ -99,35 +105,34 @@ class BrokerThread:
 
     @property
     def runner(self) -> Runner:
-        """The runner of the node."""
         assert self.outside.runner is not None
         return self.outside.runner
 
     def links_to_nodes(self) -> list[asyncio.Transport | None]:
-        """The sockets to the other nodes of a cluster."""
+        """Return the transports connected to other cluster nodes."""
         return []
 
     def call(self, action: Callable[[], T]) -> T:
-        """Do this in the broker's thread."""
+        """Call a function in the broker's thread and return its result."""
         return self._portal.call(action)
 
     def run(self, action: Callable[[], Awaitable[T]]) -> T:
-        """Return when this has been done in the broker's thread."""
+        """Run an async function in the broker's thread and return its result."""
         return self._portal.call(action)
 
     def kill(self) -> None:
-        """Nothing more is written or sent."""
+        """Stop the broker immediately, without writing or sending anything more."""
         if self.outside.runner is not None:
             self.runner.halt()
         self._running.cancel()
         self._stack.close()
 
     def begin_stop(self) -> None:
-        """Begin to stop, as SIGTERM does."""
+        """Start a graceful shutdown, as SIGTERM does."""
         self._portal.call(self._stop.set)
 
     def end(self) -> None:
-        """Return when it has stopped."""
+        """Wait for the shutdown to finish, then stop the thread."""
         try:
             self._running.result(STOP_TIMEOUT_S)
         finally:
@@ -135,33 +140,35 @@ class BrokerThread:
 
 
 def temporary_folder() -> AbstractContextManager[str]:
-    """A data folder that goes with the block."""
+    """Return a context manager that provides a temporary data directory."""
     return tempfile.TemporaryDirectory(prefix="amqbroker-", ignore_cleanup_errors=True)
 
 
 @contextmanager
 def loop_in_thread() -> Iterator[BlockingPortal]:
-    """An event loop in a thread of its own."""
+    """Run an event loop in a background thread, and yield a portal to it."""
     selector = selectors.DefaultSelector()
     options = {"loop_factory": lambda: Loop(selector)}
     with start_blocking_portal("asyncio", options) as portal:
-        _watched.add(selector)
+        _selectors.add(selector)
         try:
             yield portal
         finally:
-            _watched.remove(selector)
+            _selectors.remove(selector)
 
 
-def _let_go() -> None:
-    """Close the brokers' sockets in a process that the test forked. They would keep the ports and
-    the connections of brokers that have stopped."""
-    nothing = os.open(os.devnull, os.O_RDWR)
-    for selector in _watched:
+def _close_inherited_sockets() -> None:
+    """Close the brokers' sockets in a forked child process.
+
+    Otherwise the child would keep ports and connections open after the brokers have stopped.
+    """
+    null_fd = os.open(os.devnull, os.O_RDWR)
+    for selector in _selectors:
         for key in selector.get_map().values():
-            # The number stays taken: the socket's object may close it once more.
-            os.dup2(nothing, key.fd, inheritable=False)
-    os.close(nothing)
-    _watched.clear()
+            # Keep the descriptor number in use, because the socket object may close it later.
+            os.dup2(null_fd, key.fd, inheritable=False)
+    os.close(null_fd)
+    _selectors.clear()
 
 
-os.register_at_fork(after_in_child=_let_go)
+os.register_at_fork(after_in_child=_close_inherited_sockets)

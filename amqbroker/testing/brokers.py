@@ -1,4 +1,4 @@
-"""One broker inside a test."""
+"""A single in-process broker for tests."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from amqbroker.testing.broker_thread import BrokerThread, Clocks, temporary_fold
 from amqbroker.testing.inspection import Inspection, default_vhost
 from amqbroker.testing.quiescence import wait_for_input
 
-# Unless a test asks for the HTTP API.
+# The HTTP API is disabled unless a test enables it.
 NO_MANAGEMENT: Final[dict[str, object]] = {"listeners": [], "metrics_listeners": []}
 
 AnyListener = TypeVar("AnyListener", bound=Listener)
@@ -27,11 +27,10 @@ AnyListener = TypeVar("AnyListener", bound=Listener)
 
 @final
 class Broker(Inspection):
-    """A running broker: where clients find it, the configuration that it runs with, and what a test
-    can do to it.
+    """A running test broker, with its addresses, its configuration and methods to inject faults.
 
-    `host` and `port` are the first listener's, or the first TLS listener's if there is no other;
-    `tls_port` is 0 without TLS listeners, and `http_port` without the HTTP API.
+    `host` and `port` belong to the first plain listener, or to the first TLS listener if there is
+    no plain one. `tls_port` is 0 without TLS listeners, and `http_port` is 0 without the HTTP API.
     """
 
     def __init__(self, host: str, port: int, tls_port: int, config: Config) -> None:
@@ -40,52 +39,63 @@ class Broker(Inspection):
         self.tls_port = tls_port
         self.config = config
         self.http_port = 0
-        # The same with the addresses that it had last, for the next start.
+        # The configuration for the next start, with the ports that are currently bound.
         self._next_config = config
         self._life: BrokerThread | None = None
         self._is_killed = False
 
     @property
     def url(self) -> str:
-        """`amqp://user:password@host:port/`, with the first user and the first virtual host.
+        """The URL `amqp://user:password@host:port/` for the first user and the first virtual host.
 
-        So Python's clients read it; to those of most other languages an empty path is an empty
-        name: add `%2F`.
+        Python clients read an empty path as the virtual host `/`. Most other clients read it as an
+        empty name, so append `%2F` for them.
         """
         return self.url_of(vhost=default_vhost(self.config))
 
     def url_of(self, user: str | None = None, vhost: str = "/") -> str:
-        """The URL for one of the configured users (the first; that of `first_start` if there are
-        none) and a virtual host."""
-        login = self._login(user)
+        """Return the AMQP URL for a configured user and a virtual host.
+
+        The default is the first configured user, or the `first_start` user if none is configured.
+        """
+        login = self._credentials(user)
         host = f"[{self.host}]" if ":" in self.host else self.host
         path = "" if vhost == "/" else quote(vhost, safe="")
         return f"amqp://{login}@{host}:{self.port}/{path}"
 
     @property
     def management_url(self) -> str:
-        """`http://user:password@host:port` of the HTTP API, which is there for whoever asks:
-        `broker(management={"listeners": ["127.0.0.1:0"]})`. Empty without."""
-        return f"http://{self._login(None)}@127.0.0.1:{self.http_port}" if self.http_port else ""
+        """The URL `http://user:password@host:port` of the HTTP API, or "" if it is disabled.
 
-    # What fails.
+        Enable it with `broker(management={"listeners": ["127.0.0.1:0"]})`.
+        """
+        return (
+            f"http://{self._credentials(None)}@127.0.0.1:{self.http_port}" if self.http_port else ""
+        )
+
+    # Fault injection.
 
     def restart(self) -> None:
-        """Stop the broker, or go on after `kill`, and start it again on the same addresses. Durable
-        queues and persistent messages are still there."""
+        """Restart the broker on the same addresses, keeping durable queues and persistent messages.
+
+        A running broker is shut down gracefully first. This also starts a broker after `kill`.
+        """
         if not self._is_killed:
             self._end()
         self._begin(self._running().outside)
 
     def kill(self) -> None:
-        """End the broker as `kill -9` does: it writes and says nothing more. `restart` starts it
-        again, with what was on disk."""
+        """Stop the broker abruptly, like `kill -9`. Call `restart` to recover from the data on
+        disk.
+        """
         self._running().kill()
         self._is_killed = True
 
     def reset(self) -> None:
-        """Begin anew on the same addresses: no client is connected, and queues, exchanges, users
-        and messages are those of a first start. So many tests can share one broker."""
+        """Delete all data and restart on the same addresses, disconnecting all clients.
+
+        This lets many tests share one broker.
+        """
         if not self._is_killed:
             self.kill()
         for path in Path(self.config.data_dir).iterdir():
@@ -93,22 +103,24 @@ class Broker(Inspection):
         self._begin(Clocks())
 
     def block(self) -> None:
-        """Block all publishers, as a full disk does, until `unblock`."""
+        """Raise a disk alarm, which blocks all publishers until `unblock` is called."""
         self._set_alarm(is_on=True)
 
     def unblock(self) -> None:
-        """End `block`."""
+        """Clear the alarm raised by `block`."""
         self._set_alarm(is_on=False)
 
     def pass_time(self, seconds: float) -> None:
-        """Set the broker's time of day forward: messages expire, and delayed ones arrive, as if so
-        many seconds had passed. Connections do not notice."""
-        life = self._running()
-        wait_for_input([life])
-        life.outside.ahead_s += seconds
+        """Advance the broker's wall clock, so that messages expire and delayed messages become due.
 
-        async def go_on() -> None:
-            runner = life.runner
+        Heartbeats and connection timeouts are not affected.
+        """
+        thread = self._running()
+        wait_for_input([thread])
+        thread.outside.ahead_s += seconds
+
+        async def process_due_work() -> None:
+            runner = thread.runner
             runner.node.look_at_clock(runner.now)
             runner.end_turn()
             await runner.wait_turn()
@@ -117,30 +129,30 @@ class Broker(Inspection):
                 await runner.wait_turn()
                 await runner.wait_durable(runner.node.broker.journal.position)
 
-        life.run(go_on)
+        thread.run(process_due_work)
 
     def _set_alarm(self, *, is_on: bool) -> None:
-        life = self._running()
+        thread = self._running()
 
         def set_alarm(broker: Core) -> None:
-            broker.alarms.nodes_low_on_disk = ["that the test plays"] if is_on else []
+            broker.alarms.nodes_low_on_disk = ["(simulated)"] if is_on else []
             broker.alarms_changed()
 
-        life.call(lambda: life.runner.administer(set_alarm))
+        thread.call(lambda: thread.runner.administer(set_alarm))
 
-    def _login(self, user: str | None) -> str:
+    def _credentials(self, user: str | None) -> str:
         first = self.config.first_start
         users = self.config.users or (User(first.user, password=first.password),)
         known = next(item for item in users if user is None or item.name == user)
         return f"{quote(known.name, safe='')}:{quote(known.password or '', safe='')}"
 
-    # Its lives.
+    # Lifecycle.
 
     def _serving(self) -> list[BrokerThread]:
         return [self._running()]
 
     def _running(self) -> BrokerThread:
-        assert self._life is not None, "only a broker that `broker()` started can do this"
+        assert self._life is not None, "this requires a broker started by `broker()`"
         return self._life
 
     def _begin(self, outside: Clocks) -> None:
@@ -158,24 +170,29 @@ class Broker(Inspection):
 
 
 def _with_addresses(config: Config, listeners: Listeners) -> Config:
-    """The same, with the ports that the system chose, so that a restart has them again."""
+    """Return the configuration with the bound ports filled in, so that a restart reuses them."""
     management = replace(
         config.management,
-        listeners=_found(config.management.listeners, _http_addresses(listeners, "http")),
-        metrics_listeners=_found(
+        listeners=_bound_listeners(config.management.listeners, _http_addresses(listeners, "http")),
+        metrics_listeners=_bound_listeners(
             config.management.metrics_listeners, _http_addresses(listeners, "http/prometheus")
         ),
     )
     return replace(
         config,
-        listeners=_found(config.listeners, listeners.addresses),
-        tls_listeners=_found(config.tls_listeners, listeners.tls_addresses),
+        listeners=_bound_listeners(config.listeners, listeners.addresses),
+        tls_listeners=_bound_listeners(config.tls_listeners, listeners.tls_addresses),
         management=management,
     )
 
 
-def _found(wanted: Sequence[AnyListener], found: Sequence[Address]) -> tuple[AnyListener, ...]:
-    """A name may stand for several addresses: then it stays."""
+def _bound_listeners(
+    wanted: Sequence[AnyListener], found: Sequence[Address]
+) -> tuple[AnyListener, ...]:
+    """Return the listeners with their bound addresses.
+
+    They are returned unchanged if a host name resolved to several addresses.
+    """
     if len(wanted) != len(found):
         return tuple(wanted)
     return tuple(
@@ -194,12 +211,13 @@ def _http_addresses(listeners: Listeners, protocol: str) -> list[Address]:
 
 @contextmanager
 def broker(**settings: object) -> Iterator[Broker]:
-    """Start a broker, and stop it when the block is left.
+    """Start a broker, and stop it when the `with` block exits.
 
-    Settings are those of the configuration file, as plain values or paths:
-    `broker(limits={"heartbeat_s": 1}, data_dir=tmp_path)`. Whoever names virtual hosts names
-    users with permissions there as well: the user `guest` may enter `/` only. Raises ConfigError
-    for a wrong setting, StartError or DiskError if the broker cannot start.
+    Settings have the same names as in the configuration file, and take plain values or paths:
+    `broker(limits={"heartbeat_s": 1}, data_dir=tmp_path)`. If you configure virtual hosts, also
+    configure users with permissions on them, because `guest` can only access `/`.
+
+    Raises ConfigError for an invalid setting, and StartError or DiskError if startup fails.
     """
     with ExitStack() as stack:
         if "data_dir" not in settings:
@@ -214,16 +232,18 @@ def broker(**settings: object) -> Iterator[Broker]:
 
 
 def configured(settings: Mapping[str, object]) -> Config:
-    """The configuration of one more broker. Raises ConfigError."""
+    """Return the configuration for a test broker. Raises ConfigError for an invalid setting."""
     environ = {"HOME": os.environ.get("HOME", "")}
     options = {"listeners": ["127.0.0.1:0"], "management": NO_MANAGEMENT, **settings}
-    return load(environ=environ, options={key: _plain(item) for key, item in options.items()})
+    return load(
+        environ=environ, options={key: _stringify_paths(item) for key, item in options.items()}
+    )
 
 
-def _plain(value: object) -> object:
-    """Replace the paths in a setting with their text."""
+def _stringify_paths(value: object) -> object:
+    """Recursively convert the path objects in a setting to strings."""
     if isinstance(value, Mapping):
-        return {key: _plain(item) for key, item in value.items()}
+        return {key: _stringify_paths(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [_plain(item) for item in value]
+        return [_stringify_paths(item) for item in value]
     return os.fspath(value) if isinstance(value, os.PathLike) else value

@@ -1,4 +1,4 @@
-"""A cluster inside a test, whose nodes can be killed, paused and cut off from each other."""
+"""An in-process cluster for tests, whose nodes can be killed, paused and partitioned."""
 
 from __future__ import annotations
 
@@ -20,30 +20,30 @@ from amqbroker.testing.broker_thread import STOP_TIMEOUT_S, BrokerThread, Clocks
 from amqbroker.testing.brokers import Broker, configured
 from amqbroker.testing.inspection import Inspection
 
-# How long the nodes may take to become one cluster.
+# The time allowed for the nodes to form a cluster.
 MEET_S: Final = 20.0
 LOOK_S: Final = 0.01
-# Whoever can reach a port of this machine for as long as a test takes is no node by that.
+# The shared secret, which keeps unrelated local connections from being accepted as nodes.
 SECRET: Final = "of one process, on loopback only"
 
 
 @final
 class CutPeers(Peers):
-    """Sockets to other nodes whose cables can be pulled: nothing is lost, and nothing comes."""
+    """Peer connections that can be partitioned. Data is delayed until healing, but not lost."""
 
     def __init__(self, runner: Runner, access: PeerAccess) -> None:
         super().__init__(runner, access)
         self._cut: set[str] = set()
 
     def cut(self, peer_id: str) -> None:
-        """Pull the cable to this node."""
+        """Stop receiving data from a node."""
         self._cut.add(peer_id)
         connection = self.connections.get(peer_id)
         if connection is not None and connection.transport is not None:
             connection.transport.pause_reading()
 
     def heal(self) -> None:
-        """All cables are in their places."""
+        """Resume receiving data from all nodes."""
         for peer_id in self._cut:
             connection = self.connections.get(peer_id)
             if connection is not None and connection.transport is not None:
@@ -51,52 +51,51 @@ class CutPeers(Peers):
         self._cut.clear()
 
     async def connect(self, peer_id: str, address: str) -> None:
-        """Nobody answers where the cable is pulled."""
+        """Connect to a node. Across a partition, the attempt hangs."""
         if peer_id in self._cut:
             await asyncio.sleep(STOP_TIMEOUT_S)
         await super().connect(peer_id, address)
 
 
 @final
-class _Outside(Clocks):
-    """One node's neighbours in this process."""
+class _NodeEnvironment(Clocks):
+    """The environment of a test node, with an in-memory coordinator and links that can be cut."""
 
-    def __init__(self, shelf: Shelf, clock_ahead_s: float) -> None:
+    def __init__(self, coordinator_state: Shelf, clock_ahead_s: float) -> None:
         super().__init__(clock_ahead_s)
-        self._shelf = shelf
+        self._shelf = coordinator_state
         self.links: CutPeers | None = None
 
     def coordinator(self, cluster: ClusterConfig) -> Coordinator:
-        """One for all nodes."""
+        """Return a coordinator backed by the state that all nodes of the cluster share."""
         return CoordinatorInMemory(self._shelf)
 
     def peers(self, runner: Runner, access: PeerAccess) -> Peers:
-        """With cables that can be pulled."""
+        """Return peer connections that support simulated partitions."""
         self.links = CutPeers(runner, access)
         return self.links
 
 
 @final
 class _Node(BrokerThread):
-    """A node from its start to its end."""
+    """A cluster node running in a background thread."""
 
-    def __init__(self, config: Config, outside: _Outside) -> None:
+    def __init__(self, config: Config, outside: _NodeEnvironment) -> None:
         super().__init__(config, outside)
-        self._neighbours = outside
+        self._environment = outside
         self._pause: Event | None = None
 
     @property
     def links(self) -> CutPeers:
-        """The sockets of this node to others."""
-        assert self._neighbours.links is not None
-        return self._neighbours.links
+        """The node's connections to its peers."""
+        assert self._environment.links is not None
+        return self._environment.links
 
     def links_to_nodes(self) -> list[asyncio.Transport | None]:
-        """The sockets to the other nodes."""
         return [connection.transport for connection in self.links.connections.values()]
 
     def can_answer(self) -> bool:
-        """Whether it is neither paused nor cut off from the cluster."""
+        """Return whether the node is neither paused nor cut off from the cluster."""
         return self._pause is None and not self.call(self._is_cut_off)
 
     def _is_cut_off(self) -> bool:
@@ -104,12 +103,12 @@ class _Node(BrokerThread):
         return others is None or others.is_cut_off()
 
     def reach(self, action: Callable[[], None]) -> None:
-        """Do this in the node's thread, unless it stands still."""
+        """Call a function in the node's thread, unless the node is paused."""
         if self._pause is None:
             self.call(action)
 
     def is_one_of(self, count: int) -> bool:
-        """Whether it serves clients as one of so many."""
+        """Return whether the node is ready and fully connected in a cluster of `count` members."""
         cluster = self.links.cluster
         register = cluster.election.register
         return (
@@ -121,146 +120,156 @@ class _Node(BrokerThread):
         )
 
     def pause(self) -> None:
-        """The thread stands still, as a process does after SIGSTOP."""
+        """Freeze the node's thread, like SIGSTOP."""
         if self._pause is None:
             self._pause = Event()
-            self._portal.start_task_soon(_stand_still, self._pause)
+            self._portal.start_task_soon(_block_event_loop, self._pause)
 
     def go_on(self) -> None:
-        """The end of `pause`."""
+        """Unfreeze a paused node."""
         if self._pause is not None:
             self._pause.set()
             self._pause = None
 
     def kill(self) -> None:
-        """Nothing more is written or sent."""
+        """Stop the node immediately, even if it is paused."""
         self.runner.halt()
         self.go_on()
         super().kill()
 
     def begin_stop(self) -> None:
-        """Begin to stop, as SIGTERM does."""
+        """Unfreeze the node and start a graceful shutdown."""
         self.go_on()
         super().begin_stop()
 
 
-async def _stand_still(until: Event) -> None:
+async def _block_event_loop(until: Event) -> None:
     until.wait()
 
 
 @final
 class Cluster(Inspection):
-    """A running cluster. Nodes are numbered from 0, and keep their addresses and their data.
+    """A running test cluster.
 
-    `urls` has one for each, as `Broker.url` has it.
+    Nodes are numbered from 0, and keep their addresses and data across restarts. `urls` has each
+    node's URL, in the same format as `Broker.url`.
     """
 
     def __init__(self, settings: list[dict[str, object]]) -> None:
         self._settings = settings
-        # Nothing is paused or cut.
-        self._is_whole = True
+        # Whether no node is paused and no link is cut.
+        self._is_healthy = True
         self._shelf = Shelf()
         self._lives: dict[int, _Node] = {}
         self.urls: list[str] = []
 
     def stop(self, node: int) -> None:
-        """Kill a node: it writes and says nothing more, and its clients lose their connections."""
+        """Kill a node abruptly. Its clients lose their connections."""
         self._lives.pop(node).kill()
 
     def start(self, node: int, *, clock_ahead_s: float = 0.0) -> None:
-        """Start a node that was stopped, and return when it serves clients again. Its clock may be
-        wrong."""
-        assert node not in self._lives, f"node {node} runs"
+        """Start a stopped node and wait until it serves clients.
+
+        `clock_ahead_s` simulates clock skew.
+        """
+        assert node not in self._lives, f"node {node} is already running"
         self._begin(node, clock_ahead_s).wait()
-        if self._is_whole:
-            self._meet()
+        if self._is_healthy:
+            self._wait_until_formed()
 
     def pause(self, node: int) -> None:
-        """Let a node stand still until `heal`, as a process that hangs: it keeps its connections
-        and answers nobody."""
-        self._is_whole = False
+        """Freeze a node until `heal` is called. Its connections stay open, but it does not
+        respond.
+        """
+        self._is_healthy = False
         self._lives[node].pause()
 
     def cut(self, one: int, other: int) -> None:
-        """Pull the cable between two nodes until `heal`. Clients reach both."""
-        self._is_whole = False
+        """Partition two nodes from each other until `heal` is called. Clients can still reach
+        both.
+        """
+        self._is_healthy = False
         for here, there in ((one, other), (other, one)):
             links = self._lives[here].links
             self._lives[here].reach(partial(links.cut, self._lives[there].links.cluster.own_id))
 
     def heal(self) -> None:
-        """Pauses and cuts are over; returns when all nodes that run are one cluster again."""
-        for life in self._lives.values():
-            life.go_on()
-            life.reach(life.links.heal)
-        self._is_whole = True
-        self._meet()
+        """Undo all pauses and partitions, and wait until the running nodes form one cluster
+        again.
+        """
+        for thread in self._lives.values():
+            thread.go_on()
+            thread.reach(thread.links.heal)
+        self._is_healthy = True
+        self._wait_until_formed()
 
     def _serving(self) -> list[BrokerThread]:
-        lives: list[BrokerThread] = [life for life in self._lives.values() if life.can_answer()]
-        if not lives:
+        threads: list[BrokerThread] = [
+            thread for thread in self._lives.values() if thread.can_answer()
+        ]
+        if not threads:
             raise RuntimeError("no node can answer: all are stopped, paused or cut off")
-        return lives
+        return threads
 
     def _begin(self, node: int, clock_ahead_s: float = 0.0) -> _Node:
-        outside = _Outside(self._shelf, clock_ahead_s)
+        outside = _NodeEnvironment(self._shelf, clock_ahead_s)
         self._lives[node] = _Node(configured(self._settings[node]), outside)
         return self._lives[node]
 
     def _open(self) -> None:
-        """Start all nodes. The first one makes the cluster."""
+        """Start all nodes. The first one creates the cluster."""
         for number in range(len(self._settings)):
-            life = self._begin(number)
+            thread = self._begin(number)
             if number == 0:
-                life.wait()
-        for number, life in self._lives.items():
-            host, port = life.wait().addresses[0]
-            self.urls.append(Broker(host, port, 0, life.config).url)
-            # Clients and nodes know these addresses by now.
+                thread.wait()
+        for number, thread in self._lives.items():
+            host, port = thread.wait().addresses[0]
+            self.urls.append(Broker(host, port, 0, thread.config).url)
+            # Pin the addresses, so that clients and peers can find the node after a restart.
             self._settings[number]["listeners"] = [f"{host}:{port}"]
             section = self._settings[number]["cluster"]
             assert isinstance(section, dict)
-            section["bind"] = life.links.cluster.election.me.address
-        self._meet()
+            section["bind"] = thread.links.cluster.election.me.address
+        self._wait_until_formed()
 
-    def _meet(self) -> None:
-        """Return when all that run are members and hear each other."""
+    def _wait_until_formed(self) -> None:
+        """Wait until all running nodes are members and are connected to each other."""
         end = time.monotonic() + MEET_S
-        while not all(life.is_one_of(len(self._lives)) for life in self._lives.values()):
+        while not all(thread.is_one_of(len(self._lives)) for thread in self._lives.values()):
             if time.monotonic() > end:
-                raise TimeoutError(f"the nodes are no cluster after {MEET_S:.0f} s")
+                raise TimeoutError(f"the nodes did not form a cluster within {MEET_S:.0f} s")
             time.sleep(LOOK_S)
 
     def _close(self) -> None:
-        for life in self._lives.values():
-            life.begin_stop()
-        for life in self._lives.values():
-            life.end()
+        for thread in self._lives.values():
+            thread.begin_stop()
+        for thread in self._lives.values():
+            thread.end()
 
 
 @contextmanager
 def cluster(nodes: int = 3, **settings: object) -> Iterator[Cluster]:
-    """Start so many nodes that work as one broker, and stop them when the block is left.
+    """Start a cluster with this many nodes, and stop it when the `with` block exits.
 
-    `settings` are those of `broker`, for each node. Data goes with the block: there is no
-    `data_dir`.
+    `settings` are the same as for `broker`, and apply to every node. `data_dir` is not allowed,
+    because each node gets its own temporary directory.
     """
     if "data_dir" in settings:
-        raise TypeError("each node of a cluster has a folder of its own: leave data_dir out")
+        raise TypeError("each node of a cluster gets its own data directory: omit data_dir")
     with ExitStack() as stack:
-        running = Cluster([_settings_of(stack, number, settings) for number in range(nodes)])
+        running = Cluster([_node_settings(stack, number, settings) for number in range(nodes)])
         stack.callback(running._close)
         running._open()
         yield running
 
 
-def _settings_of(
+def _node_settings(
     stack: ExitStack, number: int, settings: Mapping[str, object]
 ) -> dict[str, object]:
-    """The settings of one node, whose folder goes with the stack."""
+    """Return the settings for one node, with a temporary data directory that `stack` cleans up."""
     section = settings.get("cluster", {})
     if not isinstance(section, Mapping):
-        raise TypeError(f"the setting cluster is a mapping, not {section!r}")
+        raise TypeError(f"the cluster setting must be a mapping, not {section!r}")
     return {
         **settings,
         "data_dir": stack.enter_context(temporary_folder()),

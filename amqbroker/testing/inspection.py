@@ -1,4 +1,4 @@
-"""Shows a test the queues and messages of a broker or a cluster."""
+"""Lets a test inspect the queues and messages of a broker or cluster."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from amqbroker.testing.broker_thread import BrokerThread
 from amqbroker.testing.quiescence import wait_for_input
 
 BODY_BYTES_MAX: Final = 1 << 40
-# The columns of `list_queues` for each state. Those of ready messages include the blocked ones.
+# The `list_queues` columns for each message state. The ready columns include blocked messages.
 COLUMNS: Final = {
     READY: ("messages_ready", "message_bytes", "oldest_message_s"),
     **{state: (COUNTS[state], BYTES[state], AGES[state]) for state in COUNTS},
@@ -28,8 +28,10 @@ COLUMNS: Final = {
 @final
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A message in a queue. `properties` has the names of the HTTP API, such as `headers` and
-    `delivery_mode`."""
+    """A message in a queue.
+
+    `properties` uses the same keys as the HTTP API, such as `headers` and `delivery_mode`.
+    """
 
     body: bytes
     exchange: str
@@ -41,8 +43,7 @@ class Message:
 @final
 @dataclass(frozen=True, slots=True)
 class Totals:
-    """The messages of a queue in one state: their number, the size of their bodies, and the age of
-    the oldest."""
+    """The count, total body size and oldest age of a queue's messages in one state."""
 
     count: int
     body_bytes: int
@@ -50,29 +51,35 @@ class Totals:
 
 
 class Inspection:
-    """The questions that a test can ask. Each first waits until the broker has carried out what
-    clients have sent. On a broker without `/`, that name stands for the vhost of `first_start`."""
+    """The inspection methods shared by `Broker` and `Cluster`.
+
+    Each method first waits until the broker has processed all client input. If the virtual host `/`
+    does not exist, that name refers to the `first_start` virtual host.
+    """
 
     def queues(self, vhost: str = "/") -> dict[str, int]:
-        """The names of all queues, each with the number of its messages, also those that consumers
-        have not acknowledged."""
-        rows = self._ask("list_queues", vhost, columns=["name", "messages"])
+        """Return the message count of each queue by name, including unacknowledged messages."""
+        rows = self._query("list_queues", vhost, columns=["name", "messages"])
         return {row["name"]: row["messages"] for row in rows}
 
     def messages(self, queue: str, vhost: str = "/", *, state: str | None = None) -> list[Message]:
-        """The first 10,000 messages of a queue in this state; by default the ready and blocked
-        ones, the next one first. They stay there."""
+        """Return up to 10,000 messages in the given state, without removing them from the queue.
+
+        By default, return the ready and blocked messages, starting at the head of the queue.
+        """
         if state is not None and state not in STATES:
             raise ValueError(f"state is one of {', '.join(STATES)}, not {state!r}")
         limits = {"count": MESSAGES_MAX, "body_bytes_max": BODY_BYTES_MAX}
-        rows = self._ask("peek", vhost, name=queue, state=state or "", **limits)
-        return [_message(row) for row in rows]
+        rows = self._query("peek", vhost, name=queue, state=state or "", **limits)
+        return [_message_from_row(row) for row in rows]
 
     def states(self, queue: str, vhost: str = "/") -> dict[str, Totals]:
-        """The totals of a queue for each of the five states. Raises KeyError if there is no such
-        queue."""
+        """Return a queue's totals for each of the five message states.
+
+        Raises KeyError if the queue does not exist.
+        """
         columns = ["name", *[column for each in COLUMNS.values() for column in each]]
-        row = {each["name"]: each for each in self._ask("list_queues", vhost, columns=columns)}[
+        row = {each["name"]: each for each in self._query("list_queues", vhost, columns=columns)}[
             queue
         ]
         found = {state: Totals(*[row[name] or 0 for name in COLUMNS[state]]) for state in STATES}
@@ -82,46 +89,46 @@ class Inspection:
         return {**found, READY: Totals(count, size, both.oldest_s if count else 0)}
 
     def blocked_groups(self, queue: str, vhost: str = "/") -> dict[str, int]:
-        """The keys of the groups with blocked messages, each with their number."""
-        rows = self._ask("list_blocked_groups", vhost, name=queue, count=MESSAGES_MAX)
+        """Return the number of blocked messages in each group that has any, by group key."""
+        rows = self._query("list_blocked_groups", vhost, name=queue, count=MESSAGES_MAX)
         key, count = BLOCKED_GROUPS
         return {row[key]: row[count] for row in rows}
 
     def _serving(self) -> list[BrokerThread]:
-        """The nodes that can answer; the first is asked."""
+        """Return the responsive nodes. Queries go to the first one."""
         raise NotImplementedError
 
-    def _ask(self, command: str, vhost: str, **arguments: object) -> list[dict[str, Any]]:
+    def _query(self, command: str, vhost: str, **arguments: object) -> list[dict[str, Any]]:
         try:
-            return self._ask_once(command, vhost, arguments)
+            return self._query_once(command, vhost, arguments)
         except NodeAwayError:
-            # A leader was paused or cut off, and the others have only now noticed.
-            return self._ask_once(command, vhost, arguments)
+            # Retry once: the other nodes have only just noticed that a leader is paused or cut off.
+            return self._query_once(command, vhost, arguments)
 
-    def _ask_once(
+    def _query_once(
         self, command: str, vhost: str, arguments: dict[str, object]
     ) -> list[dict[str, Any]]:
-        lives = self._serving()
-        wait_for_input(lives)
-        life = lives[0]
+        threads = self._serving()
+        wait_for_input(threads)
+        thread = threads[0]
 
-        async def ask() -> list[dict[str, Any]]:
-            assert life.outside.commands is not None
-            is_absent = vhost == DEFAULT_VHOST and vhost not in life.runner.node.broker.vhosts
-            name = default_vhost(life.config) if is_absent else vhost
-            found = await life.outside.commands.run(command, {**arguments, "vhost": name})
+        async def run_command() -> list[dict[str, Any]]:
+            assert thread.outside.commands is not None
+            is_absent = vhost == DEFAULT_VHOST and vhost not in thread.runner.node.broker.vhosts
+            name = default_vhost(thread.config) if is_absent else vhost
+            found = await thread.outside.commands.run(command, {**arguments, "vhost": name})
             assert isinstance(found, Rows)
             return [dict(zip(found.columns, row, strict=True)) for row in found.rows]
 
-        return life.run(ask)
+        return thread.run(run_command)
 
 
 def default_vhost(config: Config) -> str:
-    """The virtual host of `first_start` if the broker creates it, else `/`."""
+    """Return the `first_start` virtual host if the broker creates it, otherwise `/`."""
     return DEFAULT_VHOST if config.vhosts or config.definitions.file else config.first_start.vhost
 
 
-def _message(row: dict[str, Any]) -> Message:
+def _message_from_row(row: dict[str, Any]) -> Message:
     payload, is_text = row["payload"], row["payload_encoding"] == "string"
     body = payload.encode() if is_text else b64decode(payload)
     return Message(

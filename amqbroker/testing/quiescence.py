@@ -1,7 +1,7 @@
-"""Waits until brokers have carried out what their clients have sent.
+"""Waits until test brokers have processed all client input.
 
-A publish without confirms returns as soon as its bytes are in the socket. The broker's thread may
-answer the test's next question before it reads them.
+A publish without confirms returns as soon as its bytes are in the socket. Without this wait, the
+test could inspect a queue before the broker has read them.
 """
 
 from __future__ import annotations
@@ -19,27 +19,30 @@ from amqbroker.sessions.client import Client
 from amqbroker.sessions.read_ahead import has_deferred
 from amqbroker.testing.broker_thread import BrokerThread
 
-# Longer than a failover. A broker under constant load is never idle.
+# The wait is bounded because a broker under constant load is never idle. The bound is long enough
+# for a failover.
 WAIT_S_MAX: Final = 5.0
 LOOK_S: Final = 0.001
 
 
-def wait_for_input(lives: list[BrokerThread]) -> None:
-    """Return when these nodes are idle, or after WAIT_S_MAX. Input that an alarm or a publish limit
-    holds back is not waited for."""
+def wait_for_input(threads: list[BrokerThread]) -> None:
+    """Wait until the nodes are idle, for at most WAIT_S_MAX seconds.
+
+    Input that is blocked by an alarm or a publish limit is ignored.
+    """
     # Tests may freeze `time.monotonic`.
     now = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
     end = now() + WAIT_S_MAX
-    # A node that was looked at may get something from one that is looked at later.
-    looks = lives if len(lives) == 1 else lives * 2
-    while any(life.call(partial(_is_busy, life)) for life in looks) and now() < end:
-        lives[0].run(partial(asyncio.sleep, LOOK_S))
+    # Check each node twice, because an idle node may receive work from one checked after it.
+    to_check = threads if len(threads) == 1 else threads * 2
+    while any(thread.call(partial(_is_busy, thread)) for thread in to_check) and now() < end:
+        threads[0].run(partial(asyncio.sleep, LOOK_S))
 
 
-def _is_busy(life: BrokerThread) -> bool:
-    runner = life.runner
+def _is_busy(thread: BrokerThread) -> bool:
+    runner = thread.runner
     broker = runner.node.broker
-    if runner.node.has_work() or any(_is_unread(each) for each in life.links_to_nodes()):
+    if runner.node.has_work() or any(_has_unread_data(each) for each in thread.links_to_nodes()):
         return True
     others = broker.others
     if isinstance(others, ClusterGateway) and _waits_for_nodes(broker, others):
@@ -48,7 +51,7 @@ def _is_busy(life: BrokerThread) -> bool:
         if client.reading_blocked or client.is_over_limit or client.is_closing():
             continue
         connection = runner.connections.get(client.id)
-        if connection is not None and _is_unread(connection.transport()):
+        if connection is not None and _has_unread_data(connection.transport()):
             return True
         if client.id in runner.waiting or _has_input(client):
             return True
@@ -56,7 +59,7 @@ def _is_busy(life: BrokerThread) -> bool:
 
 
 def _waits_for_nodes(broker: Broker, others: ClusterGateway) -> bool:
-    """Whether publishes are on their way to other nodes, or a queue is between two leaders."""
+    """Return whether publishes are in flight to other nodes, or a queue is changing leader."""
     if others.forwarding.answered_up_to() >= 0:
         return True
     return any(
@@ -72,8 +75,8 @@ def _has_input(client: Client) -> bool:
     return bool(client.held.commands) or has_deferred(client) or bool(buffer and buffer.size)
 
 
-def _is_unread(transport: asyncio.Transport | None) -> bool:
-    """Whether the event loop is about to read something from this socket."""
+def _has_unread_data(transport: asyncio.Transport | None) -> bool:
+    """Return whether the socket has data that the event loop is about to read."""
     if transport is None or transport.is_closing() or not transport.is_reading():
         return False
     poll = select.poll()

@@ -1,4 +1,4 @@
-"""A broker and a cluster for the same tests."""
+"""Fixtures that run each test against both a single broker and a cluster."""
 
 import pika
 import pytest
@@ -16,7 +16,7 @@ def running(request):
 
 @pytest.fixture
 def ch(running):
-    """In a cluster, on another node than the one that is asked."""
+    """An open channel. In a cluster, it is on a different node from the one that is inspected."""
     url = pika.URLParameters(running.url if isinstance(running, Broker) else running.urls[2])
     peer = Peer(SocketTransport(url.host, url.port))
     peer.handshake()

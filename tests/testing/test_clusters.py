@@ -1,4 +1,4 @@
-"""A cluster inside a test: its nodes fail as one asks them to, and its clients go on."""
+"""Fault injection in the in-process test cluster."""
 
 from __future__ import annotations
 

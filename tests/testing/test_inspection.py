@@ -1,4 +1,4 @@
-"""A test sees the queues of a broker or a cluster, and their messages in each state."""
+"""Inspection of queues and message states in a test broker or cluster."""
 
 import os
 import socket

@@ -1,4 +1,4 @@
-"""A test sees all that its clients have sent, without waiting for confirms."""
+"""Inspection reflects everything that clients have sent, even without confirms."""
 
 import pytest
 from pamqp.commands import Basic
