@@ -1,7 +1,6 @@
-"""Logs `guest` in from an address that is not loopback, and from one that is; prints what came of
-it.
+"""Tries to log in as `guest` from a non-loopback and a loopback address, and prints the results.
 
-For a network of its own in which 192.0.2.1 is this machine: see `test_on_the_machine.py`.
+Must run in a network namespace in which 192.0.2.1 is a local address; see `test_on_the_machine.py`.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from amqbroker.testing import broker
 
 
 def main() -> None:
-    """One line an address."""
+    """Print one result line per address."""
     with broker(listeners=["0.0.0.0:0"]) as running:
         for host in ("192.0.2.1", "127.0.0.1"):
             try:

@@ -1,6 +1,4 @@
-"""Attacks through the control socket and definitions, names that would end up in the log, and
-limits that somebody tries to outrun.
-"""
+"""Attacks through the control socket and definitions, log injection, and races against limits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every method that a client may send, without each of the permissions that it needs."""
+"""Every client method is refused when any permission that it needs is missing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Logins that must not succeed, and what they may cost."""
+"""Logins that must fail, and limits on the resources they consume."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""Attempts with real sockets: from another address, by the thousand, and by another user of the
-machine.
-"""
+"""Attacks over real sockets: non-loopback logins, connection floods and other local users."""
 
 from __future__ import annotations
 

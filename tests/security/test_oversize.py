@@ -1,7 +1,6 @@
-"""More of everything than there should be: each is refused with a code, takes no memory that it was
-not given, and harms nobody else.
+"""Oversized input is refused with a reply code, uses bounded memory and affects no other client.
 
-A node in memory raises whatever goes wrong in it, so that a test here fails on any exception.
+An in-memory node propagates its exceptions, so any internal error fails the test.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""docs/internals/ATTACKS.md names every attempt that is tested here, and no other."""
+"""docs/internals/ATTACKS.md lists exactly the attacks that are tested here."""
 
 from __future__ import annotations
 

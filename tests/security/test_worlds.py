@@ -1,4 +1,4 @@
-"""Attacks on things of another virtual host, another connection or another user."""
+"""Isolation between virtual hosts, connections and users."""
 
 from __future__ import annotations
 

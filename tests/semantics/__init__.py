@@ -1,1 +1,1 @@
-"""Conformance tests: what a client sees on the wire, one numbered fact at a time."""
+"""Conformance tests of wire-level behaviour, organized by the numbered compatibility facts."""

@@ -1,8 +1,9 @@
-"""Fixtures of the conformance tests.
+"""Fixtures for the conformance tests.
 
-By default every test has a fresh node in memory. `--broker-url amqp://user:password@host:port` runs
-the folder against any broker on the network instead: names are then unique to the run and removed
-after each test, and tests that need a settable clock or a restart are skipped.
+By default, each test gets a fresh in-memory node. With `--broker-url
+amqp://user:password@host:port`, the suite runs against an external broker instead. Queues and
+exchanges then get unique names and are deleted after each test, and tests that need a simulated
+clock or a restart are skipped.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from .transports import Broker, NodeBroker, SocketBroker
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the option that names a broker on the network."""
+    """Add the --broker-url and --cluster options."""
     parser.addoption("--broker-url", default=None, help="run against this broker, not in memory")
     parser.addoption(
         "--cluster",
@@ -37,7 +38,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Declare the marks."""
+    """Register the markers."""
     config.addinivalue_line("markers", "fact(*numbers): the numbered facts a test proves")
     config.addinivalue_line("markers", "not_yet(what): expected to fail for want of this")
     config.addinivalue_line("markers", "one_node(why): not run on a cluster")
@@ -47,8 +48,9 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Expect failures of what is not there yet; on the network this waits until the broker is
-    known.
+    """Mark `not_yet` tests as expected failures.
+
+    For an external broker, the `bench` fixture does this once it knows which broker it is.
     """
     if config.getoption("--broker-url", default=None):
         return
@@ -59,7 +61,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 class Bench:
-    """A broker, the peers connected to it and the names in use, for one test."""
+    """The state of one test: its broker, its connections and the names it has used."""
 
     _run = f"{os.getpid():x}"
     _numbers = itertools.count(1)
@@ -71,13 +73,13 @@ class Bench:
         self.names: list[str] = []
 
     def name(self, stem: str = "t") -> str:
-        """A name for a queue or exchange that nobody else uses."""
+        """Return a unique queue or exchange name."""
         name = f"{stem}-{self._run}-{next(self._numbers)}"
         self.names.append(name)
         return name
 
     def raw(self, address: str = "127.0.0.1") -> Peer:
-        """A connected peer that has not sent a byte."""
+        """Return a connected peer that has not started the handshake."""
         peer = Peer(self.broker.transport(address))
         self.peers.append(peer)
         return peer
@@ -93,7 +95,7 @@ class Bench:
         frame_max: int = 131072,
         heartbeat: int = 0,
     ) -> Peer:
-        """A peer with an open connection."""
+        """Return a peer that has completed the handshake."""
         peer = self.raw()
         peer.handshake(
             user,
@@ -107,15 +109,15 @@ class Bench:
         return peer
 
     def channel(self) -> Channel:
-        """An open channel on a connection of its own."""
+        """Return an open channel on a new connection."""
         return self.connect().open_channel()
 
     def advance(self, seconds: float) -> None:
-        """Let time pass (in memory only)."""
+        """Advance the simulated clock. In-memory brokers only."""
         self.broker.advance(seconds)
 
     def let_pass(self, seconds: float) -> None:
-        """Let time pass, over a socket by waiting: another broker's clock cannot be set."""
+        """Advance the simulated clock, or sleep if the broker is external."""
         if self.in_memory:
             self.broker.advance(seconds)
         else:
@@ -123,7 +125,7 @@ class Bench:
 
     @property
     def node(self) -> NodeBroker:
-        """The broker in memory, for what only its edge can do."""
+        """The in-memory node that clients connect to, for simulating I/O events."""
         if isinstance(self.broker, MemoryCluster):
             return self.broker.front
         assert isinstance(self.broker, NodeBroker)
@@ -131,13 +133,13 @@ class Bench:
 
     @property
     def administered(self) -> CoreBroker:
-        """The broker in memory on which an administrator's commands are carried out."""
+        """The in-memory broker on which administrative commands run."""
         if isinstance(self.broker, MemoryCluster):
             return self.broker.administered
         return self.node.node.broker
 
     def trace(self, *, is_on: bool) -> None:
-        """Begin or end to trace the virtual host `/`, on all nodes in memory."""
+        """Enable or disable tracing of the virtual host `/` on all in-memory nodes."""
         if isinstance(self.broker, MemoryCluster):
             nodes = [node.node for node in self.broker.up()]
         else:
@@ -146,12 +148,14 @@ class Bench:
             node.broker.vhosts["/"].trace(is_on)
 
     def let_handshake_fail(self) -> None:
-        """Pass the seconds a broker waits before it drops a peer it will not speak to."""
+        """Advance past the delay with which the broker closes a failed handshake."""
         if self.in_memory:
             self.broker.advance(5.0)
 
     def tidy(self) -> None:
-        """Drop the peers and, on a shared broker, delete what the test left."""
+        """Drop all connections and, on an external broker, delete the test's queues and
+        exchanges.
+        """
         for peer in self.peers:
             peer.drop()
         if self.in_memory or not self.names:
@@ -192,7 +196,7 @@ def _in_memory(config: pytest.Config) -> Broker:
 
 @pytest.fixture
 def bench(request: pytest.FixtureRequest, shared_broker: Broker | None) -> Iterator[Bench]:
-    """A broker with `guest` and the vhost `/`, and peers to talk to it."""
+    """A test bench whose broker has the user `guest` and the virtual host `/`."""
     mark = request.node.get_closest_marker("differs_on_reference")
     if mark is not None and shared_broker is not None and shared_broker.is_reference:
         pytest.skip(f"differs on the reference: {mark.args[0]}")
@@ -211,7 +215,7 @@ def bench(request: pytest.FixtureRequest, shared_broker: Broker | None) -> Itera
 
 @pytest.fixture
 def memory_bench(bench: Bench) -> Bench:
-    """A bench whose clock can be set; skipped over a socket."""
+    """A bench with a simulated clock. Skips the test on an external broker."""
     if not bench.in_memory:
         pytest.skip("needs a settable clock")
     return bench
@@ -221,7 +225,7 @@ def memory_bench(bench: Bench) -> Bench:
 def broker_with_users(bench: Bench) -> Bench:
     """A bench whose broker has the users and virtual hosts of `transports.USERS`.
 
-    On the network they must have been set up beforehand; without them the test is skipped.
+    An external broker must be set up with them in advance, or the test is skipped.
     """
     if not bench.in_memory:
         peer = bench.raw()

@@ -7,7 +7,7 @@ from pamqp.common import FieldTable
 
 
 class Message:
-    """A delivery, an answer to `basic.get` or a returned message, with its content."""
+    """A basic.deliver, basic.get-ok or basic.return, with its properties and body."""
 
     __slots__ = ("body", "body_frames", "method", "properties")
 
@@ -32,12 +32,10 @@ class Message:
 
     @property
     def routing_key(self) -> str:
-        """The routing key that it came with."""
         return str(self.method.routing_key)  # type: ignore[attr-defined]
 
     @property
     def redelivered(self) -> bool:
-        """The redelivered flag."""
         return bool(self.method.redelivered)  # type: ignore[attr-defined]
 
     @property
@@ -53,7 +51,7 @@ Item = base.Frame | Message
 
 
 def show(item: object) -> str:
-    """A frame or message in words, for failures."""
+    """Format a frame or message for an assertion failure."""
     if isinstance(item, base.Frame):
         return f"{item.name}({', '.join(f'{k}={v!r}' for k, v in item)})"
     return repr(item)
@@ -65,7 +63,7 @@ def check_close(
     text: str | None,
     method: type[base.Frame] | None,
 ) -> None:
-    """Check the code of a close and, where given, its whole text and the method it blames."""
+    """Assert a close method's reply code and, if given, its exact text and failing method."""
     assert close.reply_code == code, f"expected {code}, got {show(close)}"
     if text is not None:
         assert close.reply_text == text, f"\nexpected {text}\ngot      {close.reply_text}"

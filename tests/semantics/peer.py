@@ -1,9 +1,8 @@
-"""A small raw AMQP 0-9-1 client for tests.
+"""A minimal, low-level AMQP 0-9-1 client for tests.
 
-It hides nothing: every method goes out as it is asked for, and what the broker sends is kept in
-order for each channel until a test expects it. Content is put together into `Message` objects. A
-peer works on any `Transport`: over a socket, where waiting has a limit, or on a node in memory,
-where all there will be is there already.
+Methods are sent exactly as given. Received frames are queued per channel until a test expects them,
+and content frames are assembled into `Message` objects. A peer works over any `Transport`. On a
+socket it waits with a timeout; an in-memory node responds synchronously, so no waiting is needed.
 """
 
 from __future__ import annotations
@@ -36,21 +35,21 @@ CAPABILITIES: FieldTable = {
 class Transport(Protocol):
     """A byte stream to a broker."""
 
-    exact: bool  # all the broker has to say is there at once; no use in waiting or asking again
-    closed: bool  # the broker ended the connection and all it sent has been received
+    exact: bool  # responses are synchronous, so waiting or polling is pointless
+    closed: bool  # the broker closed the connection and all its output has been received
 
     def send(self, data: bytes) -> None:
-        """Send bytes; silently useless once the broker has gone."""
+        """Send bytes. Do nothing if the broker has closed the connection."""
 
     def receive(self, timeout_s: float) -> bytes:
-        """Return what has come, waiting at most so long for the first byte; empty if nothing."""
+        """Return the available bytes, waiting up to `timeout_s`. Return b"" on timeout."""
 
     def close(self) -> None:
-        """Drop the connection without a word."""
+        """Close the connection without sending connection.close."""
 
 
 class _Assembly:
-    """Content on its way in, on one channel."""
+    """A partially received message on one channel."""
 
     __slots__ = ("data", "frames", "head", "method")
 
@@ -69,13 +68,13 @@ class Peer:
         self.server_properties: FieldTable = {}
         self.start: commands.Connection.Start | None = None
         self.tune: commands.Connection.Tune | None = None
-        self.heartbeats: list[int] = []  # the channel number of each heartbeat that came
-        self.protocol_header = b""  # the header a broker answers to one it does not speak
+        self.heartbeats: list[int] = []  # the channel number of each heartbeat received
+        self.protocol_header = b""  # the broker's reply to an unsupported protocol header
         self.largest_payload = 0
         self._inbox: dict[int, deque[Item]] = {}
         self._assembly: dict[int, _Assembly] = {}
         self._buffer = b""
-        self._gathered: list[bytes] | None = None
+        self._buffered_writes: list[bytes] | None = None
         self._next_channel = 1
 
     # Sending
@@ -85,25 +84,25 @@ class Peer:
         self.send_raw(frame.marshal(value, channel))
 
     def send_raw(self, data: bytes) -> None:
-        """Send bytes as they are."""
-        if self._gathered is None:
+        """Send raw bytes."""
+        if self._buffered_writes is None:
             self.transport.send(data)
         else:
-            self._gathered.append(data)
+            self._buffered_writes.append(data)
 
     @contextmanager
     def one_write(self) -> Iterator[None]:
-        """All that is sent meanwhile goes at its end, at once."""
-        self._gathered = []
+        """Buffer everything sent inside the block, and send it in a single write on exit."""
+        self._buffered_writes = []
         yield
-        data = b"".join(self._gathered)
-        self._gathered = None
+        data = b"".join(self._buffered_writes)
+        self._buffered_writes = None
         self.transport.send(data)
 
     # Receiving
 
     def _take_in(self, timeout_s: float) -> bool:
-        """Receive once; False if nothing came."""
+        """Read from the transport once, and return whether any data arrived."""
         data = self.transport.receive(timeout_s)
         if not data:
             return False
@@ -119,10 +118,10 @@ class Peer:
                 continue
             used, channel, value = frame.unmarshal(self._buffer)
             self._buffer = self._buffer[used:]
-            self._sort_in(channel, value)
+            self._dispatch_frame(channel, value)
         return True
 
-    def _sort_in(self, channel: int, value: frame.FrameTypes) -> None:
+    def _dispatch_frame(self, channel: int, value: frame.FrameTypes) -> None:
         inbox = self._inbox.setdefault(channel, deque())
         assembly = self._assembly.get(channel)
         if isinstance(value, heartbeat.Heartbeat):
@@ -161,16 +160,16 @@ class Peer:
             self._inbox[channel].append(message)
 
     def next_item(self, channel: int, timeout_s: float = WAIT_S) -> Item | None:
-        """The next thing on a channel, or None if nothing comes."""
+        """Return the next method or message on a channel, or None on timeout."""
         while not self._inbox.get(channel):
             if channel != 0 and self._inbox.get(0):
-                return None  # the connection is being closed or blocked: no use in waiting
+                return None  # the connection is closing or blocked, so do not wait
             if not self._take_in(timeout_s):
                 return None
         return self._inbox[channel].popleft()
 
     def waiting(self) -> list[tuple[int, Item]]:
-        """All that has come and was not expected yet."""
+        """Return all received items that no test has consumed yet, with their channel numbers."""
         while self._take_in(0.0):
             pass
         return [(number, item) for number, inbox in self._inbox.items() for item in inbox]
@@ -181,7 +180,7 @@ class Peer:
         return AssertionError(f"expected {wanted}, got {seen or 'nothing'}{ended}")
 
     def expect(self, kind: type[T], channel: int = 0, timeout_s: float = WAIT_S) -> T:
-        """The next thing on the channel, which must be this method."""
+        """Return the next item on the channel, asserting that it is a method of this type."""
         item = self.next_item(channel, timeout_s)
         if item is None:
             raise self._missing(f"{kind.name} on channel {channel}")
@@ -191,8 +190,8 @@ class Peer:
     def expect_connection_close(
         self, code: int, text: str | None = None, *, method: type[base.Frame] | None = None
     ) -> commands.Connection.Close:
-        """`connection.close` with this code and whole text; answers it and checks that the socket
-        is closed.
+        """Expect connection.close with this code and text, reply, and expect the socket to
+        close.
         """
         close = self.expect(commands.Connection.Close)
         check_close(close, code, text, method)
@@ -201,17 +200,17 @@ class Peer:
         return close
 
     def expect_dropped(self, timeout_s: float = WAIT_S) -> None:
-        """The broker closes the connection, with nothing more said on channel 0."""
+        """Assert that the broker closes the socket without another method on channel 0."""
         while self._take_in(timeout_s):
             pass
         if not self.transport.closed:
             raise self._missing("the connection to be dropped")
         assert not self._inbox.get(0), f"got {[show(i) for i in self._inbox[0]]}"
 
-    # The handshake, whole and in steps
+    # Handshake
 
     def greet(self, protocol_header: bytes = PROTOCOL_HEADER) -> commands.Connection.Start:
-        """Send the protocol header and take `connection.start`."""
+        """Send the protocol header and return connection.start."""
         self.send_raw(protocol_header)
         self.start = self.expect(commands.Connection.Start)
         self.server_properties = self.start.server_properties or {}
@@ -254,7 +253,7 @@ class Peer:
     def tune_ok(
         self, *, channel_max: int = 2047, frame_max: int = 131072, heartbeat: int = 0
     ) -> None:
-        """Take `tune` and answer it."""
+        """Expect connection.tune and reply with tune-ok."""
         self.tune = self.expect(commands.Connection.Tune)
         self.send(0, commands.Connection.TuneOk(channel_max, frame_max, heartbeat))
 
@@ -274,16 +273,16 @@ class Peer:
         frame_max: int = 131072,
         heartbeat: int = 0,
     ) -> None:
-        """All steps to an open connection."""
+        """Perform the complete handshake."""
         self.greet()
         self.log_in(user, password, capabilities=capabilities)
         self.tune_ok(channel_max=channel_max, frame_max=frame_max, heartbeat=heartbeat)
         self.open(vhost)
 
-    # Channels and the end
+    # Channels and closing
 
     def channel(self, number: int) -> Channel:
-        """A channel by number, not opened."""
+        """Return a channel object for this number without opening it."""
         return Channel(self, number)
 
     def open_channel(self) -> Channel:
@@ -294,23 +293,23 @@ class Peer:
         return channel
 
     def close(self) -> None:
-        """Close in an orderly way."""
+        """Close the connection gracefully."""
         self.send(0, commands.Connection.Close(200, "bye", 0, 0))
         self.expect(commands.Connection.CloseOk)
         self.transport.close()
 
     def drop(self) -> None:
-        """Vanish."""
+        """Close the transport without sending connection.close."""
         self.transport.close()
 
     def is_alive(self) -> bool:
-        """True if the connection still serves a new channel."""
+        """Assert that the connection can still open a channel, and return True."""
         self.open_channel()
         return True
 
 
 class Channel:
-    """One channel of a peer: calls that wait for their answer, and expectations."""
+    """A peer's channel, with synchronous AMQP calls and assertions."""
 
     def __init__(self, peer: Peer, number: int) -> None:
         self.peer = peer
@@ -321,11 +320,11 @@ class Channel:
         self.peer.send(self.number, value)
 
     def expect(self, kind: type[T]) -> T:
-        """The next thing on this channel, which must be this method."""
+        """Return the next item on this channel, asserting that it is a method of this type."""
         return self.peer.expect(kind, self.number)
 
     def call(self, value: base.Frame, answer: type[T]) -> T:
-        """Send a method and take its answer; deliveries that come before it stay to be expected."""
+        """Send a method and return its reply. Deliveries that arrive first stay queued."""
         self.send(value)
         early: list[Item] = []
         while True:
@@ -350,9 +349,7 @@ class Channel:
     def expect_channel_close(
         self, code: int, text: str | None = None, *, method: type[base.Frame] | None = None
     ) -> commands.Channel.Close:
-        """`channel.close` with this code and whole text; answers it, so that the number is free
-        again.
-        """
+        """Expect channel.close with this code and text, and reply with close-ok."""
         close = self.expect(commands.Channel.Close)
         check_close(close, code, text, method)
         self.send(commands.Channel.CloseOk())
@@ -361,21 +358,17 @@ class Channel:
     def fails(
         self, value: base.Frame, code: int, text: str | None = None, *, reopen: bool = True
     ) -> commands.Channel.Close:
-        """Send a method that must close the channel, naming that method; by default open the
-        channel again.
-        """
+        """Send a method and assert that it closes the channel. By default, reopen the channel."""
         self.send(value)
         close = self.expect_channel_close(code, text, method=type(value))
         if reopen:
             self.open()
         return close
 
-    # Silence
+    # Synchronization
 
     def sync(self, queue: str = "") -> None:
-        """Return once the broker has handled all this channel sent, and the queue named has handled
-        it too.
-        """
+        """Wait until the broker, and `queue` if given, has processed everything sent so far."""
         self._put_back(self._round_trip(queue))
 
     def _put_back(self, items: list[Item]) -> None:
@@ -390,8 +383,8 @@ class Channel:
                     (commands.Queue.Declare(queue=queue, passive=True), commands.Queue.DeclareOk)
                 )
             steps.append((commands.Channel.Flow(True), commands.Channel.FlowOk))
-        for question, answer in steps:
-            self.send(question)
+        for request, answer in steps:
+            self.send(request)
             while True:
                 item = self.peer.next_item(self.number)
                 if item is None:
@@ -402,9 +395,7 @@ class Channel:
         return early
 
     def expect_nothing(self, queue: str = "") -> None:
-        """The broker has nothing to say on this channel, even after it has answered a harmless
-        question.
-        """
+        """Assert that nothing arrives on this channel before the reply to a no-op request."""
         early = self._round_trip(queue)
         assert not early, f"expected nothing, got {[show(item) for item in early]}"
 
@@ -420,7 +411,6 @@ class Channel:
         internal: bool = False,
         arguments: FieldTable | None = None,
     ) -> None:
-        """Declare an exchange."""
         self.call(
             commands.Exchange.Declare(
                 exchange=exchange,
@@ -443,7 +433,6 @@ class Channel:
         auto_delete: bool = False,
         arguments: FieldTable | None = None,
     ) -> commands.Queue.DeclareOk:
-        """Declare a queue."""
         return self.call(
             commands.Queue.Declare(
                 queue=queue,
@@ -459,7 +448,6 @@ class Channel:
     def bind(
         self, queue: str, exchange: str, key: str = "", arguments: FieldTable | None = None
     ) -> None:
-        """Bind a queue."""
         self.call(
             commands.Queue.Bind(
                 queue=queue, exchange=exchange, routing_key=key, arguments=arguments
@@ -470,7 +458,6 @@ class Channel:
     def unbind(
         self, queue: str, exchange: str, key: str = "", arguments: FieldTable | None = None
     ) -> None:
-        """Unbind a queue."""
         self.call(
             commands.Queue.Unbind(
                 queue=queue, exchange=exchange, routing_key=key, arguments=arguments
@@ -486,29 +473,29 @@ class Channel:
         )
 
     def delete_queue(self, queue: str) -> int:
-        """Delete a queue; the number of messages it held."""
+        """Delete a queue and return the number of messages it held."""
         return (
             self.call(commands.Queue.Delete(queue=queue), commands.Queue.DeleteOk).message_count
             or 0
         )
 
     def purge(self, queue: str) -> int:
-        """Purge a queue; the number of messages removed."""
+        """Purge a queue and return the number of messages removed."""
         return (
             self.call(commands.Queue.Purge(queue=queue), commands.Queue.PurgeOk).message_count or 0
         )
 
     def queue_exists(self, queue: str) -> bool:
-        """True if the queue exists; a channel the question cost is opened again."""
+        """Return whether the queue exists, reopening the channel if the check closes it."""
         self.send(commands.Queue.Declare(queue=queue, passive=True))
-        return self._answered(commands.Queue.DeclareOk)
+        return self._passive_declare_succeeded(commands.Queue.DeclareOk)
 
     def exchange_exists(self, exchange: str) -> bool:
-        """True if the exchange exists; a channel the question cost is opened again."""
+        """Return whether the exchange exists, reopening the channel if the check closes it."""
         self.send(commands.Exchange.Declare(exchange=exchange, passive=True))
-        return self._answered(commands.Exchange.DeclareOk)
+        return self._passive_declare_succeeded(commands.Exchange.DeclareOk)
 
-    def _answered(self, answer: type[base.Frame]) -> bool:
+    def _passive_declare_succeeded(self, answer: type[base.Frame]) -> bool:
         item = self.peer.next_item(self.number)
         if isinstance(item, answer):
             return True
@@ -519,7 +506,7 @@ class Channel:
         return False
 
     def wait_gone(self, exists: Callable[[str], bool], name: str) -> None:
-        """Wait until a queue or exchange is gone; in memory the first look must do."""
+        """Poll until a queue or exchange is deleted. In memory, the first check must succeed."""
         tries = 1 if self.peer.transport.exact else 200
         for _ in range(tries):
             if not exists(name):
@@ -527,7 +514,9 @@ class Channel:
         raise AssertionError(f"{name} is still there")
 
     def wait_ready(self, queue: str, count: int) -> None:
-        """Wait until a queue holds so many ready messages; in memory the first look must do."""
+        """Poll until a queue has `count` ready messages. In memory, the first check must
+        succeed.
+        """
         tries = 1 if self.peer.transport.exact else 200
         seen = -1
         for _ in range(tries):
@@ -567,14 +556,14 @@ class Channel:
     def fill(
         self, queue: str, *bodies: bytes, properties: commands.Basic.Properties | None = None
     ) -> None:
-        """Publish bodies to a queue without consumers, and wait until they are there."""
+        """Publish bodies to a queue that has no consumers, and wait until they are ready."""
         before = self.declare_queue(queue, passive=True).message_count or 0
         for data in bodies:
             self.publish(data, key=queue, properties=properties)
         self.wait_ready(queue, before + len(bodies))
 
     def get(self, queue: str, *, no_ack: bool = False) -> Message | None:
-        """Ask for one message; None if the queue has none ready."""
+        """Fetch one message with basic.get, or return None if the queue is empty."""
         self.send(commands.Basic.Get(queue=queue, no_ack=no_ack))
         item = self.peer.next_item(self.number)
         if isinstance(item, commands.Basic.GetEmpty):
@@ -584,14 +573,14 @@ class Channel:
         return item
 
     def get_bodies(self, queue: str) -> list[bytes]:
-        """Take all ready messages off a queue."""
+        """Drain a queue's ready messages and return their bodies."""
         bodies = []
         while (message := self.get(queue, no_ack=True)) is not None:
             bodies.append(message.body)
         return bodies
 
     def must_get(self, queue: str, *, no_ack: bool = False) -> Message:
-        """Ask for one message that must be there."""
+        """Fetch one message with basic.get, asserting that the queue is not empty."""
         message = self.get(queue, no_ack=no_ack)
         assert message is not None, f"{queue} is empty"
         return message
@@ -606,7 +595,7 @@ class Channel:
         no_local: bool = False,
         arguments: FieldTable | None = None,
     ) -> str:
-        """Start a consumer; its tag."""
+        """Start a consumer and return its tag."""
         ok = self.call(
             commands.Basic.Consume(
                 queue=queue,
@@ -625,9 +614,7 @@ class Channel:
         self.call(commands.Basic.Cancel(consumer_tag=tag), commands.Basic.CancelOk)
 
     def expect_delivery(self, data: bytes | None = None, tag: str | None = None) -> Message:
-        """The next thing on this channel, which must be a delivery (of this body, to this
-        consumer).
-        """
+        """Return the next item, asserting that it is a delivery with this body and consumer tag."""
         item = self._message(commands.Basic.Deliver)
         if data is not None:
             assert item.body == data, f"expected {data!r}, got {item}"
@@ -636,7 +623,7 @@ class Channel:
         return item
 
     def expect_return(self) -> Message:
-        """The next thing on this channel, which must be a returned message."""
+        """Return the next item, asserting that it is a basic.return."""
         return self._message(commands.Basic.Return)
 
     def _message(self, kind: type[base.Frame]) -> Message:
@@ -652,15 +639,12 @@ class Channel:
         self.call(commands.Basic.Qos(prefetch_count=count, global_=global_), commands.Basic.QosOk)
 
     def ack(self, tag: int, *, multiple: bool = False) -> None:
-        """Acknowledge."""
         self.send(commands.Basic.Ack(tag, multiple))
 
     def nack(self, tag: int, *, multiple: bool = False, requeue: bool = True) -> None:
-        """Acknowledge negatively."""
         self.send(commands.Basic.Nack(tag, multiple, requeue))
 
     def reject(self, tag: int, *, requeue: bool = True) -> None:
-        """Reject one message."""
         self.send(commands.Basic.Reject(tag, requeue))
 
     # Confirms
@@ -670,7 +654,7 @@ class Channel:
         self.call(commands.Confirm.Select(), commands.Confirm.SelectOk)
 
     def expect_confirms(self, upto: int, *, first: int = 1) -> None:
-        """Acks for every publish from `first` to `upto`, in any order and grouping; no nack."""
+        """Expect acks for publishes `first` to `upto`, in any order or grouping, and no nacks."""
         waiting = set(range(first, upto + 1))
         while waiting:
             ack = self.expect(commands.Basic.Ack)

@@ -1,5 +1,7 @@
-"""Users, virtual hosts, topic permissions and limits that change while clients are connected
-(facts 34, 40, 42, 69, 119, 132, 236, 237). In memory: RabbitMQ's clients cannot ask for that.
+"""Changes to users, virtual hosts, topic permissions and limits while clients are connected (facts
+34, 40, 42, 69, 119, 132, 236, 237).
+
+These tests run in memory only, because such changes cannot be made over AMQP.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""Slow and broken disks: what waits for the disk, and what an alarm blocks (facts 35, 49 to
-52, 150, 154, 157 and 159).
+"""Slow and failed disks, and the effects of resource alarms (facts 35, 49 to 52, 150, 154, 157 and
+159).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Channels: opening, closing, flow, errors and what a channel remembers (facts 67 to 80)."""
+"""Channel lifecycle, flow, errors and per-channel state (facts 67 to 80)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reply codes: which close the channel and which the connection (fact 76 and the table)."""
+"""Which reply codes close the channel and which close the connection (fact 76)."""
 
 from __future__ import annotations
 

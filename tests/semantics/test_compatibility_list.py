@@ -1,4 +1,4 @@
-"""`docs/internals/COMPATIBILITY.md` and the tests marked with `fact` must tell the same story."""
+"""`docs/internals/COMPATIBILITY.md` must agree with the tests marked with `fact`."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""Consumers: starting, delivering, cancelling, taking turns (facts 161 to 173, 188, 189, 194 and
-195).
+"""Consumer creation, delivery, cancellation and round-robin dispatch (facts 161 to 173, 188, 189,
+194 and 195).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Dead letters: reasons, routing, how safely they travel, the x-death header, and cycles."""
+"""Dead-lettering: reasons, routing, delivery guarantees, the x-death header and cycles."""
 
 from __future__ import annotations
 

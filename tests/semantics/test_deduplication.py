@@ -1,4 +1,4 @@
-"""Queues that drop a message whose id they accepted before."""
+"""Message deduplication by id."""
 
 from pamqp.commands import Basic, Tx
 

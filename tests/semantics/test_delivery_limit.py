@@ -1,4 +1,4 @@
-"""How often a message may come back, and how consumers are told."""
+"""Delivery limits, and the delivery count that consumers see."""
 
 from __future__ import annotations
 

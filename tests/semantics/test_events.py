@@ -1,6 +1,6 @@
-"""Events of the broker as messages of the event exchange (fact 243).
+"""Broker events published to the event exchange (fact 243).
 
-The exchange is a plug-in of RabbitMQ's, which a broker over the network need not have.
+In RabbitMQ this exchange is a plugin, so an external broker may not have it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Length limits and what happens at them (facts 201 to 205); policies are set in memory only."""
+"""Queue length limits and overflow behaviour (facts 201 to 205).
+
+Tests that set policies run in memory only.
+"""
 
 from __future__ import annotations
 

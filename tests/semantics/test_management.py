@@ -1,4 +1,4 @@
-"""The HTTP answers of RabbitMQ's management plug-ins."""
+"""Compatibility with the HTTP responses of RabbitMQ's management plugins."""
 
 from urllib.request import urlopen
 

@@ -1,4 +1,4 @@
-"""Features of RabbitMQ's clusters on a single node (facts 53, 134 and 190)."""
+"""RabbitMQ's clustering features on a single node (facts 53, 134 and 190)."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""Users, virtual hosts and what they may do (facts 27, 34, 35, 93, 98, 122, 125, 140, 143, 163,
-234, 235).
+"""Users, virtual hosts and permissions (facts 27, 34, 35, 93, 98, 122, 125, 140, 143, 163, 234,
+235).
 """
 
 from __future__ import annotations

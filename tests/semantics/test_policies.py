@@ -1,4 +1,4 @@
-"""Policies as clients see them (facts 92, 135, 136): set from inside, in memory only."""
+"""The effects of policies on clients (facts 92, 135, 136). These tests run in memory only."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Declaring, deleting and purging queues, and how long they live (facts 109 to 131)."""
+"""Queue declaration, deletion, purging and lifetime (facts 109 to 131)."""
 
 from __future__ import annotations
 

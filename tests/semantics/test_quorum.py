@@ -1,4 +1,4 @@
-"""Quorum queues, of which there is one copy here (facts 228 to 230)."""
+"""Quorum queues with a single replica (facts 228 to 230)."""
 
 from __future__ import annotations
 

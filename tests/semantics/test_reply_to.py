@@ -1,4 +1,4 @@
-"""Direct reply-to: answers without a queue (facts 170 and 222 to 227)."""
+"""Direct reply-to (facts 170 and 222 to 227)."""
 
 from __future__ import annotations
 

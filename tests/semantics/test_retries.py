@@ -1,4 +1,4 @@
-"""Messages that return to their queue, and wait for their next attempt."""
+"""Retry delays for requeued messages."""
 
 import pytest
 from pamqp.commands import Basic, Queue

@@ -1,4 +1,4 @@
-"""The queues that a message reaches (facts 92, 94 and 101 to 108)."""
+"""Message routing (facts 92, 94 and 101 to 108)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""There are no streams: who asks for one is told so (facts 231 to 233)."""
+"""Streams are not supported, and requests for them get an error (facts 231 to 233)."""
 
 from __future__ import annotations
 

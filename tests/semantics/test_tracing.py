@@ -1,4 +1,4 @@
-"""The firehose (fact 242), which is switched on from outside of AMQP."""
+"""The firehose tracer (fact 242), which is enabled outside AMQP."""
 
 from __future__ import annotations
 

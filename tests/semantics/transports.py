@@ -1,7 +1,7 @@
-"""Brokers to test: one behind a socket, and one in memory with a clock of its own.
+"""The brokers under test: an external one over TCP, and an in-memory one with a simulated clock.
 
-Both hand out transports to `Peer`. Whatever the node in memory needs from its edge (password
-checks, the journal, closing connections) is done here and nowhere else in these tests.
+Both provide transports for `Peer`. This module also simulates the in-memory node's I/O layer:
+password checks, journal writes and closing connections.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from .peer import Transport
 
 
 class SocketTransport:
-    """A blocking socket."""
+    """A transport over a blocking TCP socket."""
 
     exact = False
 
@@ -43,7 +43,7 @@ class SocketTransport:
             self.closed = True
 
     def receive(self, timeout_s: float) -> bytes:
-        """Receive some bytes."""
+        """Return the available bytes, or b"" on timeout or end of stream."""
         if self.closed and self._socket.fileno() < 0:
             return b""
         try:
@@ -63,16 +63,16 @@ class SocketTransport:
         self._socket.close()
 
 
-# The time of day when a node in memory starts to count: 2023-11-14 22:13:20 UTC.
+# The wall-clock time at which the simulated clock reads 0: 2023-11-14 22:13:20 UTC.
 WALL_AT_ZERO = 1_700_000_000.0
 
 ALL = (".*", ".*", ".*")
-# How many passwords a node in memory has checked at a time.
+# The number of password checks that an in-memory node runs per turn.
 PASSWORD_CHECKS = 2
 
 
 class User(NamedTuple):
-    """A user to set up: permissions are (configure, write, read) for each virtual host."""
+    """A test user. `permissions` maps virtual hosts to (configure, write, read) patterns."""
 
     name: str
     tags: tuple[str, ...]
@@ -80,7 +80,7 @@ class User(NamedTuple):
 
     @property
     def password(self) -> str:
-        """The password; `guest` has its usual one."""
+        """The user's password: `<name>-pw`, except for `guest`."""
         return "guest" if self.name == "guest" else f"{self.name}-pw"
 
 
@@ -94,59 +94,59 @@ USERS = (
 
 
 class Broker:
-    """What a test may ask of a broker, in memory or not."""
+    """The interface shared by in-memory and external brokers."""
 
     in_memory: bool = False
     is_reference: bool = False
     host: str = ""
 
     def transport(self, address: str = "127.0.0.1") -> Transport:
-        """A new connection, nothing sent yet; the address it comes from counts only in memory."""
+        """Open a connection without sending anything. Only in-memory brokers use `address`."""
         raise NotImplementedError
 
     def advance(self, seconds: float) -> None:
-        """Let time pass; only in memory."""
+        """Advance the simulated clock. In-memory brokers only."""
         raise NotImplementedError
 
     def restart(self, *, clean: bool) -> None:
-        """Stop, in good order or at once, and start again from what is stored; only in memory."""
+        """Restart from stored data after a clean shutdown or a crash. In-memory brokers only."""
         raise NotImplementedError
 
 
 class SocketBroker(Broker):
-    """A broker on the network."""
+    """An external broker reached over TCP."""
 
     def __init__(self, host: str, port: int) -> None:
         self.host = host
         self.port = port
 
     def transport(self, address: str = "127.0.0.1") -> Transport:
-        """A new TCP connection."""
+        """Open a TCP connection."""
         return SocketTransport(self.host, self.port)
 
 
 class NodeTransport:
-    """One connection of a node in memory."""
+    """A connection to an in-memory node."""
 
     exact = True
 
     def __init__(self, broker: NodeBroker, connection_id: int) -> None:
         self.closed = False
-        self.unread = b""  # what the edge has not read, as the node asked for a pause
+        self.unread = b""  # input that the node has not read because it paused reading
         self.output = b""
         self.heard_at = broker.now
         self._broker = broker
         self._id = connection_id
 
     def send(self, data: bytes) -> None:
-        """Hand bytes to the node and let it do all it can."""
+        """Pass bytes to the node and run it until it is idle."""
         if not self.closed:
             self.unread += data
             self.heard_at = self._broker.now
             self._broker.run()
 
     def receive(self, timeout_s: float) -> bytes:
-        """All the node has sent so far."""
+        """Return everything that the node has sent since the previous call."""
         self._broker.run()
         data, self.output = self.output, b""
         return data
@@ -159,7 +159,7 @@ class NodeTransport:
 
 
 class MemoryDisk:
-    """The data folder of a node in memory: journal files, segments and the snapshot."""
+    """A simulated data directory with journal files, segments and a snapshot."""
 
     def __init__(self) -> None:
         self.files: dict[int, bytearray] = {}
@@ -167,7 +167,7 @@ class MemoryDisk:
         self.snapshot: bytes | None = None
 
     def open(self) -> tuple[Journal, Recovered]:
-        """The journal that continues from what is there, in a file of its own."""
+        """Recover the stored state, and return it with a journal that appends to a new file."""
         files = [(number, bytes(data)) for number, data in sorted(self.files.items())]
         recovered = fold(self.snapshot, files)
         assert not recovered.problems, [str(problem) for problem in recovered.problems]
@@ -178,7 +178,7 @@ class MemoryDisk:
         return Journal(recovered, number), recovered
 
     def write(self, batch: Batch) -> None:
-        """Carry out a batch."""
+        """Apply a batch of writes and deletions."""
         for write in batch.segments:
             segment = self.segments.setdefault(write.name, bytearray())
             assert write.offset == len(segment)
@@ -191,29 +191,29 @@ class MemoryDisk:
         for old in batch.deletable:
             del self.files[old]
         for name in batch.unlinks:
-            # One of a queue that was deleted before a crash may be gone already.
+            # The segment may already be missing if its queue was deleted before a crash.
             self.segments.pop(name, None)
         for name in batch.set_aside:
             self.segments[name + ".damaged"] = self.segments.pop(name)
 
     def read_at(self, name: str, offset: int, length: int) -> bytes:
-        """A piece of a segment."""
+        """Read a byte range from a segment."""
         if name not in self.segments:
             raise DiskError(f"cannot read {name}: No such file or directory")
         return bytes(self.segments[name][offset : offset + length])
 
 
 class NodeBroker(Broker):
-    """A node in memory: its edge, its disk and its clock are this object."""
+    """An in-memory node with a simulated I/O layer, disk and clock."""
 
     in_memory = True
 
     def __init__(self) -> None:
         self.now = 1000.0
-        # How far the clock was set from where it would be, or how long the machine has slept.
+        # The wall clock's offset, which simulates a clock adjustment or a suspended machine.
         self.clock_set_s = 0.0
-        self.disk_is_slow = False  # a batch that was taken stays unwritten while this is set
-        self.sockets_are_full = False  # what the node has for its clients stays there
+        self.disk_is_slow = False  # while set, disk reads and writes do not complete
+        self.sockets_are_full = False  # while set, the node's output is not drained
         self.log_lines: list[str] = []
         self._unsent: list[int] = []
         self._connections: dict[int, NodeTransport] = {}
@@ -254,7 +254,7 @@ class NodeBroker(Broker):
         mechanisms: tuple[str, ...] = (),
         tls: TlsPeer | None = None,
     ) -> Transport:
-        """A new connection from an address, to a listener with or without TLS."""
+        """Open a connection from `address`, optionally over TLS."""
         connection_id = self._next_id
         self._next_id += 1
         transport = NodeTransport(self, connection_id)
@@ -264,17 +264,17 @@ class NodeBroker(Broker):
         return transport
 
     def lose(self, connection_id: int) -> None:
-        """A connection has ended, by either side."""
+        """Close a connection and notify the node."""
         self._connections.pop(connection_id).closed = True
         self.node.client_lost(connection_id, "", self.now)
 
     def run(self) -> None:
-        """Turns of the node, until it has nothing more to do or say."""
+        """Run turns until the node is idle."""
         while self._turn():
             pass
 
     def hear_clients(self) -> bool:
-        """Read all sockets of clients; whether there was something."""
+        """Pass pending client input to the node, and return whether there was any."""
         busy = False
         for connection_id, transport in list(self._connections.items()):
             if transport.unread and not self.node.must_pause(connection_id):
@@ -332,7 +332,7 @@ class NodeBroker(Broker):
         return True
 
     def restart(self, *, clean: bool) -> None:
-        """Stop and start again: clean, all are told and all is written; else it is a crash."""
+        """Restart the node after a graceful shutdown if `clean`, otherwise after a crash."""
         if clean:
             self.node.shut_down("shutdown", self.now)
             self.run()
@@ -350,7 +350,7 @@ class NodeBroker(Broker):
         self._start()
 
     def measured(self, *, memory_is_low: bool = False, disk_is_low: bool = False) -> None:
-        """The edge measured memory and disk."""
+        """Report memory and disk measurements that raise or clear the alarms."""
         self.node.serving(1 << 20)
         self.node.limit_memory(1 << 30, 1 << 30)
         self.node.limit_disk(1000)
@@ -359,30 +359,30 @@ class NodeBroker(Broker):
         self.run()
 
     def is_held_back(self, transport: NodeTransport) -> bool:
-        """Whether the edge must not read from a connection for now."""
+        """Return whether the node has paused reading from this connection."""
         self.run()
         return self.node.must_pause(transport._id)
 
     def stall(self, transport: NodeTransport) -> None:
-        """A connection has accepted nothing for too long."""
+        """Report that writes to a connection have timed out."""
         self.node.client_stalled(transport._id, 30.0, self.now)
         self.run()
 
     def break_disk(self) -> None:
-        """The disk refuses the next batch, or the one that is being written."""
+        """Simulate a journal write failure, discarding any batch in progress."""
         self._batch = None
         self.node.journal_failed("no space left on device")
         self.run()
 
     def pass_deadline(self) -> None:
-        """A deadline of the node may have come."""
+        """Fire the node's due timers and answer its heartbeat queries."""
         self.node.on_time(self.now)
         for connection_id in self.node.take_unheard():
             heard_at = self._connections[connection_id].heard_at
             self.node.client_last_heard(connection_id, self.now - heard_at, self.now)
 
     def advance(self, seconds: float) -> None:
-        """Let time pass, calling the node at each of its deadlines."""
+        """Advance the clock, running the node at each timer deadline."""
         self.run()
         end = self.now + seconds
         while (deadline := self.node.next_deadline()) is not None and deadline <= end:
