@@ -42,7 +42,7 @@ ARGUMENT: Final = "argument"
 POLICY: Final = "policy"
 POLICY_IF_QUORUM: Final = "policy if quorum"
 OPERATOR: Final = "operator"
-# The later one of the option's choices, which are listed from the least to the most safe.
+# The safer value wins. The option's choices are listed from least to most safe.
 SAFER: Final = "safer"
 
 # When an option has an effect.
@@ -96,7 +96,7 @@ class Values:
         low_reason: str = "",
     ) -> None:
         self.kind = kind
-        # Completes the error message "x-max-length is ...".
+        # Completes the error message "x-max-length must be ...".
         self.description = description
         self.minimum = minimum
         self.maximum = maximum
@@ -146,7 +146,7 @@ def _either(*choices: object, reason: str = "") -> Values:
     return Values(CHOICE, description, choices=choices, reason=reason)
 
 
-_STRING: Final = Values(STRING, "a text")
+_STRING: Final = Values(STRING, "a string")
 _BOOLEAN: Final = Values(BOOLEAN, "true or false")
 
 
@@ -189,9 +189,10 @@ class Option:
         self.policy_noun = policy_noun
         # A policy that contains this key does not match queues of other types at all.
         self.policy_types = policy_types
-        # The rule for an argument against a policy.
+        # The rule that decides between an argument and a policy.
         self.merge = merge
-        # The rule for a policy against an operator policy. Empty if the latter cannot have the key.
+        # The rule that decides between a policy and an operator policy. Empty if operator policies
+        # cannot set the option.
         self.operator_merge = operator_merge
         # False if the argument's value is validated elsewhere or, as in RabbitMQ, not at all.
         self.validate_argument = validate_argument
@@ -203,7 +204,8 @@ class Option:
         # when it cannot apply such an option.
         self.affects_retention = affects_retention
         self.origin = origin
-        # The first releases that support the option, and a list as its value (see releases.py).
+        # The first release that supports the option, and the first that accepts a list as its value
+        # (see releases.py).
         self.since = since
         self.list_since = list_since
         self.effect = (

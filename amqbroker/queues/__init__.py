@@ -1,1 +1,4 @@
-"""Messages at rest, and who takes them. Knows no virtual host, connection or broker. Pure."""
+"""Queues: message storage, ordering and delivery to consumers.
+
+This package performs no I/O and does not depend on virtual hosts, connections or the broker.
+"""

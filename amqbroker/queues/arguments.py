@@ -31,7 +31,7 @@ NO_RETRY: Final = "disabled"
 GROUP_HEADER: Final = "x-group-header"
 GROUP_LIMIT: Final = "x-group-limit"
 
-# The similarity (0 to 1) to a known argument from which an unknown one is reported as misspelt.
+# The minimum similarity (0 to 1) to a known argument for an unknown one to be reported as misspelt.
 MISSPELLING_SIMILARITY: Final = 0.85
 # Consumer arguments that a queue type rejects unless it supports them. All others are ignored.
 KNOWN_CONSUMER_ARGUMENTS: Final = (
@@ -63,7 +63,7 @@ def check_queue_arguments(resource: str, arguments: Table) -> None:
         if key in ARGUMENTS and key not in kind.arguments:
             raise precondition_failed(
                 f"invalid arg '{key}' for {resource} of queue type rabbit_{kind.name}_queue",
-                f"{resource}: {key} is not for queues of type {kind.name}",
+                f"{resource}: {key} is not supported by {kind.name} queues",
             )
 
 
@@ -97,15 +97,15 @@ def argument_error(key: str, arguments: Table) -> tuple[str, str] | None:
 
 
 def describe_invalid(key: str, value: object) -> str:
-    """Say which values a known argument accepts, and which one it was given instead."""
+    """Describe the values that a known argument accepts and the invalid value that it was given."""
     if isinstance(value, str):
-        shown = f'"{value}"'
+        formatted = f'"{value}"'
     elif isinstance(value, (dict, list)):
-        shown = "an object" if isinstance(value, dict) else "a list"
+        formatted = "an object" if isinstance(value, dict) else "a list"
     else:
-        shown = "null" if value is None else format_value(value)
+        formatted = "null" if value is None else format_value(value)
     expected = " or ".join(TYPES) if key == "x-queue-type" else ARGUMENTS[key].values.description
-    return f"{key} is {expected}, not {shown}"
+    return f"{key} must be {expected}, not {formatted}"
 
 
 def value_error(values: Values, value: object) -> str:
@@ -126,7 +126,7 @@ def value_error(values: Values, value: object) -> str:
 def _integer_error(values: Values, value: object) -> str:
     minimum, maximum = values.minimum or 0, values.maximum
     if minimum == -1 and value == -1:
-        # Unlimited, in any numeric type.
+        # -1 means unlimited, whatever its numeric type.
         return ""
     if not isinstance(value, int) or isinstance(value, bool):
         return f'"expected integer, got {field_type(value)}"'
@@ -153,26 +153,26 @@ def _conflict(key: str, arguments: Table) -> tuple[str, str] | None:
     """Check a valid argument against the other arguments. The result is as for `argument_error`."""
     value = arguments[key]
     if key == "x-dead-letter-routing-key" and "x-dead-letter-exchange" not in arguments:
-        return "routing_key_but_no_dlx_defined", f"{key} needs x-dead-letter-exchange"
+        return "routing_key_but_no_dlx_defined", f"{key} requires x-dead-letter-exchange"
     shortest = arguments.get(RETRY_MIN)
     if key == RETRY_TYPE and value != NO_RETRY and shortest is None:
-        return "delayed_retry_type_but_no_min_defined", f"{key} needs {RETRY_MIN}"
+        return "delayed_retry_type_but_no_min_defined", f"{key} requires {RETRY_MIN}"
     if (
         key == RETRY_MAX
         and isinstance(value, int)
         and isinstance(shortest, int)
         and value < shortest
     ):
-        return "delayed_retry_max_below_min", f"{key} is smaller than {RETRY_MIN}"
+        return "delayed_retry_max_below_min", f"{key} must not be less than {RETRY_MIN}"
     if key == GROUP_LIMIT and GROUP_HEADER not in arguments:
-        return "group_limit_but_no_group_header_defined", f"{key} needs {GROUP_HEADER}"
+        return "group_limit_but_no_group_header_defined", f"{key} requires {GROUP_HEADER}"
     if key == GROUP_HEADER:
         # Priorities would reorder a group, and dropping the oldest message would leave gaps in it.
-        plain = f"{key} is not for queues with x-max-priority or with x-overflow: drop-head"
+        explanation = f"{key} cannot be combined with x-max-priority or x-overflow: drop-head"
         if "x-max-priority" in arguments:
-            return "not with 'x-max-priority'", plain
+            return "not with 'x-max-priority'", explanation
         if arguments.get("x-overflow") == "drop-head":
-            return "not with 'x-overflow' drop-head", plain
+            return "not with 'x-overflow' drop-head", explanation
     return None
 
 

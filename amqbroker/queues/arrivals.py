@@ -1,7 +1,8 @@
-"""When the messages of a line came, roughly, so that the age of its oldest message is known.
+"""Approximate arrival times, from which the age of a line's oldest message is estimated.
 
-A message has no time of its own. Instead a line remembers at some moments which index the next
-message was to get: what has a smaller one came before. A channel does the same with delivery tags.
+Messages carry no arrival time. Instead, a line periodically records a checkpoint: the current time
+and the index that its next message will get. Every message with a smaller index arrived before that
+time. A channel does the same with delivery tags.
 """
 
 from __future__ import annotations
@@ -10,58 +11,62 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-# So many moments are remembered; then every second one is forgotten.
+# The maximum number of checkpoints. At the limit, every other checkpoint is dropped.
 MARKS_MAX: Final = 64
 
 
 @final
 class Arrivals:
-    """The times at which messages came to one line or channel, from time to time."""
+    """The arrival-time checkpoints of one line or channel."""
 
-    __slots__ = ("_indexes", "_of_all", "_times")
+    __slots__ = ("_all_states", "_indexes", "_times")
 
     def __init__(self) -> None:
         self._indexes: list[int] = []
         self._times: list[float] = []
-        # The marks that reach back to a message in another state than ready. They are apart, so
-        # that one old message does not make the marks of the ready ones coarse.
-        self._of_all: Arrivals | None = None
+        # Checkpoints that also cover older messages that are no longer ready. They are kept
+        # separately so that one old message does not reduce the precision for the ready ones.
+        self._all_states: Arrivals | None = None
 
     def note_all(self, now: float, oldest_index: i64, first_index: i64, next_index: i64) -> None:
-        """Like `note`, for a line whose oldest message in any state has `oldest_index`."""
+        """Record a checkpoint for a line whose oldest message in any state has `oldest_index`, and
+        whose oldest ready message has `first_index`.
+        """
         if oldest_index >= first_index:
-            self._of_all = None
+            self._all_states = None
         else:
-            if self._of_all is None:
-                self._of_all = Arrivals()
-                self._of_all._indexes = self._indexes.copy()
-                self._of_all._times = self._times.copy()
-            self._of_all.note(now, oldest_index, next_index)
+            if self._all_states is None:
+                self._all_states = Arrivals()
+                self._all_states._indexes = self._indexes.copy()
+                self._all_states._times = self._times.copy()
+            self._all_states.note(now, oldest_index, next_index)
         self.note(now, first_index, next_index)
 
     def note(self, now: float, first_index: i64, next_index: i64) -> None:
-        """Now the oldest message has this index, and the next one that comes gets that."""
-        gone: i64 = 0
-        while gone < len(self._indexes) and self._indexes[gone] <= first_index:
-            gone += 1
-        del self._indexes[:gone]
-        del self._times[:gone]
+        """Record a checkpoint, given the indexes of the oldest message and of the next to
+        arrive.
+        """
+        obsolete: i64 = 0
+        while obsolete < len(self._indexes) and self._indexes[obsolete] <= first_index:
+            obsolete += 1
+        del self._indexes[:obsolete]
+        del self._times[:obsolete]
         if first_index == next_index or (self._indexes and self._indexes[-1] == next_index):
             return
         if self._times and now - self._times[-1] < (now - self._times[0]) / MARKS_MAX:
-            # Otherwise new moments would soon push out those of old messages.
+            # Space the checkpoints out, or new ones would soon displace those of old messages.
             return
         if len(self._indexes) == MARKS_MAX:
-            # The first one is that of the oldest messages.
+            # Keep the first checkpoint, which dates the oldest messages.
             del self._indexes[1::2]
             del self._times[1::2]
         self._indexes.append(int(next_index))
         self._times.append(now)
 
     def age(self, now: float, first_index: i64) -> float:
-        """The seconds that the message with this index has been there, at least."""
-        age = 0.0 if self._of_all is None else self._of_all.age(now, first_index)
-        for place, index in enumerate(self._indexes):
+        """Return a lower bound, in seconds, on the age of the message with this index."""
+        age = 0.0 if self._all_states is None else self._all_states.age(now, first_index)
+        for position, index in enumerate(self._indexes):
             if index > first_index:
-                return max(age, now - self._times[place])
+                return max(age, now - self._times[position])
         return age

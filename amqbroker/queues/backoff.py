@@ -1,7 +1,7 @@
-"""How long a message that returned to its queue waits for its next attempt.
+"""The delay before a requeued message is redelivered.
 
-Linear by default: the minimum times the number of returns, up to the maximum. With a multiplier
-each wait is so many times as long as the one before.
+The backoff is linear by default: the minimum delay times the number of requeues, up to the maximum.
+With a multiplier it is exponential.
 
 Source: RabbitMQ 4.3's quorum queues, and LavinMQ for the multiplier.
 """
@@ -19,7 +19,9 @@ from amqbroker.queues.arguments import NO_RETRY, RETRY_MAX, RETRY_MIN, RETRY_TYP
 
 @final
 class Backoff:
-    """The waits of one queue. `multiplier` is 0 for linear ones, and `max_ms` 0 for no maximum."""
+    """The retry delays of one queue. A `multiplier` of 0 selects linear backoff, and a `max_ms` of
+    0 means that no maximum is set.
+    """
 
     __slots__ = ("delays_failed", "delays_returned", "longest_ms", "min_ms", "multiplier")
 
@@ -28,14 +30,16 @@ class Backoff:
         self.delays_returned = kind in ("all", "returned")
         self.min_ms: i64 = min(min_ms, TIME_MS_MAX)
         self.multiplier: i64 = multiplier
-        # Without a maximum linear waits do not grow, as in RabbitMQ.
+        # As in RabbitMQ, a linear delay stays constant unless a maximum is set.
         longest = max_ms
         if longest == 0:
             longest = self.min_ms if multiplier == 0 else TIME_MS_MAX
         self.longest_ms: i64 = min(max(longest, self.min_ms), TIME_MS_MAX)
 
     def wait_ms(self, returns: i64, failed: bool) -> i64:
-        """How long a message waits that has returned so often; 0 if it does not wait."""
+        """Return the delay for a message that has been requeued `returns` times, or 0 for no
+        delay.
+        """
         if not (self.delays_failed if failed else self.delays_returned):
             return 0
         longest = self.longest_ms
@@ -53,19 +57,23 @@ class Backoff:
 
 
 def read_backoff(arguments: Table, definition: Table) -> Backoff | None:
-    """The waits that the arguments of a queue and its policies ask for together; None if there are
-    none. The policy's type goes first. The smaller minimum and the smaller maximum hold."""
+    """Build a queue's backoff from its arguments and policy, or return None if retries are not
+    delayed.
+
+    The policy's retry type takes precedence. For the minimum and the maximum, the smaller value
+    wins.
+    """
     kind = definition.get(RETRY_TYPE.removeprefix("x-"), arguments.get(RETRY_TYPE))
-    shortest = min(_numbers(arguments, definition, RETRY_MIN), default=0)
+    shortest = min(_positive_values(arguments, definition, RETRY_MIN), default=0)
     kinds = ARGUMENTS[RETRY_TYPE].values.choices
     if not isinstance(kind, str) or kind not in kinds or kind == NO_RETRY or shortest == 0:
         return None
-    longest = min(_numbers(arguments, definition, RETRY_MAX), default=0)
-    multipliers = _numbers(arguments, definition, "x-delayed-retry-multiplier")
+    longest = min(_positive_values(arguments, definition, RETRY_MAX), default=0)
+    multipliers = _positive_values(arguments, definition, "x-delayed-retry-multiplier")
     return Backoff(kind, shortest, longest, multipliers[0] if multipliers else 0)
 
 
-def _numbers(arguments: Table, definition: Table, name: str) -> list[int]:
-    """The positive numbers that the argument and the policy give, in this order."""
+def _positive_values(arguments: Table, definition: Table, name: str) -> list[int]:
+    """Return the positive values that the argument and the policy set, in that order."""
     given = (arguments.get(name), definition.get(name.removeprefix("x-")))
     return [each for each in given if type(each) is int and each > 0]

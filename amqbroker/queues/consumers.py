@@ -1,15 +1,15 @@
 """The consumers of a queue, and the order in which the queue serves them.
 
-`Consumer` is all that a queue knows of a taker. A channel's is in consumer.py; whoever else wants
-messages of a queue, such as a link to another node, is a `Consumer` of its own.
+A queue delivers through the `Consumer` interface. AMQP consumers implement it in
+sessions/consumer.py; other recipients, such as links to other nodes, have their own subclasses.
 
-Consumers of the highest priority are served in turn; a lower priority gets messages only while
-every higher one is blocked by its prefetch or by a full output buffer. A consumer that cannot take
-a message leaves its group until it can (`Consumer.blocked`), so that a queue with a thousand busy
-consumers asks none of them.
+Consumers of the highest priority are served round-robin. A lower priority receives messages only
+while all higher-priority consumers are blocked by their prefetch limit or a full output buffer. A
+blocked consumer leaves the rotation until it has capacity again, so a queue with a thousand busy
+consumers polls none of them.
 
-Source: RabbitMQ's `rabbit_queue_consumers`; consumer priorities and single active consumer are its
-extensions.
+Source: RabbitMQ's `rabbit_queue_consumers`. Consumer priorities and single active consumer are
+RabbitMQ extensions.
 """
 
 from __future__ import annotations
@@ -26,16 +26,17 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.turn import Turn
 
-# Room of a consumer without a limit.
+# The capacity of a consumer without a prefetch limit.
 UNLIMITED: Final = 1 << 40
 
 
 class Consumer:
-    """Takes messages of one queue. `prefetch` 0 means no limit of its own.
+    """A recipient of messages from one queue. A `prefetch` of 0 means no per-consumer limit.
 
-    The queue calls the methods that raise here, and no others. In return a consumer joins and
-    leaves by `queue.consumers`, and what it was sent and has to settle is in `queue.unacked_count`
-    until it goes to `entry.line.settle`, `queue.requeue` or `queue.discard`.
+    Subclasses implement the methods that raise NotImplementedError, and subscribe and unsubscribe
+    through `queue.consumers`. A delivery that needs an acknowledgement counts in
+    `queue.unacked_count` until the consumer passes it to `entry.line.settle`, `queue.requeue` or
+    `queue.discard`.
     """
 
     __slots__ = (
@@ -68,46 +69,49 @@ class Consumer:
         self.prefetch: i64 = prefetch
         self.arguments = arguments
         self.unacked: i64 = 0
-        # Not asked for its turn until it calls `unblock`.
+        # The queue skips a blocked consumer until it calls `unblock`.
         self.blocked = False
 
     def can_take(self) -> bool:
-        """Whether one more message may be sent now."""
+        """Return whether the consumer can accept another message now."""
         raise NotImplementedError
 
     def must_wait(self, publisher: int) -> bool:
-        """Whether a message of this connection may only come at the end of the turn."""
+        """Return whether a message published by this connection must not be delivered until the end
+        of the turn.
+        """
         raise NotImplementedError
 
     def send(self, entry: QueueEntry) -> None:
-        """Take a message. With `no_ack` it is settled at once, otherwise it is outstanding."""
+        """Deliver a message. With `no_ack` it is settled at once; otherwise it becomes
+        unacknowledged.
+        """
         raise NotImplementedError
 
     def pass_on(self, message: Message) -> None:
-        """Take a message that never was in the queue, and that nobody settles."""
+        """Deliver a message that bypasses the queue and needs no settlement."""
         raise NotImplementedError
 
     def became_blocked(self) -> None:
-        """Note that the consumer cannot take a message. The queue does not ask it again until it
-        calls `unblock`."""
+        """Notify the consumer that it is blocked. The queue skips it until it calls `unblock`."""
         raise NotImplementedError
 
     def rules_changed(self) -> None:
-        """Other rules hold for the queue."""
+        """Notify the consumer that the queue's effective options have changed."""
         raise NotImplementedError
 
     def queue_deleted(self) -> None:
-        """The queue is gone: leave it."""
+        """Notify the consumer that the queue was deleted. The consumer must unsubscribe."""
         raise NotImplementedError
 
     def room(self) -> i64:
-        """How many messages may be sent now."""
+        """Return how many messages the consumer can accept now."""
         if not self.can_take():
             return 0
         return UNLIMITED if self.no_ack or self.prefetch == 0 else self.prefetch - self.unacked
 
     def unblock(self) -> None:
-        """Let the consumer wait for its turn again, as it may have room now."""
+        """Return the consumer to the rotation, because it may have capacity again."""
         if self.blocked:
             self.blocked = False
             self.queue.consumers.enter(self)
@@ -115,32 +119,34 @@ class Consumer:
 
 
 class WaitingGet:
-    """Wants one message of a queue, which is on its way from disk."""
+    """A request for a single message, waiting for the head of the queue to become available."""
 
     def is_wanted(self) -> bool:
-        """Whether somebody still waits for it."""
+        """Return whether the requester is still waiting."""
         raise NotImplementedError
 
     def takes_all(self) -> bool:
-        """Whether an administrator wants it, who does not wait for others of its group."""
+        """Return whether this is an administrator's request, which ignores message group limits."""
         return False
 
     def can_be_answered(self, queue: Queue) -> bool:
-        """Whether the wait is over."""
+        """Return whether the request can complete now."""
         return queue.is_head_known(self.takes_all())
 
     def answer(self) -> None:
-        """The message is there, or the queue is empty: `queue.take()` tells."""
+        """Complete the request. `queue.take()` now returns the message, or None if the queue is
+        empty.
+        """
         raise NotImplementedError
 
     def give_up(self) -> None:
-        """Another node leads the queue now."""
+        """Abandon the request, because another node now leads the queue."""
         raise NotImplementedError
 
 
 @final
 class Group:
-    """The consumers of one priority that wait for a message, in a circle; `turn` is the next."""
+    """The unblocked consumers of one priority, served round-robin. `turn` indexes the next one."""
 
     __slots__ = ("priority", "turn", "waiting")
 
@@ -152,31 +158,33 @@ class Group:
 
 @final
 class Capacity:
-    """The share of time in which the next message could go out at once, between two samples. In the
-    rest of the time a message waited, and all consumers were busy."""
+    """Measures the fraction of a sampling period in which a message could be delivered immediately.
+
+    For the rest of the period, a message was waiting and all consumers were busy.
+    """
 
     __slots__ = ("_busy_s", "_busy_since", "_sampled_at", "share")
 
     def __init__(self, turn: Turn) -> None:
         self.share = 1.0
         self._busy_s = 0.0
-        # -1 while a consumer has room, or no message waits.
+        # -1 while a consumer has capacity or no message is waiting.
         self._busy_since = turn.now
         self._sampled_at = turn.sampled_at
 
     def end(self, now: float) -> None:
-        """A consumer has room again."""
+        """End the busy interval, because a consumer has capacity again."""
         if self._busy_since >= 0.0:
             self._busy_s += now - self._busy_since
             self._busy_since = -1.0
 
     def begin(self, now: float) -> None:
-        """A message waits, and no consumer has room."""
+        """Start a busy interval: a message is waiting and no consumer has capacity."""
         if self._busy_since < 0.0:
             self._busy_since = now
 
     def sample(self, now: float) -> None:
-        """Tell the share of the time since the last sample from now on."""
+        """Compute `share` for the period since the last sample, and start a new period."""
         is_busy = self._busy_since >= 0.0
         self.end(now)
         if now > self._sampled_at:
@@ -189,8 +197,9 @@ class Capacity:
 
 @final
 class Consumers:
-    """All consumers of one queue. With `single_active`, only the first of them is served. While the
-    queue is paused, none is."""
+    """The consumers of one queue. With `single_active`, only the active one receives messages. A
+    paused queue serves none.
+    """
 
     __slots__ = (
         "_capacity",
@@ -211,12 +220,13 @@ class Consumers:
         self.single_active = single_active
         self.is_paused = is_paused
         self.active: Consumer | None = None
-        # Those that wait for a message, and of these the ones that are served: all or none.
+        # The unblocked consumers by priority, highest first. `_groups` is the same list, except
+        # that it is empty while the queue is paused.
         self._waiting: list[Group] = []
         self._groups: list[Group] = [] if is_paused else self._waiting
-        # The only one that waits, if there is but one: it need not be chosen for each message.
+        # Fast path: the only unblocked consumer, if there is exactly one.
         self._sole: Consumer | None = None
-        # None until all consumers are busy for the first time.
+        # Created when all consumers are busy for the first time.
         self._capacity: Capacity | None = None
         # An auto-delete queue is deleted only after it has had a consumer.
         self.had_consumer = False
@@ -226,24 +236,25 @@ class Consumers:
         self.waiting_gets: list[WaitingGet] = []
 
     def pause(self, is_paused: bool) -> None:
-        """Serve nobody, or go on with the consumer whose turn it was."""
+        """Pause deliveries, or resume them at the same point in the rotation."""
         self.is_paused = is_paused
         self._groups = [] if is_paused else self._waiting
         self._find_sole()
 
     def add(self, consumer: Consumer) -> None:
-        """A new consumer; the first of a single-active queue becomes the active one."""
+        """Add a consumer. The first consumer of a single-active queue becomes the active one."""
         self.all.append(consumer)
         if self.active is None:
             self.active = consumer
         self.enter(consumer)
 
     def remove(self, consumer: Consumer) -> None:
-        """The consumer was cancelled; the next active one has the highest priority, then has waited
-        longest."""
+        """Remove a cancelled consumer. If it was active, promote the oldest consumer of the highest
+        priority.
+        """
         self.all.remove(consumer)
         self._leave(consumer)
-        # Its outstanding messages may still be settled: that must not bring it back.
+        # Settling its remaining deliveries calls `unblock`, which must not add it again.
         consumer.blocked = False
         if self.active is consumer:
             self.active = None
@@ -252,13 +263,13 @@ class Consumers:
                     self.active = candidate
 
     def can_any_take(self) -> bool:
-        """Whether a consumer may be waiting: none is that was found to be blocked."""
+        """Return whether any eligible consumer is not known to be blocked."""
         if self.single_active:
             return self.active is not None and not self.active.blocked and not self.is_paused
         return bool(self._groups)
 
     def room(self, wanted: i64) -> i64:
-        """How many of so many messages consumers can take now."""
+        """Return how many messages the consumers can accept now, up to `wanted`."""
         if self.single_active:
             active = self.active
             if active is None or active.blocked or self.is_paused:
@@ -273,29 +284,33 @@ class Consumers:
         return room
 
     def are_busy(self, turn: Turn) -> None:
-        """A message waits, and `first` found nobody for it."""
+        """Record that a message is waiting and no consumer can accept it."""
         if self._capacity is not None:
             self._capacity.begin(turn.now)
         elif self.all:
             self._capacity = Capacity(turn)
 
     def sample(self, now: float) -> None:
-        """Begin the next period of `capacity`."""
+        """End the current sampling period of `capacity`."""
         if self._capacity is not None:
             self._capacity.sample(now)
 
     def capacity(self) -> float:
-        """The share of time, of late, in which the next message could go out at once."""
+        """Return the fraction of the last sampling period in which a message could be delivered
+        immediately.
+        """
         if not self.all or self.is_paused:
             return 0.0
         return 1.0 if self._capacity is None else self._capacity.share
 
     def has_exclusive(self) -> bool:
-        """Whether the queue's only consumer asked for exclusive use."""
+        """Return whether the queue has an exclusive consumer."""
         return bool(self.all) and self.all[0].exclusive
 
     def first(self) -> Consumer | None:
-        """Whose turn it is; None if nobody can take a message. Who cannot leaves the group."""
+        """Return the next consumer in the rotation, or None if none can accept a message. Consumers
+        found to have no capacity are marked as blocked.
+        """
         sole = self._sole
         if sole is not None and sole.can_take():
             return sole
@@ -314,17 +329,18 @@ class Consumers:
             consumer = group.waiting[group.turn]
             if consumer.can_take():
                 return consumer
-            # A group in which all are blocked leaves, and the next one stands in its place.
+            # Blocking the last consumer of a priority removes its group, exposing the next
+            # priority.
             self._block(consumer)
         return None
 
     def pass_turn(self) -> None:
-        """The `first` one gets a message: it is another's turn."""
+        """Advance the rotation past the consumer that `first` returned."""
         if self._sole is None and not self.single_active:
             self._groups[0].turn += 1
 
     def enter(self, consumer: Consumer) -> None:
-        """Join the group of this consumer's priority, behind all who are in it."""
+        """Add a consumer at the end of the rotation for its priority."""
         if self._capacity is not None:
             self._capacity.end(consumer.queue.turn.now)
         self._join(consumer)
@@ -334,7 +350,7 @@ class Consumers:
         position = 0
         for group in self._waiting:
             if group.priority == consumer.priority:
-                # Behind all, in a circle, is before whose turn it is.
+                # The list is circular, so its end is just before the next consumer to be served.
                 group.waiting.insert(group.turn, consumer)
                 group.turn += 1
                 return
@@ -355,9 +371,9 @@ class Consumers:
             if group.priority != consumer.priority:
                 continue
             if consumer in group.waiting:
-                place = group.waiting.index(consumer)
-                del group.waiting[place]
-                if place < group.turn:
+                position = group.waiting.index(consumer)
+                del group.waiting[position]
+                if position < group.turn:
                     group.turn -= 1
                 if not group.waiting:
                     self._waiting.remove(group)
@@ -371,5 +387,5 @@ class Consumers:
 
 
 def consumer_tag_of(consumer: Consumer) -> str:
-    """The sort key of consumers that are told of something one after the other."""
+    """Return the sort key that gives notifications to consumers a deterministic order."""
     return consumer.tag

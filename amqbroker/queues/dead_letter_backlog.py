@@ -97,7 +97,9 @@ class DeadLetterBacklog:
         return self.blocked_dead_letters >= count or self.blocked_dead_letter_bytes >= size
 
     def reset(self) -> None:
-        """Forget all pending dead letters, because the queue's next leader will route them."""
+        """Discard the accounting of pending dead letters, because the queue's next leader will
+        route them.
+        """
         if self.loader is not None:
             self.loader.let_go()
         self.unrouted = 0

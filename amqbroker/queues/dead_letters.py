@@ -1,20 +1,19 @@
-"""The headers of dead letters: messages that died in one queue, on their way to the next.
+"""Construction and parsing of dead-letter headers.
 
-Pure functions on the octets of a content header. The body is shared with the message that died, and
-every header that no rule names keeps its octets.
+The functions here are pure and work on the encoded content header. A dead letter shares its body
+with the original message, and headers that dead-lettering does not affect are copied byte for byte.
 
-The BCC keys of a message are kept in its header, since its dead letters go by them. Nobody may see
-them: `shown` takes them off whatever leaves the broker.
+BCC keys stay in the stored header, because dead letters are routed by them too. They must remain
+invisible to clients, so they are stripped from every message that leaves the broker.
 
-`x-death` is an array with a table for each queue and reason, the newest first; a second death of
-one kind adds to its count and moves it to the front. It is handled as the octets of its entries:
-a message may have died in hundreds of queues, and only the entry of the queue in question is
-decoded.
+`x-death` is an array with one table per queue and reason, newest first. A repeated death increments
+the count of its table and moves it to the front. The tables are kept encoded, because a message may
+have died in hundreds of queues and only the table for the current queue needs decoding.
 
-Publishers may send an x-death of their own, most often one that they got with a message. It is
-believed, as in RabbitMQ 3.13: clients limit their retries by it. Where the configuration says that
-it is ignored, no client can make up a history: what the broker wrote is known by its first header,
-MARK, and a publish does not keep that one in the first place (`unmarked`).
+Publishers may send their own `x-death`, usually when they republish a message they received. As in
+RabbitMQ 3.13 it is trusted by default, because clients use it to limit retries. If the broker is
+configured to ignore it, clients cannot forge a history: a dead letter created by the broker has
+MARK as its first header, and a published message is never stored with MARK in that position.
 
 Source: RabbitMQ 3.13's `mc:record_death`, `mc:is_death_cycle`, `mc_amqpl` (`death_table`).
 """
@@ -52,16 +51,16 @@ FIRST_HEADERS: Final = ("x-first-death-exchange", "x-first-death-queue", "x-firs
 LAST_HEADERS: Final = ("x-last-death-exchange", "x-last-death-queue", MARK)
 
 SHORT_STRING_MAX: Final = 255
-# One death more is what a long integer holds.
+# The largest death count that can be incremented without overflowing a signed 64-bit integer.
 COUNT_MAX: Final = (1 << 63) - 2
-# CC and BCC as they stand in a headers table: the key with its length.
+# The CC and BCC keys as encoded in a headers table, with their length prefix.
 CC_FIELD: Final = b"\x02CC"
 BCC_FIELD: Final = b"\x03BCC"
 
 
 @final
 class Deaths:
-    """The history of one message: the octets of each entry of its x-death, newest first."""
+    """The death history of a message: the encoded entries of its `x-death`, newest first."""
 
     __slots__ = ("entries",)
 
@@ -69,24 +68,28 @@ class Deaths:
         self.entries = entries
 
     def record(self, death: FieldTable) -> None:
-        """One more death, to the front. Of one that is known already only the count grows."""
+        """Add a death at the front. If an entry has the same queue and reason, increment its count
+        and move it to the front instead.
+        """
         queue = death["queue"]
         octets = queue.encode() if isinstance(queue, str) else queue
         assert isinstance(octets, bytes)
-        for place, entry in enumerate(self.entries):
+        for position, entry in enumerate(self.entries):
             if octets in entry:
                 known = decode_checked_table(entry, 1)
                 if known.get("queue") == queue and known.get("reason") == death["reason"]:
                     count = known.get("count")
-                    # A publisher who is believed may have put anything there.
+                    # The count may come from a publisher, so it can have any type or value.
                     known["count"] = min(count, COUNT_MAX) + 1 if isinstance(count, int) else 1
                     death = known
-                    del self.entries[place]
+                    del self.entries[position]
                     break
         self.entries.insert(0, bytes([TABLE]) + encode_table(death))
 
     def is_cycle(self, queue_name: str) -> bool:
-        """Whether the message died in this queue before, and nobody rejected it since then."""
+        """Return whether the message has died in this queue before and has not been rejected
+        since.
+        """
         queue = as_text(queue_name)
         octets = queue_name.encode("utf-8", "surrogateescape")
         rejected = REJECTED_REASON.encode()
@@ -101,20 +104,21 @@ class Deaths:
         return False
 
     def octets(self) -> bytes:
-        """The x-death header, with its key, as an entry of a headers table."""
+        """Encode the `x-death` header, including its key, as a field of a headers table."""
         entries = b"".join(self.entries)
         key = bytes([len(DEATHS)]) + DEATHS.encode()
         return key + bytes([ARRAY]) + len(entries).to_bytes(4, "big") + entries
 
     def queues(self) -> list[str]:
-        """The names of the queues where the message died, the newest first."""
+        """Return the names of the queues in which the message died, newest first."""
         return [str(decode_checked_table(entry, 1).get("queue")) for entry in self.entries]
 
 
 @final
 class Origin:
-    """The last death of a message: the queue, the reason, and the `exchange` and `routing_key` with
-    which the message had come there."""
+    """The queue and reason of a message's last death, and the exchange and routing key through
+    which it had reached that queue.
+    """
 
     __slots__ = ("exchange", "queue", "reason", "routing_key")
 
@@ -127,8 +131,9 @@ class Origin:
 
 @final
 class Letter:
-    """A dead letter: the message to be routed with these keys, and its history. `has_bcc` says that
-    there are BCC keys among them."""
+    """A dead letter with its routing keys and death history. `has_bcc` is true if the keys include
+    BCC keys.
+    """
 
     __slots__ = ("deaths", "has_bcc", "keys", "message")
 
@@ -141,26 +146,32 @@ class Letter:
 
 @final
 class Death:
-    """How a message died: in `queue`, at `seconds` of the time of day.
+    """The circumstances of a message's death. `seconds` is a Unix timestamp.
 
-    `exchange` is the dead-letter exchange. `key` is the configured routing key; without one the
-    message keeps its own keys, CC included. `believe` a publisher's x-death.
+    `exchange` is the dead-letter exchange. `key` is the dead-letter routing key, or None to keep
+    the message's own keys, including CC. `believe` is true if a publisher's `x-death` is trusted.
     """
 
     __slots__ = ("believe", "exchange", "key", "queue", "reason", "seconds")
 
     def __init__(
-        self, queue: str, reason: str, seconds: i64, exchange: str, key: str | None, believe: bool
+        self,
+        queue: str,
+        reason: str,
+        seconds: i64,
+        exchange: str,
+        key: str | None,
+        trust_publisher: bool,
     ) -> None:
         self.queue = queue
         self.reason = reason
         self.seconds: i64 = seconds
         self.exchange = exchange
         self.key = key
-        self.believe = believe
+        self.believe = trust_publisher
 
     def is_like(self, other: Death) -> bool:
-        """Whether nothing of the two is different."""
+        """Return whether all fields are equal."""
         return (
             self.seconds == other.seconds
             and self.queue == other.queue
@@ -171,27 +182,27 @@ class Death:
         )
 
 
-def make_letter(message: Message, how: Death) -> Letter:
-    """The dead letter of a message that died like this."""
-    reason = how.reason
+def make_letter(message: Message, circumstances: Death) -> Letter:
+    """Build the dead letter for a message."""
+    reason = circumstances.reason
     header = message.header
     source, own_key = split_address(message.address)
     own_keys = [own_key, *copies_in(header, CC_FIELD)]
-    hidden = copies_in(header, BCC_FIELD)
+    bcc_keys = copies_in(header, BCC_FIELD)
     death: FieldTable = {}
     expiration = properties.property_text(header, properties.EXPIRATION)
     if expiration is not None:
         death["original-expiration"] = expiration
         header = properties.without_property(header, properties.EXPIRATION)
-    name = as_text(how.queue)
+    name = as_text(circumstances.queue)
     from_exchange = as_text(source)
     death["count"] = 1
     death["reason"] = reason
     death["queue"] = name
-    death["time"] = EPOCH + timedelta(seconds=int(how.seconds))
+    death["time"] = EPOCH + timedelta(seconds=int(circumstances.seconds))
     death["exchange"] = from_exchange
     death["routing-keys"] = [as_text(each) for each in own_keys]
-    deaths = Deaths(history_of(header, how.believe))
+    deaths = Deaths(history_of(header, circumstances.believe))
     written: FieldTable = {
         MARK: reason,
         "x-last-death-queue": name,
@@ -204,36 +215,41 @@ def make_letter(message: Message, how: Death) -> Letter:
         written["x-first-death-exchange"] = from_exchange
         removed.extend(FIRST_HEADERS)
     deaths.record(death)
-    keys = own_keys + hidden
-    if how.key is not None:
-        keys = [how.key]
-        # The others do not count any more, at the next death neither.
+    keys = own_keys + bcc_keys
+    if circumstances.key is not None:
+        keys = [circumstances.key]
+        # The configured key replaces CC and BCC, for later deaths too.
         removed.extend(("CC", "BCC"))
     first = encode_table(written)[4:] + deaths.octets()
     header = properties.with_first_entries(header, first, removed)
-    address = as_address(how.exchange, keys[0])
+    address = as_address(circumstances.exchange, keys[0])
     letter = Message(0, address, 0, header, message.body, message.persistent)
-    return Letter(letter, keys, deaths, bool(hidden) and how.key is None)
+    return Letter(letter, keys, deaths, bool(bcc_keys) and circumstances.key is None)
 
 
 @final
 class LetterMaker:
-    """Makes letters of many messages. Those that follow each other mostly say the same, and die in
-    the same place in the same second: then only the first of them is taken apart."""
+    """Builds dead letters, caching the last result.
+
+    Consecutive messages usually have the same properties and die in the same queue within the same
+    second, so only the first header needs to be parsed.
+    """
 
     def __init__(self) -> None:
         self._death = Death("", "", 0, "", None, False)
-        # The message before, and its letter; there was none as long as there are no keys.
+        # The previous message and its dead letter. The cache is empty while `_keys` is empty.
         self._address = b""
         self._header = b""
         self._keys: list[str] = []
         self._deaths = Deaths([])
         self._has_bcc = False
-        self._made_address = b""
-        self._made_header = b""
+        self._letter_address = b""
+        self._letter_header = b""
 
     def make(self, message: Message, death: Death) -> Letter:
-        """The dead letter of this message. What it shares with others may not be changed."""
+        """Build the dead letter for a message. Its keys and history are shared and must not be
+        modified.
+        """
         header = message.header
         if (
             not self._keys
@@ -248,19 +264,21 @@ class LetterMaker:
             self._keys = letter.keys
             self._deaths = letter.deaths
             self._has_bcc = letter.has_bcc
-            self._made_address = letter.message.address
-            self._made_header = letter.message.header
+            self._letter_address = letter.message.address
+            self._letter_header = letter.message.header
             return letter
-        made = self._made_header
+        letter_header = self._letter_header
         if header != self._header:
-            # The size of the body is another one.
-            made = header[: properties.FLAGS_AT] + made[properties.FLAGS_AT :]
-        letter_message = Message(0, self._made_address, 0, made, message.body, message.persistent)
+            # Only the body size differs.
+            letter_header = header[: properties.FLAGS_AT] + letter_header[properties.FLAGS_AT :]
+        letter_message = Message(
+            0, self._letter_address, 0, letter_header, message.body, message.persistent
+        )
         return Letter(letter_message, self._keys, self._deaths, self._has_bcc)
 
 
 def copies_in(header: bytes, field: bytes) -> list[str]:
-    """The routing keys in the CC or BCC header."""
+    """Return the routing keys in the CC or BCC header."""
     if not properties.may_have(header, field):
         return []
     copies = (properties.headers_of(header) or {}).get(field[1:].decode())
@@ -268,38 +286,42 @@ def copies_in(header: bytes, field: bytes) -> list[str]:
 
 
 def has_bcc(header: bytes) -> bool:
-    """Whether there may be BCC keys in this header."""
+    """Return whether the header may contain BCC keys. False positives are possible."""
     return properties.may_have(header, BCC_FIELD)
 
 
 def shown(header: bytes) -> bytes:
-    """The header as others may see it."""
+    """Return the header without its BCC keys."""
     if has_bcc(header) and properties.find_header(header, "BCC") >= 0:
         return properties.with_edited_headers(header, {}, ["BCC"])
     return header
 
 
 def is_marked(header: bytes) -> bool:
-    """Whether the broker wrote the x-death of this message."""
+    """Return whether the broker wrote this message's `x-death`."""
     position = properties.find(header, properties.HEADERS)
     return position >= 0 and header.startswith(MARK_OCTETS, int(position) + 4)
 
 
 def unmarked(header: bytes) -> bytes:
-    """The header of a publish that `is_marked`: the mark is not its first header any more.
+    """Move MARK to the end of a published message's headers, so that it does not pass for a dead
+    letter.
 
-    One that has no other header stays as it is: it has no x-death.
+    If MARK is the only header it stays first, which is harmless because there is no `x-death`.
     """
     return properties.with_last_entries(header, [MARK])
 
 
-def history_of(header: bytes, believe: bool) -> list[bytes]:
-    """The octets of each death of a message. Of those that a publisher has sent, only the ones
-    count that a broker could have written, and one for each queue and reason."""
+def history_of(header: bytes, trust_publisher: bool) -> list[bytes]:
+    """Return the encoded `x-death` entries of a message.
+
+    Entries sent by a publisher are kept only if they are trusted and well-formed, and at most one
+    per queue and reason.
+    """
     if is_marked(header):
         return entries_of(header)
     found: dict[tuple[object, str], bytes] = {}
-    for entry in entries_of(header) if believe else []:
+    for entry in entries_of(header) if trust_publisher else []:
         death = decode_checked_table(entry, 1)
         queue, reason = death.get("queue"), death.get("reason")
         is_name = isinstance(queue, (str, bytes)) and isinstance(reason, str)
@@ -309,7 +331,9 @@ def history_of(header: bytes, believe: bool) -> list[bytes]:
 
 
 def origin_of(header: bytes) -> Origin | None:
-    """The last death of this message, by the word of the broker; None if it is no dead letter."""
+    """Return the last death that the broker recorded, or None if the message is not a dead
+    letter.
+    """
     entries = entries_of(header) if is_marked(header) else []
     if not entries:
         return None
@@ -324,7 +348,7 @@ def origin_of(header: bytes) -> Origin | None:
 
 
 def entries_of(header: bytes) -> list[bytes]:
-    """The octets of each table in the x-death array; what else may be there is left out."""
+    """Return the encoded tables in the `x-death` array, skipping values of other types."""
     found: list[bytes] = []
     position = properties.find_header(header, DEATHS)
     if position < 0 or i64(header[position]) != ARRAY:
@@ -341,7 +365,7 @@ def entries_of(header: bytes) -> list[bytes]:
 
 
 def split_address(address: bytes) -> tuple[str, str]:
-    """The exchange and the routing key of a message's address."""
+    """Decode a message's address into its exchange and routing key."""
     end: i64 = 1 + i64(address[0])
     return (
         address[1:end].decode("utf-8", "surrogateescape"),
@@ -350,23 +374,25 @@ def split_address(address: bytes) -> tuple[str, str]:
 
 
 def as_text(name: str) -> str | bytes:
-    """A name as a table holds it: its octets where they are not UTF-8."""
+    """Convert a name to a table value: a string, or bytes if it is not valid UTF-8."""
     return text_or_bytes(name.encode("utf-8", "surrogateescape"))
 
 
 def _as_name(value: object) -> str:
-    """The name that a table holds (`as_text`)."""
+    """Convert a table value back to a name."""
     if isinstance(value, bytes):
         return value.decode("utf-8", "surrogateescape")
     return value if isinstance(value, str) else ""
 
 
 def as_address(exchange: str, routing_key: str) -> bytes:
-    """The address of a message with these."""
-    return _short(exchange) + _short(routing_key)
+    """Encode an exchange and a routing key as a message address."""
+    return _short_string(exchange) + _short_string(routing_key)
 
 
-def _short(name: str) -> bytes:
-    """A name as a short string; a configured routing key may be longer than there is room for."""
+def _short_string(name: str) -> bytes:
+    """Encode a name as a short string, truncating it because a configured routing key may be too
+    long.
+    """
     octets = name.encode("utf-8", "surrogateescape")[:SHORT_STRING_MAX]
     return bytes([len(octets)]) + octets

@@ -1,15 +1,16 @@
-"""Queues in which the messages of delayed-message exchanges wait.
+"""The internal queues that hold the messages of delayed-message exchanges.
 
-They wait in queues of the broker's own, which no client sees: with their time to live, on disk if
-there are many, and as safe as any message. A queue expires from its head only, so each of them has
-one time to live, a round one: 1 to 9 times a power of ten, in milliseconds. A message goes to the
-largest of these that is not longer than its delay, and from there to the next, until the delay has
-passed: one of 5 s waits once, one of 90 min (5,400 s) twice. Nothing is lost on the way, since it
-leaves as dead letters do (dead_lettering.py). Then its exchange routes it, with `x-delay` negative,
-so that no other exchange delays it again.
+Delayed messages wait in hidden queues, so they are paged out and stored as safely as any other
+message. Messages expire only from the head of a queue, so each queue has a single TTL, which is a
+digit times a power of ten in milliseconds. A message enters the queue with the largest TTL that
+does not exceed its remaining delay, and moves on when that expires. A delay of 5 s takes one hop;
+90 min takes two (5,000 s and 400 s). Each hop uses dead-lettering (core/dead_lettering.py) and
+cannot lose the message. Finally the exchange routes it with `x-delay` negated, so that no other
+exchange delays it again.
 
-What is left is rounded up by a sixty-fourth at most, so that a millisecond here and there makes no
-further way; the message itself does not wait for longer, but perhaps for the one before it.
+To choose a queue, the remaining delay is rounded up by about 1/64, so that a few milliseconds of
+jitter do not cause extra hops. The message keeps its exact deadline, but may have to wait for the
+message ahead of it.
 """
 
 from __future__ import annotations
@@ -29,19 +30,19 @@ if TYPE_CHECKING:
     from amqbroker.exchanges.base import Table
     from amqbroker.queues.queue import Queue
 
-# The header that says when the delay has passed, in milliseconds since 1970; nobody gets to see it.
+# The internal header with the end of the delay, in Unix milliseconds. Clients never see it.
 UNTIL: Final = "x-delayed-until"
 
 
 def round_delay(left_ms: int) -> int:
-    """The time to live of the queue in which a message waits that has so much left."""
-    most = rounded_up(left_ms)
-    power = int("1" + "0" * (len(str(most)) - 1))
-    return most // power * power
+    """Return the TTL of the queue for a message with this remaining delay."""
+    upper_bound = rounded_up(left_ms)
+    power = int("1" + "0" * (len(str(upper_bound)) - 1))
+    return upper_bound // power * power
 
 
 def rounded_up(left_ms: int) -> int:
-    """Add a little to a delay, so that a millisecond here and there makes no further way."""
+    """Add a small margin to a delay, so that timing jitter does not cause extra hops."""
     return left_ms + left_ms // 64 + 1
 
 
@@ -52,25 +53,25 @@ def enqueue(queue: Queue, message: Message) -> i64:
     delay = delay_ms(headers)
     until = _number(headers.get(UNTIL))
     if delay > 0:
-        # It comes from a publisher, who may have said anything.
+        # The message is newly published, so any deadline header in it is untrusted.
         until = int(wall_ms) + delay
         changes: FieldTable = {DELAY: -delay, UNTIL: until}
         header = with_edited_headers(message.header, changes, [])
         if is_marked(message.header):
-            # A dead letter is known by its first header.
+            # Keep the header that identifies a dead letter in first position.
             header = with_last_entries(header, [DELAY, UNTIL])
         message = _with_header(message, header)
     return queue.line.append(message, max(min(wall_ms + queue.rules.message_ttl_ms, until), 1))
 
 
 def left_ms(message: Message, wall_ms: int) -> int:
-    """The milliseconds that are left of a message's delay; 0 or less if it has passed."""
+    """Return the remaining delay in milliseconds, which is 0 or negative once it has elapsed."""
     headers: Table = dict(headers_of(message.header) or {})
     return _number(headers.get(UNTIL)) - wall_ms
 
 
 def delayed(message: Message) -> Message:
-    """Make the message that consumers get when its delay has passed."""
+    """Return the message without its internal deadline header, ready for routing."""
     return _with_header(message, with_edited_headers(message.header, {}, [UNTIL]))
 
 

@@ -1,7 +1,6 @@
-"""Messages that leave a queue without having been acknowledged: the reason, and how many may be on
-their way.
+"""The reasons for dead-lettering a message, and the limits on pending dead letters.
 
-`Queue.discard` notes it here; dead_lettering.py sends it on.
+`Queue.discard` records the messages, and core/dead_lettering.py routes them.
 """
 
 from __future__ import annotations
@@ -16,21 +15,23 @@ EXPIRED: Final = 0
 MAXLEN: Final = 1
 REJECTED: Final = 2
 DELIVERY_LIMIT: Final = 3
-# As x-death says it.
+# The names of the reasons in `x-death`.
 REASONS: Final = ("expired", "maxlen", "rejected", "delivery_limit")
 
-# Dead letters that one turn sends on; one that goes to many queues counts as many.
+# The maximum number of dead letters routed in one turn. Each target queue counts separately.
 DEAD_LETTERS_A_TURN: Final = 1024
-# With so many that were not sent on yet, queues drop no more that would have to be sent on.
+# With this many unrouted dead letters on a node, queues postpone drops that would create more.
 DISCARDED_MAX: Final = 2048
-# With so much that is refused, or was not sent on yet, a queue holds back what it has.
+# A queue suspends deliveries when its blocked or unrouted dead letters reach this count or size.
 HELD_MAX: Final = 10_000
 HELD_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 @final
 class Discard:
-    """Entries of one queue that leave for the same reason; those before `place` have left."""
+    """Entries of one queue that are discarded for the same reason. Those before `place` have been
+    processed.
+    """
 
     __slots__ = ("entries", "place", "queue", "reason")
 

@@ -1,4 +1,4 @@
-"""A message's place in one queue, with what the broker needs while it is out for delivery."""
+"""A queue's reference to a message, together with its delivery state."""
 
 from __future__ import annotations
 
@@ -17,30 +17,30 @@ if TYPE_CHECKING:
     from amqbroker.queues.line import Line
 
 DELIVERY_COUNT: Final = "x-delivery-count"
-# RabbitMQ 4.3 counts all returns here, and only failures in the other. This broker counts all
-# returns in both.
+# RabbitMQ 4.3 counts every requeue in this header, but only failures in `x-delivery-count`. This
+# broker counts every requeue in both.
 ACQUIRED_COUNT: Final = "x-acquired-count"
-# The `delivery_tag` of a refused publish that is dead-lettered. Its index is not its own: the next
-# message that the queue accepts has it too.
+# The `delivery_tag` of a refused publish that is dead-lettered. Such an entry shares its index with
+# the next message that the queue accepts.
 NEVER_ENQUEUED: Final = -1
 
 
 @final
 @mypyc_attr(acyclic=True)
 class QueueEntry(Entry):
-    """An entry of `line`, ready or outstanding.
+    """A message in a line, with its delivery state.
 
-    While it is outstanding, `delivery_tag` is its tag on the channel that has it and `consumer` is
-    who got it, None for basic.get. `limited` says that it counts in the channel's global prefetch.
-    `outstanding` is False as soon as it is settled or requeued. `counted_bytes` is its share of the
-    line's `unacked_bytes` or `dead_letter_bytes`: the message may be gone when that is taken off.
+    While the entry is unacknowledged, `delivery_tag` is its tag on the channel and `consumer` is
+    its recipient, or None for `basic.get`. `limited` is true if it counts towards the channel's
+    global prefetch limit. `outstanding` is cleared when it is settled or requeued. `counted_bytes`
+    is its contribution to the line's `unacked_bytes` or `dead_letter_bytes`, stored because the
+    message may no longer be in memory when it is subtracted.
 
-    Outside a channel `delivery_tag` is free for other uses: a blocked entry has the number of its
-    group there, and a delayed one the end of its wait. `is_dead` marks an entry that is being
-    dead-lettered.
+    Outside a channel, `delivery_tag` is reused: it holds the group number of a blocked entry and
+    the due time of a delayed one. `is_dead` marks an entry that is being dead-lettered.
 
-    `acyclic` keeps entries out of garbage collection, which saves 16 bytes and 80 instructions
-    each. An entry and its queue do know each other, but a deleted queue lets go of its entries.
+    `acyclic` exempts entries from cyclic garbage collection, which saves 16 bytes and 80
+    instructions each. An entry and its queue do form a cycle, but deleting the queue breaks it.
     """
 
     __slots__ = (
@@ -64,12 +64,15 @@ class QueueEntry(Entry):
         self.is_dead = False
 
     def is_of_earlier_term(self) -> bool:
-        """Whether this came to a leader before the one that its mirrored queue has now."""
+        """Return whether the message was enqueued under an earlier leader of its replicated
+        queue.
+        """
         return self.index >> TERM_BITS < self.line.next_index >> TERM_BITS
 
     def message_to_send(self) -> Message:
-        """The message as it goes out: without BCC keys, and if it was out before and deliveries are
-        counted, it says how often it came back."""
+        """Return the message as it is delivered: without BCC keys, and with delivery-count headers
+        if it is a redelivery from a queue that counts them.
+        """
         message = self.message
         header = message.header
         queue = self.line.queue

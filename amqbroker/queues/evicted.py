@@ -1,11 +1,12 @@
-"""Reads messages that are not ready and whose bodies have left memory, without changing them.
+"""Read-only access to the paged-out bodies of messages that are not ready.
 
-The caller asks for the pieces that lead to one message, reads them, and hands them in:
+The caller performs the I/O: it asks which piece of a segment to read, and passes in the data, until
+the message is found:
 
-    while (message := absent.find(line, index)) is None and (piece := absent.next_piece(...)):
-        absent.piece_read(... the bytes of the piece)
+    while (message := evicted.find(line, index)) is None and (piece := evicted.next_piece(...)):
+        evicted.piece_read(... the bytes of the piece)
 
-The last piece is kept, so messages that are asked for in index order cost one pass over a segment.
+The last piece is cached, so looking messages up in index order reads each segment only once.
 """
 
 from __future__ import annotations
@@ -26,30 +27,31 @@ if TYPE_CHECKING:
 
 @final
 class EvictedMessages:
-    """One reader's position in the segments of a queue. `problems` lists the damage it found."""
+    """A read cursor over the segments of a queue. `problems` describes any corruption found."""
 
     def __init__(self) -> None:
         self.problems: list[str] = []
         self._segment: Segment | None = None
-        # The index that is searched for, and whether the search has failed.
+        # The index being searched for, and whether the search has failed.
         self._index: i64 = -1
         self._has_failed = False
-        # The next piece, and the last index before it.
+        # The offset and length of the next piece, and the last index read before it.
         self._offset: i64 = 0
         self._length: i64 = SMALL_READ_BYTES
         self._last: i64 = -1
         self._messages: dict[int, Message] = {}
 
     def find(self, line: Line, index: i64) -> Message | None:
-        """Return a message if the last piece had it."""
+        """Return the message if it was in the last piece read, or else None."""
         segment = self._segment
         if segment is None or segment.queue_id != line.id:
             return None
         return self._messages.get(index)
 
     def next_piece(self, line: Line, index: i64) -> SegmentPiece | None:
-        """Return the next piece on the way to a message; None if the message is gone or cannot be
-        read."""
+        """Return the next piece to read in search of a message, or None if the message no longer
+        exists or is unreadable.
+        """
         segment = None if line.backlog is None else line.backlog.copy_of(index)
         if segment is None:
             return None
@@ -71,7 +73,7 @@ class EvictedMessages:
         return SegmentPiece(segment.name, self._offset, length, 0)
 
     def piece_read(self, data: bytes) -> None:
-        """Take the messages out of the piece that was asked for."""
+        """Decode the messages in the piece that `next_piece` returned."""
         segment = self._segment
         assert segment is not None
         reader = SegmentReader(data, self._offset, segment.offset, segment.crc)
@@ -80,7 +82,9 @@ class EvictedMessages:
             while (message := reader.next_record()) is not None:
                 self._messages[reader.index] = message
                 self._last = reader.index
-        self.problems += [f"{segment.name}, offset {at}: {what}" for at, what in reader.problems]
+        self.problems += [
+            f"{segment.name}, offset {at}: {problem}" for at, problem in reader.problems
+        ]
         needs_more = reader.wanted > self._length and len(data) > 0
         is_stuck = reader.offset == self._offset and not needs_more
         is_passed = self._last >= self._index and self._index not in self._messages

@@ -1,19 +1,18 @@
-"""Time to live of messages.
+"""Message expiry (TTL).
 
-When a message enters a queue its time to die is fixed: the smaller of the queue's time to live and
-its own `expiration` from now, in wall time. A policy that changes later does not touch it, a
-requeue keeps it. It is looked at when the message is the first of its queue, and only then: behind
-a message that lives longer it stays and counts. In a queue with priorities the first message is
-that of the highest priority that has any. Blocked and delayed messages expire on time wherever they
-are.
+A message's deadline is fixed in wall-clock time when it is enqueued, from the smaller of the
+queue's TTL and its own `expiration`. Neither a policy change nor a requeue alters it. Ready
+messages expire only at the head of the queue: an expired message behind a live one stays and is
+still counted. The head of a priority queue is the head of its highest non-empty priority. Blocked
+and delayed messages expire on time regardless of their position.
 
-The first message is looked at before every delivery and whenever anything happens to its queue;
-for a queue to which nothing happens there is a timer, at most one a queue. What has just come is
-offered to consumers first, so that a time to live of 0 means "now or never".
+The head is checked before every delivery and whenever the queue is woken; an idle queue has at most
+one timer. New messages are offered to consumers first, so a TTL of 0 means "deliver immediately or
+drop".
 
-On disk, a segment's deadlines are known without reading it (store/backlog.py): a queue is not read
-for its expiry before the first of them has passed, and a segment whose last one has passed goes
-without being read, unless there is a dead-letter exchange for what is in it.
+A segment's earliest and latest deadlines are known without reading it (store/backlog.py). It is not
+read for expiry until the earliest has passed. Once the latest has passed, it is dropped unread,
+unless the queue has a dead-letter exchange.
 
 Source: RabbitMQ's `rabbit_amqqueue_process` (`calculate_msg_expiry`, `drop_expired_msgs`).
 """
@@ -36,9 +35,9 @@ if TYPE_CHECKING:
 
 
 def deadline_of(queue: Queue, message: Message) -> i64:
-    """When this message, which enters the queue now, expires; 0 for never.
+    """Return the deadline of a message that is enqueued now, or 0 if it never expires.
 
-    Its `expiration` was checked when it was published.
+    Its `expiration` property was validated when it was published.
     """
     ttl_ms = queue.rules.message_ttl_ms
     if properties.flags_of(message.header) & properties.EXPIRATION != 0:
@@ -50,16 +49,17 @@ def deadline_of(queue: Queue, message: Message) -> i64:
     return max(queue.turn.wall_ms() + ttl_ms, 1)
 
 
-def drop_expired(queue: Queue, drops_max: i64, with_new: bool) -> i64:
-    """Remove what has expired from the head; how much was done, at most `drops_max`.
+def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
+    """Discard expired messages from the head, and return the number of drops, at most `drops_max`.
 
-    Without `with_new` what was not offered to consumers yet stays. If the head is on disk and may
-    have expired, the pruner's `wants_head` is set; if more has to go, `is_overdue`.
+    Messages not yet offered to consumers are spared unless `include_new` is set. Sets the pruner's
+    `wants_head` if the head is on disk and may have expired, and its `is_overdue` if more drops are
+    due.
     """
     wall_ms = queue.turn.wall_ms()
     expired: list[QueueEntry] = []
     if queue.groups is not None or queue.skipped is not None:
-        expired = _take_expired_aside(queue, wall_ms, drops_max)
+        expired = _take_expired_waiting(queue, wall_ms, drops_max)
     drops: i64 = len(expired)
     while True:
         line = queue.first_line()
@@ -68,13 +68,13 @@ def drop_expired(queue: Queue, drops_max: i64, with_new: bool) -> i64:
             break
         on_disk = not line.is_loaded()
         if on_disk:
-            if not _segment_has_expired(queue, line, wall_ms, with_new):
+            if not _segment_has_expired(queue, line, wall_ms, include_new):
                 break
         else:
             entry = ready.head()
             if entry.expires_at == 0 or entry.expires_at > wall_ms:
                 break
-            if not with_new and entry.index >= line.seen_index:
+            if not include_new and entry.index >= line.seen_index:
                 break
         if drops == drops_max:
             queue.ensure_pruner().is_overdue = True
@@ -89,10 +89,10 @@ def drop_expired(queue: Queue, drops_max: i64, with_new: bool) -> i64:
     return drops
 
 
-def _take_expired_aside(queue: Queue, wall_ms: i64, count_max: i64) -> list[QueueEntry]:
-    """Take the expired messages among the blocked ones, and from the head of the skipped ones."""
+def _take_expired_waiting(queue: Queue, wall_ms: i64, count_max: i64) -> list[QueueEntry]:
+    """Remove and return expired messages that are blocked or at the head of the skipped list."""
     expired: list[QueueEntry] = []
-    while (entry := _next_expiring_aside(queue)) is not None and entry.expires_at <= wall_ms:
+    while (entry := _next_expiring_waiting(queue)) is not None and entry.expires_at <= wall_ms:
         if len(expired) >= count_max:
             queue.ensure_pruner().is_overdue = True
             break
@@ -105,8 +105,8 @@ def _take_expired_aside(queue: Queue, wall_ms: i64, count_max: i64) -> list[Queu
     return expired
 
 
-def _next_expiring_aside(queue: Queue) -> QueueEntry | None:
-    """Return the blocked or skipped message that is the next to expire."""
+def _next_expiring_waiting(queue: Queue) -> QueueEntry | None:
+    """Return the blocked or skipped message that expires next."""
     blocked = None if queue.groups is None else queue.groups.expiring.first()
     skipped = None if queue.skipped is None else queue.skipped.entries.first()
     if skipped is None or skipped.expires_at == 0:
@@ -114,9 +114,11 @@ def _next_expiring_aside(queue: Queue) -> QueueEntry | None:
     return skipped if blocked is None or skipped.expires_at < blocked.expires_at else blocked
 
 
-def _segment_has_expired(queue: Queue, line: Line, wall_ms: i64, with_new: bool) -> bool:
-    """Whether the line's next segment can be dropped unread, as all of it has expired. If some of
-    it has, or was not offered to consumers yet and must be, ask for its head."""
+def _segment_has_expired(queue: Queue, line: Line, wall_ms: i64, include_new: bool) -> bool:
+    """Return whether the line's next segment has expired entirely and can be dropped unread.
+
+    If it has expired messages that must be handled individually, request a read of the head.
+    """
     backlog = line.backlog
     assert backlog is not None, queue.name
     segment = backlog.next_segment()
@@ -126,7 +128,7 @@ def _segment_has_expired(queue: Queue, line: Line, wall_ms: i64, with_new: bool)
         queue.rules.dead_letter_exchange is None
         and segment.expires_until != 0
         and segment.expires_until <= wall_ms
-        and (with_new or segment.last < line.seen_index)
+        and (include_new or segment.last < line.seen_index)
     ):
         return True
     queue.ensure_pruner().wants_head = True
@@ -134,7 +136,7 @@ def _segment_has_expired(queue: Queue, line: Line, wall_ms: i64, with_new: bool)
 
 
 def _head_expiry(queue: Queue) -> i64:
-    """Return the time at which to look at the first ready message; 0 for never."""
+    """Return when the first ready message must be checked for expiry, or 0 for never."""
     line = queue.first_line()
     if line.ready.count == 0 or line.is_head_uncommitted():
         return 0
@@ -142,21 +144,23 @@ def _head_expiry(queue: Queue) -> i64:
         return line.ready.head().expires_at
     backlog = line.backlog
     assert backlog is not None, queue.name
-    # A head that is being read wakes the queue when it is there.
+    # No timer is needed while the head is being read: the completed read wakes the queue.
     return 0 if queue.ensure_pruner().wants_head else backlog.next_segment().expires_from
 
 
 def next_expiry(queue: Queue) -> i64:
-    """Return the wall time in milliseconds at which the next message expires, or 0 for never."""
+    """Return the deadline of the next message to expire, in Unix milliseconds, or 0 if there is
+    none.
+    """
     expires_at = _head_expiry(queue)
-    aside = _next_expiring_aside(queue)
-    if aside is not None and (expires_at == 0 or aside.expires_at < expires_at):
-        return aside.expires_at
+    waiting = _next_expiring_waiting(queue)
+    if waiting is not None and (expires_at == 0 or waiting.expires_at < expires_at):
+        return waiting.expires_at
     return expires_at
 
 
 def clock_was_set(queue: Queue, step_s: float) -> None:
-    """Look at the queue now: its timers were set before the time of day jumped by this much."""
+    """Re-evaluate a queue's timers after the wall clock has jumped by `step_s` seconds."""
     if queue.retries is not None and step_s > 0:
         queue.retries.pass_time(step_s)
     if queue.pruner is not None and queue.pruner.cancel_timer():

@@ -1,18 +1,19 @@
-"""Message groups: the messages of one key, such as a customer, are processed in order, and those of
-other keys at the same time.
+"""Message groups: messages with the same key, such as a customer id, are processed in order, and
+different keys are processed in parallel.
 
-`x-group-header` names the header with the key. Each key has `x-group-limit` slots. A message takes
-a slot when it leaves the ready list, and keeps it until it is settled or ready again, so also while
-it is delayed, or being dead-lettered unless its target refuses it. Ready messages have no slots.
+`x-group-header` names the header that contains the key. Each key has `x-group-limit` slots. A
+message takes a slot when it leaves the ready list and keeps it until it is settled or ready again.
+It thus keeps the slot while it is delayed, and while it is being dead-lettered unless the target
+refuses it. Ready messages hold no slots.
 
-The queue looks at its messages in order. The first ready message is delivered if its key has a free
-slot and no earlier blocked message. Without a free slot it becomes blocked, and the queue looks at
-the next one. When a slot is freed, the first blocked message of the key is released: it returns to
-its place in the ready list. If it leaves that list unseen, because it expires or is purged, `sweep`
-releases the next one.
+The queue examines its messages in order. The first ready message is delivered if its key has a free
+slot and no earlier blocked message. If there is no free slot it becomes blocked, and the queue
+tries the next message. When a slot is freed, the key's first blocked message is *released*: it
+returns to its position in the ready list. If it then expires or is purged without being delivered,
+`sweep` releases the next one.
 
-Administrators get blocked messages too. Such a message takes a slot beyond the limit, so the others
-of its key wait for it.
+Administrators can also take blocked messages. Such a message occupies an extra slot beyond the
+limit, so the other messages of its key wait for it.
 """
 
 from __future__ import annotations
@@ -37,33 +38,38 @@ if TYPE_CHECKING:
     from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
 
-# The key of a message whose header is missing, null or empty. It has no limit.
+# The key of a message whose group header is missing, null or empty. Such messages are never
+# blocked.
 NO_KEY: Final = b""
-# So many messages are passed over at once for somebody who asks for one.
+# The maximum number of messages blocked in one turn on behalf of a get request.
 AT_ONCE: Final = 4096
 
 
 def key_of(message: Message, name: str) -> bytes:
-    """The key of a message: the value of this header. Numbers are equal whatever their width."""
+    """Return a message's group key from the named header. Equal numbers have the same key in any
+    width.
+    """
     header = message.header
-    place = find_value(header, name)
-    if place < 0:
+    offset = find_value(header, name)
+    if offset < 0:
         return NO_KEY
-    if header[place] == LONG_STRING:
-        return header[place : checked_value_end(header, place)]
+    if header[offset] == LONG_STRING:
+        return header[offset : checked_value_end(header, offset)]
     headers = headers_of(header)
     assert headers is not None, name
     return term(headers[name]).encode("utf-8", "surrogateescape")
 
 
 def key_text(key: bytes) -> str:
-    """Format a key for operators."""
-    # A string has its type and its length in front.
+    """Format a group key for display."""
+    # Skip the type byte and length that precede a string.
     return (key[5:] if key[0] == LONG_STRING else key).decode("utf-8", "replace")
 
 
 def groups_for(queue: Queue, groups: Groups | None) -> Groups | None:
-    """The groups of a queue, as its rules ask for them now; these are the ones that it had."""
+    """Return the group state that a queue's current rules require, reusing `groups` if the header
+    is unchanged.
+    """
     header = queue.rules.group_header
     if groups is not None and groups.header == header:
         groups.limit_changed()
@@ -71,22 +77,28 @@ def groups_for(queue: Queue, groups: Groups | None) -> Groups | None:
     if groups is not None:
         queue.line.put_back(groups.take_all())
     if header and queue.retries is not None:
-        # Delayed messages have no slots for the new keys, and may be only on disk.
+        # Delayed messages hold no slots for the new keys, and may be paged out, so end their
+        # delays.
         queue.come_back(queue.retries.take_all())
     return Groups(queue, header) if header else None
 
 
 def only_key(key: bytes) -> Message:
-    """Make the message that stands for one that a client has from another node. It has only the
-    key, as its address: the next leader of the queue wants to know it."""
+    """Create the placeholder for a message that a local client received from another node.
+
+    It stores only the group key, in its address, because the queue's next leader will need it.
+    """
     return LET_GO if key == NO_KEY else Message(0, key, 0, b"", b"", False)
 
 
 @final
 class Group:
-    """One key. `out` of its messages have a slot, and `released` are ready and expected to take
-    one; none of those has an index above `last_released`. `number` identifies the group in the
-    entries that are `blocked`."""
+    """The state of one group key.
+
+    `out` counts the messages that hold a slot. `released` counts those that are ready and expected
+    to take one; their indexes are at most `last_released`. Blocked entries refer to the group by
+    its `number`.
+    """
 
     __slots__ = ("blocked", "key", "last_released", "number", "out", "released")
 
@@ -106,21 +118,23 @@ class Group:
 
 @final
 class Groups(Waiting):
-    """The groups of one queue that are in use. `entries` are all their blocked messages."""
+    """The active message groups of one queue. `entries` holds the blocked messages of all
+    groups.
+    """
 
     __slots__ = (
         "_by_key",
         "_by_number",
+        "_first_grouped_index",
         "_has_warned",
         "_head_index",
         "_head_key",
         "_last_number",
         "_line",
-        "_out",
         "_queue",
         "_released",
         "_released_indexes",
-        "_since",
+        "_slot_holders",
         "can_go",
         "expiring",
         "header",
@@ -131,23 +145,23 @@ class Groups(Waiting):
         self.header = header
         self._queue = queue
         self._line: Line = queue.line
-        # Messages before this index may have been delivered before the queue had these groups.
-        self._since: i64 = queue.line.next_index if queue.unacked_count > 0 else 0
+        # Messages below this index may have been delivered before the current grouping took effect.
+        self._first_grouped_index: i64 = queue.line.next_index if queue.unacked_count > 0 else 0
         self._by_key: dict[bytes, Group] = {}
         # The groups with blocked messages.
         self._by_number: dict[int, Group] = {}
         self._last_number: i64 = 0
-        # The blocked messages that have a time to live.
+        # The blocked messages that have a TTL.
         self.expiring = SortedEntries(BY_EXPIRY)
-        # The groups of the messages with a slot and of the released ones, by index; and the indexes
-        # of the released ones as a heap.
-        self._out: dict[int, Group] = {}
+        # The group of each message that holds a slot and of each released message, by index, and a
+        # min-heap of the released indexes.
+        self._slot_holders: dict[int, Group] = {}
         self._released: dict[int, Group] = {}
         self._released_indexes: list[int] = []
-        # The key that was parsed last, and the index of its message.
+        # The most recently parsed key, and the index of its message.
         self._head_key = NO_KEY
         self._head_index: i64 = -1
-        # Whether the first ready message may be delivered; after `pass_over`.
+        # Whether the last search found the first ready message to be deliverable.
         self.can_go = True
         self._has_warned = False
 
@@ -156,12 +170,15 @@ class Groups(Waiting):
         """The number of blocked messages."""
         return self.entries.count
 
-    # The way of a message.
+    # Slots.
 
     def pass_over(self, count_max: i64) -> i64:
-        """Block the first ready messages while their keys have no free slot, at most so many.
-        Returns the amount of work. Unless that is 0, the ready list has another head, which may
-        have expired."""
+        """Block up to `count_max` messages at the head of the ready list whose keys have no free
+        slot.
+
+        Return the amount of work done. If it is not 0, the ready list has a new head, which the
+        caller must check for expiry.
+        """
         queue = self._queue
         ready = self._line.ready
         self.can_go = True
@@ -188,8 +205,9 @@ class Groups(Waiting):
             work += 1
 
     def find_next(self) -> bool:
-        """Pass over all messages that must wait, for somebody who asks for one; False if there are
-        too many for one turn."""
+        """Bring the next deliverable message to the head for a get request. Return False if that
+        needs more than one turn.
+        """
         left: i64 = AT_ONCE
         while left > 0 and self._queue.catch_up():
             work = self.pass_over(left)
@@ -199,23 +217,25 @@ class Groups(Waiting):
         return False
 
     def release_oldest(self) -> None:
-        """Make the oldest blocked message ready if it precedes all ready ones: an administrator
-        wants the next message, whatever its group does."""
+        """Release the oldest blocked message if it precedes all ready ones, so that an
+        administrator can take it regardless of the group limit.
+        """
         oldest = self.entries.first()
         if oldest is not None and oldest.index < self._line.first_index():
             self._release([oldest])
 
     def goes_out(self, entry: QueueEntry) -> None:
-        """Give a slot to a message that is taken from the ready list."""
+        """Assign a slot to a message that is being taken from the ready list."""
         is_released = entry.index in self._released
         self.hold(entry, NO_KEY if is_released else self._key_of(entry))
 
     def hold(self, entry: QueueEntry, key: bytes) -> None:
-        """Give a slot to a message with this key, unless it has one. A client may have it from an
-        earlier leader of the queue."""
-        if entry.index in self._out:
+        """Assign a slot of this key to a message, unless it already has one. This also covers
+        messages that clients received from an earlier leader.
+        """
+        if entry.index in self._slot_holders:
             return
-        group = self._forget_released(entry.index)
+        group = self._remove_released(entry.index)
         if group is None:
             if key == NO_KEY:
                 return
@@ -224,63 +244,72 @@ class Groups(Waiting):
                 group = Group(key)
                 self._by_key[key] = group
         group.out += 1
-        self._out[entry.index] = group
+        self._slot_holders[entry.index] = group
 
     def keeps(self, entry: QueueEntry) -> bool:
-        """Make sure that a message has a slot while it is delayed. False if its key is not known: a
-        client of an earlier leader had it, and it is only on disk here."""
-        if entry.index in self._out:
+        """Ensure that a message holds a slot while it is delayed.
+
+        Return False if its key is unknown, because an earlier leader delivered it and it is paged
+        out on this node.
+        """
+        if entry.index in self._slot_holders:
             return True
         if entry.message.is_absent():
-            # If it was delivered under these groups and got no slot, it has no key.
-            return entry.index >= self._since and not entry.is_of_earlier_term()
+            # A message delivered under the current grouping lacks a slot only if it has no key.
+            return entry.index >= self._first_grouped_index and not entry.is_of_earlier_term()
         self.hold(entry, key_of(entry.message, self.header))
         return True
 
     def came_back(self, entries: list[QueueEntry]) -> None:
         """Free the slots of messages that are ready again. They count as released."""
         for entry in entries:
-            group = self._out.pop(entry.index, None)
+            group = self._slot_holders.pop(entry.index, None)
             if group is not None:
                 group.out -= 1
-                self._note_released(group, entry.index)
+                self._add_released(group, entry.index)
                 if group.blocks_before(entry.index):
-                    self._fill(group, 1)
+                    self._fill_slots(group, 1)
 
     def free_slot(self, entry: QueueEntry) -> None:
-        """Give the slot of a message that will not return to the next one of its key."""
+        """Free the slot of a message that will not be requeued, and release the next message of its
+        key.
+        """
         if entry.delivery_tag == NEVER_ENQUEUED:
             return
-        group = self._out.pop(entry.index, None)
+        group = self._slot_holders.pop(entry.index, None)
         if group is not None:
             group.out -= 1
-            self._fill(group, 1)
+            self._fill_slots(group, 1)
         if not self.can_go or entry.index in self._released:
             self._queue.wake()
 
     def sweep(self) -> i64:
-        """Replace the released messages that have left the ready list without taking a slot, and
-        return their number."""
-        gone: i64 = 0
+        """Release successors for the released messages that left the ready list without taking a
+        slot. Return the number of such messages.
+        """
+        replaced: i64 = 0
         while self._released_indexes:
             index = self._released_indexes[0]
-            if index in self._released and not self._is_gone(index):
+            if index in self._released and not self._has_left_ready_list(index):
                 break
             heapq.heappop(self._released_indexes)
-            group = self._forget_released(index)
+            group = self._remove_released(index)
             if group is not None:
-                self._fill(group, 1)
-                gone += 1
-        return gone
+                self._fill_slots(group, 1)
+                replaced += 1
+        return replaced
 
     def limit_changed(self) -> None:
-        """Release more messages of each key, if the limit is higher now."""
+        """Release more messages of each key if the limit was raised."""
         for group in list(self._by_number.values()):
-            self._fill(group, self._queue.rules.group_limit)
+            self._fill_slots(group, self._queue.rules.group_limit)
 
     def claim_slot(self, message: Message, claimed: dict[bytes, int]) -> bool:
-        """Whether a new message would find a free slot, after the earlier ones that are counted in
-        `claimed` by their keys. If so, it is counted too."""
+        """Return whether a new message would get a slot, and if so count it in `claimed`.
+
+        `claimed` holds the number of slots that earlier messages of the same batch have claimed, by
+        key.
+        """
         key = key_of(message, self.header)
         if key == NO_KEY:
             return True
@@ -293,12 +322,12 @@ class Groups(Waiting):
         return True
 
     def key_at(self, index: i64) -> bytes:
-        """The key of a message that has a slot."""
-        group = self._out.get(index)
+        """Return the key of the message that holds a slot at this index, or NO_KEY."""
+        group = self._slot_holders.get(index)
         return NO_KEY if group is None else group.key
 
     def largest(self, count_max: int) -> list[tuple[str, int]]:
-        """List the keys with the most blocked messages, each with their number."""
+        """Return the keys with the most blocked messages, each with its count."""
         sizes = [
             (-int(group.blocked.count), group.key)
             for group in self._by_number.values()
@@ -312,8 +341,8 @@ class Groups(Waiting):
             self._head_index = entry.index
         return self._head_key
 
-    def _is_gone(self, index: i64) -> bool:
-        """Whether the message with this index has left the ready list."""
+    def _has_left_ready_list(self, index: i64) -> bool:
+        """Return whether the message with this index has left the ready list."""
         ready = self._line.ready
         if ready.count == 0:
             return True
@@ -321,36 +350,36 @@ class Groups(Waiting):
 
     # Released messages.
 
-    def _fill(self, group: Group, freed: i64) -> None:
+    def _fill_slots(self, group: Group, freed: i64) -> None:
         """Release a blocked message for each free slot of a group, after up to `freed` slots have
         become available."""
         if group.blocked is None:
-            self._forget_if_idle(group)
+            self._remove_if_idle(group)
             return
         unused = self._queue.rules.group_limit - group.out
         free = unused - group.released
         if group.released > 0 and group.blocks_before(group.last_released):
-            # A released message cannot reserve a slot ahead of an older blocked one. Releasing too
-            # many is harmless: `pass_over` blocks them again.
+            # A released message must not reserve a slot ahead of an older blocked one. Releasing
+            # too many is harmless, because the excess is blocked again.
             free = max(free, min(freed, unused))
         if free > 0:
             self._release(group.blocked.some(free))
 
     def _release(self, entries: list[QueueEntry]) -> None:
         for entry in entries:
-            self._note_released(self._unblock(entry), entry.index)
+            self._add_released(self._unblock(entry), entry.index)
         self._line.put_back(entries)
         self._queue.wake()
 
-    def _note_released(self, group: Group, index: i64) -> None:
+    def _add_released(self, group: Group, index: i64) -> None:
         if group.released == 0 or index > group.last_released:
             group.last_released = index
         group.released += 1
         self._released[index] = group
         heapq.heappush(self._released_indexes, int(index))
 
-    def _forget_released(self, index: i64) -> Group | None:
-        """Stop counting a message as released. Returns its group if it was."""
+    def _remove_released(self, index: i64) -> Group | None:
+        """Stop counting a message as released. Return its group, or None if it was not released."""
         group = self._released.pop(index, None)
         if group is not None:
             group.released -= 1
@@ -358,7 +387,7 @@ class Groups(Waiting):
                 self._released_indexes = []
         return group
 
-    def _forget_if_idle(self, group: Group) -> None:
+    def _remove_if_idle(self, group: Group) -> None:
         if group.out == 0 and group.released == 0 and group.blocked is None:
             del self._by_key[group.key]
 
@@ -372,15 +401,15 @@ class Groups(Waiting):
             self._has_warned = True
             queue.turn.log(
                 WARNING,
-                f"queue '{queue.name}' has {self.entries.count} blocked messages and looks no "
-                "further: later messages wait until these groups go on. Find the largest groups "
-                "and process or move their messages, or raise memory.high_watermark",
+                f"queue '{queue.name}' has reached its limit with {self.entries.count} blocked "
+                "messages: later messages wait until these groups make progress. Process or move "
+                "the messages of the largest groups, or raise memory.high_watermark",
                 queue=queue.name,
             )
         return False
 
     def _block(self, group: Group, entry: QueueEntry) -> None:
-        self._forget_released(entry.index)
+        self._remove_released(entry.index)
         blocked = group.blocked
         if blocked is None:
             blocked = SortedEntries()
@@ -417,18 +446,18 @@ class Groups(Waiting):
         return group
 
     def take(self, entry: QueueEntry) -> None:
-        """Remove a blocked message for a move. It takes a slot."""
+        """Remove a blocked message for a move, and assign it a slot."""
         self.hold(entry, self._unblock(entry).key)
 
     def drop(self, entry: QueueEntry) -> None:
         """Remove a blocked message that has expired."""
-        self._forget_if_idle(self._unblock(entry))
+        self._remove_if_idle(self._unblock(entry))
 
     def take_all(self) -> list[QueueEntry]:
         """Remove and return all blocked messages."""
         for group in self._by_number.values():
             group.blocked = None
-            self._forget_if_idle(group)
+            self._remove_if_idle(group)
         self._by_number = {}
         self.expiring = SortedEntries(BY_EXPIRY)
         turn = self._queue.turn
@@ -439,7 +468,7 @@ class Groups(Waiting):
     def let_go(self) -> None:
         self.take_all()
         self._by_key = {}
-        self._out = {}
+        self._slot_holders = {}
         self._released = {}
         self._released_indexes = []
         self._head_index = -1

@@ -1,8 +1,8 @@
-"""Reads the segments of a mirror that do not say which indexes between their messages have none.
+"""Finds the holes in a mirror's segments: indexes within a segment's range that have no message.
 
-A queue that gets mirrors may have segments with transient messages. When another node leads it,
-these are gone, and only the files know which indexes were theirs. Until a mirror knows, too, it
-cannot say which messages it has.
+A queue that becomes replicated may already have segments with transient messages. Those messages
+are lost when another node takes over as leader, and only the segment files record their indexes.
+The mirror must read these files before it can report which messages it has.
 """
 
 from __future__ import annotations
@@ -23,19 +23,21 @@ if TYPE_CHECKING:
 
 @final
 class HoleReader(Reader):
-    """Reads all such segments of one queue, one after the other."""
+    """Reads the segments of one queue whose holes are unknown, one at a time."""
 
     __slots__ = ("_is_reading", "_log", "_queue", "_segment")
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
         self._is_reading = False
-        # The segment that is read, and its log.
+        # The segment being read, and its log.
         self._log: QueueLog | None = None
         self._segment: Segment | None = None
 
     def is_done(self) -> bool:
-        """Whether nothing is left to read. Else read the next segment, if all of it is on disk."""
+        """Return whether all holes are known. If not, start reading the next segment once it is
+        completely on disk.
+        """
         for line in self._queue.lines():
             log = line.log
             for segment in log.backlog.segments if log is not None else []:
@@ -43,10 +45,10 @@ class HoleReader(Reader):
                     continue
                 length = segment.size - FILE_HEADER_BYTES
                 outbox = line.memory.outbox
-                is_there = segment.readable == segment.size and length == outbox.read_length(
+                is_on_disk = segment.readable == segment.size and length == outbox.read_length(
                     segment.name, FILE_HEADER_BYTES, length
                 )
-                if is_there and not self._is_reading:
+                if is_on_disk and not self._is_reading:
                     self._is_reading = True
                     self._log, self._segment = log, segment
                     piece = SegmentPiece(segment.name, FILE_HEADER_BYTES, length, 0)
@@ -57,11 +59,13 @@ class HoleReader(Reader):
         return True
 
     def wants(self, request: ReadRequest) -> bool:
-        """Whether this piece is still worth another attempt."""
+        """Return whether a failed read should be retried."""
         return self._queue.role == ELSEWHERE
 
     def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
-        """Learn from a segment. If it cannot be read, its messages come from the leader."""
+        """Record a segment's holes. If it is unreadable, its messages are fetched from the
+        leader.
+        """
         self._is_reading = False
         log, segment = self._log, self._segment
         if self._queue.deleted or self._queue.role != ELSEWHERE or log is None or segment is None:

@@ -1,17 +1,17 @@
-"""Length limits of queues, and what happens to a message that is too much.
+"""Queue length limits and overflow behaviour.
 
-Ready messages count, and the bytes of their bodies; what is out for delivery does not. Where the
-queue drops its head, a message comes in first and is offered to consumers; then messages go from
-the head until what is left is within the limits. Where it refuses, it looks before the message
-comes in: with what waits at that moment and without asking consumers whether they want this one.
-What comes back is never refused, and what is too much by that goes before consumers are asked.
+The limits apply to the number and total body size of ready messages, not to unacknowledged ones.
+With `drop-head`, a new message is enqueued and offered to consumers first; messages are then
+dropped from the head until the queue is within its limits. With `reject-publish`, the queue's
+current length is checked before the message is enqueued, whether or not a consumer could take it.
+Requeued messages are never refused; any excess that they cause is dropped before the next delivery.
 
-A limit on bytes of a queue that was on disk at a start may be based on an estimate, until the
-segment that was settled in part is read (store/backlog.py). A head that must go and is on disk is
-read first: until then the queue is longer than it may be, and after a requeue it gives nobody
-anything (`Pruner.surplus`).
+After a restart, the size of a queue is an estimate until its partly settled segment has been read
+(store/backlog.py). A paged-out head must be read before it can be dropped. Meanwhile the queue
+exceeds its limit, and if a requeue caused the excess it delivers nothing (`Pruner.surplus`).
 
-What new messages push out stays on disk until they are there: a crash leaves the one or the other.
+A dropped message stays on disk until the message that displaced it is written, so a crash cannot
+lose both.
 
 Source: RabbitMQ's `rabbit_amqqueue_process` (`maybe_deliver_or_enqueue`, `maybe_drop_head`,
 `will_overflow`, `over_max_length`, `requeue_and_run`).
@@ -35,18 +35,18 @@ if TYPE_CHECKING:
     from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
 
-# What enqueue returns, instead of a journal position, for a message that was refused.
+# Returned by `enqueue` instead of a journal position when the message is refused.
 REFUSED: Final = -1
 
 
 def enqueue(queue: Queue, line: Line, message: Message) -> i64:
-    """A message for a queue with rules; as `Queue.enqueue`."""
+    """Enqueue a message, applying the queue's rules. The result is as for `Queue.enqueue`."""
     if queue.delays:
         return delays.enqueue(queue, message)
     if queue.seen is not None and queue.seen.drops(message):
         return queue.seen.covered()
     if not queue.turn.room_is_known and refuses(queue, message):
-        # Consumers may take, and time may have taken, what is in the way.
+        # Pending deliveries and expiry may free enough capacity.
         queue.catch_up()
         if refuses(queue, message):
             _refuse(queue, line, message)
@@ -55,7 +55,9 @@ def enqueue(queue: Queue, line: Line, message: Message) -> i64:
 
 
 def append(queue: Queue, line: Line, message: Message) -> i64:
-    """A message that comes in; as `Line.append`."""
+    """Append an accepted message with its deadline, and record its deduplication id. The result is
+    as for `Line.append`.
+    """
     index = line.next_index
     position = line.append(message, deadline_of(queue, message))
     if queue.seen is not None:
@@ -64,39 +66,45 @@ def append(queue: Queue, line: Line, message: Message) -> i64:
 
 
 def refuses(queue: Queue, message: Message) -> bool:
-    """Whether the queue has no room for this message, and does not make any."""
+    """Return whether the queue is too full for this message and its overflow mode rejects
+    publishes.
+    """
     rules = queue.rules
     if rules.overflow == DROP_HEAD:
         return False
-    promised = _promised(queue)
-    if rules.max_length != NO_LIMIT and queue.ready_count() - promised >= rules.max_length:
+    deliverable = _deliverable_count(queue)
+    if rules.max_length != NO_LIMIT and queue.ready_count() - deliverable >= rules.max_length:
         return True
     if rules.max_length_bytes == NO_LIMIT:
         return False
-    size = queue.ready_bytes() - _promised_bytes(queue, promised)
+    size = queue.ready_bytes() - _deliverable_bytes(queue, deliverable)
     return size + len(message.body) > rules.max_length_bytes
 
 
-def _promised(queue: Queue) -> i64:
-    """The number of uncommitted messages that consumers have room for. They would be delivered by
-    now without a watermark, so they take no room in the queue. A message with a group may yet be
-    blocked, so it does take room."""
+def _deliverable_count(queue: Queue) -> i64:
+    """Return the number of uncommitted messages that consumers have capacity for.
+
+    These would already be delivered without a watermark, so they do not count towards the limits.
+    In a queue with message groups they do count, because they may still become blocked.
+    """
     watermark = queue.watermark
     if watermark is None or watermark.count == 0 or queue.holds_back or queue.groups is not None:
         return 0
     return queue.consumers.room(min(watermark.count, queue.ready_count()))
 
 
-def _promised_bytes(queue: Queue, promised: i64) -> i64:
-    """The size of so many uncommitted messages, by their average."""
+def _deliverable_bytes(queue: Queue, deliverable: i64) -> i64:
+    """Estimate the total size of this many uncommitted messages from their average size."""
     watermark = queue.watermark
-    if watermark is None or promised == 0:
+    if watermark is None or deliverable == 0:
         return 0
-    return watermark.body_bytes * promised // watermark.count
+    return watermark.body_bytes * deliverable // watermark.count
 
 
 def _committed_count(queue: Queue) -> i64:
-    """The ready messages that count where the queue drops its head."""
+    """Return the number of committed ready messages, which is the length that `drop-head`
+    limits.
+    """
     watermark = queue.watermark
     return queue.ready_count() if watermark is None else queue.ready_count() - watermark.count
 
@@ -107,20 +115,20 @@ def _committed_bytes(queue: Queue) -> i64:
 
 
 def have_room(queue: Queue, messages: list[Message]) -> bool:
-    """Whether the queue takes all of these, one after the other."""
+    """Return whether the queue would accept all of these messages in sequence."""
     rules = queue.rules
     if rules.overflow == DROP_HEAD:
         return True
     queue.catch_up()
-    promised = _promised(queue)
-    count = queue.ready_count() - promised
-    size = queue.ready_bytes() - _promised_bytes(queue, promised)
-    # The first ones go to consumers that wait, unless their groups block them.
+    deliverable = _deliverable_count(queue)
+    count = queue.ready_count() - deliverable
+    size = queue.ready_bytes() - _deliverable_bytes(queue, deliverable)
+    # The first messages go to waiting consumers, unless their groups block them.
     groups = queue.groups
     claimed: dict[bytes, int] = {}
     room: i64 = 0
     if count == (0 if groups is None else groups.entries.count) and not queue.holds_back:
-        room = queue.consumers.room(promised + len(messages)) - promised
+        room = queue.consumers.room(deliverable + len(messages)) - deliverable
     for message in messages:
         body_bytes: i64 = len(message.body)
         if rules.max_length != NO_LIMIT and count >= rules.max_length:
@@ -136,8 +144,9 @@ def have_room(queue: Queue, messages: list[Message]) -> bool:
 
 
 def _refuse(queue: Queue, line: Line, message: Message) -> None:
-    """The message does not come in; it may be dead-lettered all the same. A moved message is not:
-    it stays in the queue that it comes from."""
+    """Dead-letter a refused message if the overflow mode requires it. Moved messages are exempt,
+    because they stay in their source queue.
+    """
     if queue.rules.overflow == REJECT_PUBLISH_DLX and message.bits & MOVED == 0:
         line.memory.hold(message)
         entry = QueueEntry(message, line, line.next_index)
@@ -146,12 +155,12 @@ def _refuse(queue: Queue, line: Line, message: Message) -> None:
 
 
 def drop_head(queue: Queue, drops_max: i64, one_by_one: bool) -> i64:
-    """Remove messages from the head while there are too many; how much was done, at most
-    `drops_max`.
+    """Drop messages from the head while the queue exceeds its limits. Return the number of drops,
+    at most `drops_max`.
 
-    With `one_by_one` they came one after the other: what had expired was dropped as such as soon as
-    there was nothing in front of it. If the head is on disk and must go, the pruner's `wants_head`
-    is set; if more has to go, `is_overdue`.
+    With `one_by_one`, act as if the messages had arrived one at a time: an expired message that
+    reaches the head is dropped as expired. Sets the pruner's `wants_head` if the head must be read
+    from disk first, and its `is_overdue` if more drops are due.
     """
     rules = queue.rules
     if rules.overflow != DROP_HEAD:
@@ -160,8 +169,9 @@ def drop_head(queue: Queue, drops_max: i64, one_by_one: bool) -> i64:
 
 
 def came_back(queue: Queue, entries: list[QueueEntry], drops_max: i64) -> i64:
-    """Count messages that came back to the queue. If there are too many now, drop as many from the
-    head at most. The result is that of `drop_surplus`."""
+    """Apply the length limits after a requeue, dropping at most as much as was requeued. Return the
+    number of drops.
+    """
     size: i64 = 0
     for entry in entries:
         size += entry.message.body_bytes()
@@ -172,17 +182,19 @@ def came_back(queue: Queue, entries: list[QueueEntry], drops_max: i64) -> i64:
 
 
 def drop_surplus(queue: Queue, drops_max: i64) -> i64:
-    """Remove from the head what is too much since messages came back; as `drop_head`. What must
-    wait for the disk, or for another turn, stays the pruner's `surplus`: nobody gets anything
-    before."""
+    """Drop the excess caused by requeued messages, and return the number of drops.
+
+    Any excess that must wait for a disk read or a later turn remains in the pruner's `surplus`,
+    which suspends deliveries.
+    """
     rules = queue.rules
     pruner = queue.ensure_pruner()
     drops: i64 = 0
     if rules.overflow == DROP_HEAD:
         count = _committed_count(queue)
         size = _committed_bytes(queue)
-        keep = _floor(count - pruner.surplus, rules.max_length)
-        keep_bytes = _floor(size - pruner.surplus_bytes, rules.max_length_bytes)
+        keep = _at_least_limit(count - pruner.surplus, rules.max_length)
+        keep_bytes = _at_least_limit(size - pruner.surplus_bytes, rules.max_length_bytes)
         drops = _drop_down_to(queue, keep, keep_bytes, drops_max, False)
         pruner.surplus = _excess(_committed_count(queue), keep)
         pruner.surplus_bytes = _excess(_committed_bytes(queue), keep_bytes)
@@ -191,7 +203,7 @@ def drop_surplus(queue: Queue, drops_max: i64) -> i64:
     return drops
 
 
-def _floor(wanted: i64, limit: i64) -> i64:
+def _at_least_limit(wanted: i64, limit: i64) -> i64:
     return NO_LIMIT if limit == NO_LIMIT else max(wanted, limit)
 
 
@@ -225,7 +237,7 @@ def _drop_down_to(
             has_expired = one_by_one and drops > 0 and 0 < entry.expires_at <= wall_ms
             if has_expired != (reason == EXPIRED):
                 if dropped:
-                    _push_out(queue, dropped, reason)
+                    _discard_displaced(queue, dropped, reason)
                     dropped = []
                 reason = EXPIRED if has_expired else MAXLEN
             dropped.append(entry)
@@ -233,12 +245,12 @@ def _drop_down_to(
             line.pushed_out += before - ready.count
         drops += 1
     if dropped:
-        _push_out(queue, dropped, reason)
+        _discard_displaced(queue, dropped, reason)
     return drops
 
 
-def _push_out(queue: Queue, dropped: list[QueueEntry], reason: int) -> None:
-    """New messages take the places of these."""
+def _discard_displaced(queue: Queue, dropped: list[QueueEntry], reason: int) -> None:
+    """Discard displaced messages, keeping them on disk until their replacements are written."""
     log = queue.line.log
     if log is None:
         queue.discard(dropped, reason)
@@ -253,7 +265,9 @@ def _excess(present: i64, limit: i64) -> i64:
 
 
 def _drop_whole_segment(queue: Queue, line: Line, excess: i64, excess_bytes: i64) -> bool:
-    """Drop the line's next segment unread, if all of it must go and nobody wants to have it."""
+    """Drop the line's next segment unread, if all of it is excess and there is no dead-letter
+    exchange. Return whether it was dropped.
+    """
     backlog = line.backlog
     assert backlog is not None, queue.name
     segment = backlog.next_segment()
@@ -261,13 +275,13 @@ def _drop_whole_segment(queue: Queue, line: Line, excess: i64, excess_bytes: i64
     if not fits or queue.rules.dead_letter_exchange is not None:
         return False
     if segment.again.total > 0:
-        # What came back is settled one by one.
+        # Messages that were paged out again after a read must be settled individually.
         return False
     line.memory.outbox.replaced[segment.name] = True
     if line.log is None:
         line.drop_segment()
         return True
-    # Mirrors keep it for as long.
+    # Mirrors too must keep the segment until its replacements are written.
     journal = line.log.journal
     journal.replaces = True
     line.drop_segment()

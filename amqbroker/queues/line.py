@@ -1,14 +1,14 @@
-"""The messages of one queue, or of one priority of it, in the order in which they came.
+"""A line: the messages of a queue, or of one priority of a queue, in arrival order.
 
-To the store a line is what has an id: it has a log of its own in the journal, its own indexes, and
-its own segments. A plain queue has one line; a queue with priorities has one for each level that
-was ever used, with ids that follow the queue's own.
+The store works with lines, not queues: each line has its own id, journal log, message indexes and
+segments. A plain queue has one line. A priority queue has one for each priority that has been used,
+with the id of the queue plus the priority.
 
-Invariant: an entry is either in `ready` or outstanding on exactly one channel; `ready` is in
-publish order, and a requeued entry returns to its place by its index (0-9-1 leaves that open;
-RabbitMQ does it, and clients count on it).
+Invariant: an entry is never both in `ready` and outstanding, and is outstanding on at most one
+channel. `ready` is in publish order, and a requeued entry returns to its original position. AMQP
+0-9-1 does not require this, but RabbitMQ does it and clients rely on it.
 
-`log` is the line's door to durability: None for a queue that is not durable.
+`log` persists the line's messages. It is None if the queue is not durable.
 """
 
 from __future__ import annotations
@@ -47,16 +47,17 @@ if TYPE_CHECKING:
     from amqbroker.queues.memory import Memory
     from amqbroker.queues.queue import Queue
 
-# Line.timed_index of a line none of whose messages is being timed, and how often one is.
+# Queueing latency is sampled one message at a time: the `timed_index` while no message is being
+# timed, and the minimum interval between samples.
 NOT_TIMED: Final = -1
 TIMED_EVERY_S: Final = 1.0
-# Messages at the head of a line with consumers that do not go to disk with those behind them.
+# The number of messages at the head that stay in memory when a line with consumers is paged out.
 KEPT_FOR_CONSUMERS: Final = 4096
 
 
 @final
 class Line:
-    """One line of `queue`."""
+    """The messages of one priority of `queue`, in memory and on disk."""
 
     __slots__ = (
         "arrivals",
@@ -90,32 +91,32 @@ class Line:
         self.id: i64 = line_id
         self.memory = memory
         self.log: QueueLog | None = None
-        # Transient messages are durable here too.
+        # Whether transient messages are persisted too.
         self.keeps_all = False
-        # What is on disk; None for a line that never had anything there.
+        # The line's segments, or None if it has never been paged out.
         self.backlog: Backlog | None = None
-        # While its tail goes to disk: how many bytes shall be left of it, else -1.
+        # The target size of the tail in bytes while it is being paged out, or else -1.
         self.spill_down_to: i64 = -1
-        # How often messages came back that are on disk only, and whose log does not know it.
+        # The requeue counts, by index, of paged-out messages that the log does not track.
         self.came_back: dict[int, int] = {}
-        # Something of it will be in the next batch.
+        # Whether the next batch contains paged-out messages of this line.
         self.is_leaving = False
-        # What is in the batch that is being written to disk of what is out for delivery.
+        # Outstanding entries whose messages are being written to segments.
         self.flying_out: list[QueueEntry] = []
         self.flying_out_bytes: i64 = 0
-        # How much is read at once.
+        # The size of the next read in bytes.
         self.window: i64 = SMALL_READ_BYTES
         self.ready = Ready()
         self.next_index: i64 = 0
-        # All before this index has been offered to consumers.
+        # All messages below this index have been offered to consumers.
         self.seen_index: i64 = 0
         # The high watermark: messages from this index on are not delivered yet (watermark.py).
         self.uncommitted_from: i64 = ALL_COMMITTED
-        # The message that is being timed, if there is one, and when it or the last one came.
+        # The index of the message being timed, and the time at which the latest sample started.
         self.timed_index: i64 = NOT_TIMED
         self.timed_at = 0.0
         self.arrivals = Arrivals()
-        # The body sizes of the unacknowledged messages, and their lowest index at the last sample.
+        # The total body size of unacknowledged messages, and their lowest index at the last sample.
         self.unacked_bytes: i64 = 0
         self.oldest_unacked: i64 = 0
         # The messages that are being dead-lettered; None until there is one.
@@ -125,7 +126,9 @@ class Line:
         self.pushed_out: i64 = 0
 
     def append(self, message: Message, expires_at: i64) -> i64:
-        """A new message; the journal position to wait for, 0 if there is nothing to wait for."""
+        """Append a message. Return the journal position at which it is durable, or 0 if it is not
+        persisted.
+        """
         entry = QueueEntry(message, self, self.next_index)
         entry.expires_at = expires_at
         queue = self.queue
@@ -145,14 +148,14 @@ class Line:
         return position
 
     def is_head_uncommitted(self) -> bool:
-        """Whether the first ready message is above the high watermark."""
+        """Return whether the first ready message is above the high watermark."""
         if self.uncommitted_from == ALL_COMMITTED or self.ready.count == 0:
             return False
         first = self.ready.head().index if self.is_loaded() else self.ready.disk_next
         return first >= self.uncommitted_from
 
     def pass_on(self, message: Message, consumer: Consumer) -> i64:
-        """A new message that this consumer gets at once; as `append`."""
+        """Deliver a new message directly to a consumer. The result is as for `append`."""
         queue = self.queue
         queue.traffic.published += 1
         if self.timed_index == NOT_TIMED and queue.turn.now >= self.timed_at + TIMED_EVERY_S:
@@ -173,23 +176,24 @@ class Line:
         return position
 
     def is_taken(self, entry: QueueEntry) -> None:
-        """Note that a message is taken. If it was timed, count how long it waited."""
+        """Record the queueing latency of an entry that leaves the queue, if it was being timed."""
         if entry.index == self.timed_index:
             self.timed_index = NOT_TIMED
             turn = self.queue.turn
             turn.waits.add(turn.now - self.timed_at)
 
     def look_at_arrivals(self, now: float, oldest: i64) -> None:
-        """Note once in a while how far the line has come. `oldest` is the lowest index in any
-        state."""
+        """Record an arrival-time checkpoint. `oldest` is the lowest index of a message in any
+        state.
+        """
         first = self.first_index()
         if self.timed_index < first:
-            # It went without having been delivered.
+            # The timed message left the queue without being delivered.
             self.timed_index = NOT_TIMED
         self.arrivals.note_all(now, oldest, first, self.next_index)
 
     def first_index(self) -> i64:
-        """The index of the oldest ready message, or that of the next one that comes."""
+        """Return the index of the oldest ready message, or `next_index` if there is none."""
         ready = self.ready
         if ready.count == 0:
             return self.next_index
@@ -198,11 +202,11 @@ class Line:
         return min(first, ready.disk_next) if ready.on_disk > 0 else first
 
     def settle(self, entry: QueueEntry) -> None:
-        """This entry is done with, for ever."""
+        """Remove an entry permanently, releasing its memory and its storage."""
         if entry.is_dead:
-            self._dead_letter_left(entry)
+            self._remove_dead_letter(entry)
         if entry.file == IN_SEGMENT and entry.message.is_absent():
-            self._settle_absent(entry)
+            self._settle_paged_out(entry)
         else:
             self.memory.release(entry.message)
         if entry.state != VOLATILE:
@@ -221,15 +225,16 @@ class Line:
         self.dead_letter_bytes += entry.counted_bytes
         self.dead_letters.add(entry)
 
-    def _dead_letter_left(self, entry: QueueEntry) -> None:
+    def _remove_dead_letter(self, entry: QueueEntry) -> None:
         assert self.dead_letters is not None, self.id
         entry.is_dead = False
         self.dead_letter_bytes -= entry.counted_bytes
         self.dead_letters.remove(entry)
 
     def forget_states(self) -> None:
-        """Count no message as unacknowledged or being dead-lettered: this node no longer serves the
-        queue."""
+        """Reset the accounting of unacknowledged and dead-lettered messages, because this node no
+        longer serves the queue.
+        """
         self.unacked_bytes = 0
         self.dead_letter_bytes = 0
         if self.dead_letters is not None:
@@ -237,21 +242,23 @@ class Line:
                 entry.is_dead = False
             self.dead_letters = None
 
-    def _settle_absent(self, entry: QueueEntry) -> None:
+    def _settle_paged_out(self, entry: QueueEntry) -> None:
         self.memory.unloaded -= 1
         if entry.state == VOLATILE and self.backlog is not None:
             self.backlog.hold_out(entry.index, -1)
 
     def mark_all(self) -> None:
-        """All that is ready may have been delivered before, or its publisher was told that it is
-        not here."""
+        """Mark all ready messages as redelivered: they may have been delivered before, or their
+        publishers may have been told that they were lost.
+        """
         self.ready.mark_all()
         if self.backlog is not None and self.backlog.unread > 0:
             self.backlog.redelivered.add(0, self.next_index - 1)
 
     def put_back(self, entries: list[QueueEntry]) -> None:
-        """Outstanding entries are ready again, at their places. Those that are only on disk are
-        read when they are wanted."""
+        """Return outstanding entries to their original positions. Paged-out messages stay on disk
+        until they are needed.
+        """
         if self.queue.groups is not None:
             self.queue.groups.came_back(entries)
         absent = [entry for entry in entries if entry.message.is_absent()]
@@ -261,8 +268,9 @@ class Line:
         if len(absent) < len(entries):
             self.ready.put_back([entry for entry in entries if not entry.message.is_absent()])
         absent.sort(key=index_of)
-        backlog = self._make_backlog()
-        # What was taken since is in no segment: its indexes must not lie inside of one.
+        backlog = self._ensure_backlog()
+        # Close the open segment, whose index range must not grow to cover messages that were
+        # delivered from memory.
         backlog.seal()
         left = backlog.give_back([cast("Entry", entry) for entry in absent])
         assert not left, left[0].index
@@ -280,13 +288,13 @@ class Line:
             self.settle(entry)
         if self.backlog is not None:
             for segment in self.backlog.unread_segments():
-                self._tell_unread(segment)
+                self._notify_unread_settled(segment)
             self.backlog.drop_unread()
             self._settle_dropped(self.backlog)
             self.came_back = {}
 
     def close(self) -> None:
-        """The queue is deleted, and everything with it."""
+        """Release all ready messages and the line's storage, because the queue is deleted."""
         for entry in self.ready.take_all():
             self.memory.release(entry.message)
         if self.log is not None:
@@ -296,40 +304,43 @@ class Line:
             self.backlog.close()
 
     def forget(self) -> None:
-        """The broker is done with, its messages are not."""
+        """Drop all references to entries at shutdown, without settling them."""
         self.ready.take_all()
         self.forget_states()
         self.flying_out = []
 
-    def _tell_unread(self, segment: Segment) -> None:
-        """Tell that all messages of this segment that were never read are settled."""
+    def _notify_unread_settled(self, segment: Segment) -> None:
+        """Notify the log's observer that the unread messages of a segment are settled."""
         witness = None if self.log is None else self.log.witness
         if witness is not None and segment.read_to <= segment.last:
             witness.settled(segment.read_to, segment.last)
 
     def _settle_dropped(self, backlog: Backlog) -> None:
-        """Settle the messages that were read, given back and then dropped."""
+        """Settle dropped messages that had been read and then paged out again."""
         dropped = backlog.dropped
         backlog.dropped = []
         if dropped and self.log is not None:
             self.log.settle_ranges(dropped)
 
-    # To disk and back.
+    # Paging.
 
     def is_far_behind(self) -> bool:
-        """Whether new messages will not be wanted for long: so much is on disk before them."""
+        """Return whether new messages will not be needed soon, because the line has no consumers or
+        a long backlog on disk.
+        """
         backlog = self.backlog
         if backlog is None or not self.queue.consumers.all:
             return True
         return backlog.unread > SEGMENT_MESSAGES_MAX or backlog.unread_bytes > SEGMENT_SIZE_MAX
 
     def spill(self, extra_max: i64, count_max: i64) -> i64:
-        """Put the oldest of the tail into the next batch, and NOTHING if no more is to go.
+        """Page out the oldest messages of the tail with the next batch.
 
-        What would not be in the batch anyway is limited, and costs as much as is returned.
+        Return the extra bytes that this adds to the batch, or NOTHING if paging is finished.
+        Messages already pending in the journal are not extra; `extra_max` limits the others.
         """
         ready = self.ready
-        # The oldest messages of a queue that is being consumed are wanted next: they stay.
+        # Keep the oldest messages in memory if there are consumers, which will need them next.
         keep: i64 = KEPT_FOR_CONSUMERS if self.queue.consumers.all and not ready.paged else 0
         if ready.tail_count() <= keep:
             return NOTHING
@@ -337,8 +348,9 @@ class Line:
         if left <= 0:
             return NOTHING
         if not ready.paged:
-            # What was taken since is in no segment: its indexes must not lie inside of one.
-            self._make_backlog().seal()
+            # Close the open segment, whose index range must not grow to cover messages that were
+            # delivered from memory.
+            self._ensure_backlog().seal()
         entries = ready.cut_tail(keep, left, extra_max, count_max)
         extra: i64 = 0
         for entry in entries:
@@ -348,10 +360,10 @@ class Line:
         return extra
 
     def write_tail(self) -> None:
-        """Put the tail of a line that is far behind into the next batch, while it is in the
-        processor's cache: what comes to such a line is written once, and never to the journal.
+        """Page out the tail of a line with a long backlog while it is still in the CPU cache.
 
-        If the disk has little room, it goes in pieces instead (`spill`).
+        Such messages are written only once, directly to a segment, and bypass the journal. If disk
+        space is low, the tail is left for `spill` to write incrementally.
         """
         ready = self.ready
         cost = ready.tail_cost()
@@ -360,89 +372,94 @@ class Line:
             self._append_to_backlog(ready.cut_tail(0, cost, cost, ready.tail_count()))
 
     def _append_to_backlog(self, entries: list[Entry]) -> None:
-        end = self._end_of_segment(entries)
+        end = self._segment_run_length(entries)
         if end < len(entries):
             self._append_to_backlog(entries[:end])
             self._append_to_backlog(entries[end:])
             return
-        backlog = self._make_backlog()
+        backlog = self._ensure_backlog()
         holes = backlog.append(self.memory.writer, entries)
         self.ready.disk_next = backlog.next_index
         if self.log is not None:
             self.log.stored(entries)
             self.log.settle_ranges(holes)
         self.memory.leaves(self, self.memory.writer.size)
-        self._let_go(entries)
+        self._release_messages(entries)
 
-    def _end_of_segment(self, entries: list[Entry]) -> i64:
-        """How many of these can be in one segment. It counts what is between its messages, so no
-        term of a leader ends there, and no message that a client has is there."""
+    def _segment_run_length(self, entries: list[Entry]) -> i64:
+        """Return how many of the leading entries can share a segment.
+
+        A segment accounts for every index in its range, so it must not span two leader terms or a
+        message that a client holds.
+        """
         count = len(entries)
         before = entries[0].index
         if entries[count - 1].index - before + 1 == count:
             return count
         witness = None if self.log is None else self.log.witness
-        for place in range(1, count):
-            index = entries[place].index
+        for position in range(1, count):
+            index = entries[position].index
             if index >> TERM_BITS != before >> TERM_BITS:
-                return place
+                return position
             if (
                 index > before + 1
                 and witness is not None
                 and witness.has_any(before + 1, index - 1)
             ):
-                return place
+                return position
             before = index
         return count
 
-    def _let_go(self, entries: list[Entry]) -> None:
-        """Release the messages that are on their way to disk. The journal may keep the entries for
-        longer."""
+    def _release_messages(self, entries: list[Entry]) -> None:
+        """Release messages that were encoded for a segment. Their entries may live on in the
+        journal.
+        """
         memory = self.memory
         for entry in entries:
             memory.release(entry.message)
             entry.message = LET_GO
 
     def give_back(self, bounds: list[int], can_write: bool) -> i64:
-        """Move messages that were read ahead or came back to disk again; the bytes that this gains.
+        """Page out read-ahead and requeued messages, and return the number of bytes freed.
 
-        What a segment has is read once more. What came back and is in none is written to one, if
-        it is much, the disk takes it, and no index of `bounds` lies in between: those of messages
-        that are in memory and not ready.
+        Messages that are already in a segment are simply evicted. Other requeued messages are
+        written to new segments if there are enough of them and `can_write` is set. No new segment
+        may span an index in `bounds`, which lists the messages that are in memory but not ready.
         """
         ready = self.ready
-        backlog = self._make_backlog()
+        backlog = self._ensure_backlog()
         if not ready.paged:
-            # What was taken since is in no segment: its indexes must not lie inside of one.
+            # Close the open segment, whose index range must not grow to cover messages that were
+            # delivered from memory.
             backlog.seal()
         self.window = SMALL_READ_BYTES
         before = ready.head_cost()
         taken = ready.cut_head()
         left = backlog.give_back(taken)
         counts = self.queue.rules.counts_deliveries
-        place: i64 = 0
+        position: i64 = 0
         for entry in taken:
-            if place < len(left) and entry is left[place]:
-                place += 1
+            if position < len(left) and entry is left[position]:
+                position += 1
             else:
                 if counts and entry.deliveries > 0 and entry.state == VOLATILE:
                     self.came_back[entry.index] = entry.deliveries
                 self.memory.release(entry.message)
-        stay = self._store_returned(left, bounds) if can_write else left
-        ready.keep(stay, backlog.next_index)
+        kept = self._page_out_requeued(left, bounds) if can_write else left
+        ready.keep(kept, backlog.next_index)
         return before - ready.head_cost()
 
-    def _store_returned(self, entries: list[Entry], bounds: list[int]) -> list[Entry]:
-        """Write what came back to segments of its own; what stays in memory."""
-        backlog = self._make_backlog()
-        stay: list[Entry] = []
+    def _page_out_requeued(self, entries: list[Entry], bounds: list[int]) -> list[Entry]:
+        """Write requeued entries to new segments, and return those that stay in memory."""
+        backlog = self._ensure_backlog()
+        kept: list[Entry] = []
         limits = sorted(bounds + self.ready.indexes())
         start: i64 = 0
         while start < len(entries):
             group = self.group(entries, start, limits)
             start += len(group)
             if len(group) < self.memory.back_count_min:
-                stay.extend(group)
+                kept.extend(group)
                 continue
             holes = backlog.insert(self.memory.writer, group)
             size = self.memory.writer.size
@@ -450,19 +467,21 @@ class Line:
                 self.log.stored(group)
                 self.log.settle_ranges(holes)
             self.memory.leaves(self, size)
-            self._let_go(group)
-        return stay
+            self._release_messages(group)
+        return kept
 
     def group(self, entries: list[Entry], start: i64, limits: list[int]) -> list[Entry]:
-        """The entries from `start` on that can be in one segment. It must contain no other segment,
-        none of these indexes, and no end of a leader's term, as a segment counts all indexes
-        between its messages."""
+        """Return the longest run of entries from `start` that can share a segment.
+
+        A segment accounts for every index in its range, so it must not span another segment, an
+        index in `limits`, or the end of a leader's term.
+        """
         first = entries[start].index
         end_of_term = ((first >> TERM_BITS) + 1) << TERM_BITS
-        bound = min(self._make_backlog().gap(first), end_of_term)
-        place = bisect_left(limits, first)
-        if place < len(limits):
-            bound = min(bound, limits[place])
+        bound = min(self._ensure_backlog().gap(first), end_of_term)
+        position = bisect_left(limits, first)
+        if position < len(limits):
+            bound = min(bound, limits[position])
         end = start + 1
         size: i64 = entries[start].message.cost
         while (
@@ -475,26 +494,32 @@ class Line:
             end += 1
         return entries[start:end]
 
-    # What is out for delivery.
+    # Paging out unacknowledged messages.
 
     def unload(self, entry: QueueEntry) -> bool:
-        """Let go of the message of an entry that is out for delivery, if a segment has it."""
+        """Evict an outstanding entry's message if it can be read back. Return whether a segment
+        covers its index.
+        """
         backlog = self.backlog
         segment = backlog.copy_of(entry.index) if backlog is not None else None
         if backlog is None or segment is None:
             return False
-        # A mirror may have settled this message, and have got it once more since.
-        is_there = entry.state == VOLATILE or not segment.settled.contains(entry.index)
-        if is_there and segment.can_read_again():
+        # A mirror may have settled the message in this segment and received it again since.
+        is_in_segment = entry.state == VOLATILE or not segment.settled.contains(entry.index)
+        if is_in_segment and segment.can_read_again():
             if entry.state == VOLATILE:
                 backlog.hold_out(entry.index, 1)
             self.memory.unload(entry)
         return True
 
     def store_out(self, entries: list[Entry], bounds: list[int], bytes_max: i64) -> i64:
-        """Write about so much of what is out for delivery, in index order and in no segment, to
-        segments of its own; how much that was. `bounds` as of `give_back`."""
-        backlog = self._make_backlog()
+        """Write about `bytes_max` bytes of outstanding messages to new segments, and return the
+        bytes written.
+
+        `entries` must be in index order and not yet in a segment. No segment spans an index in
+        `bounds`.
+        """
+        backlog = self._ensure_backlog()
         limits = sorted(bounds + self.ready.indexes())
         stored: i64 = 0
         start: i64 = 0
@@ -509,7 +534,8 @@ class Line:
                 self.log.settle_ranges(holes)
             self.memory.leaves(self, self.memory.writer.size)
             for entry in group:
-                # To the log it is done with, so far as that is the journal's.
+                # The log has settled only the journal's copy; the entry is still live in its
+                # segment.
                 if entry.state == SETTLED:
                     entry.state = WRITTEN
                 entry.file = IN_SEGMENT
@@ -520,28 +546,28 @@ class Line:
         return stored
 
     def out_landed(self) -> None:
-        """Note that unacknowledged messages that were being written are now on disk."""
-        out = self._end_flight_out()
+        """Evict the outstanding messages whose segment write has completed."""
+        out = self._take_pending_writes()
         if self.queue.deleted:
             return
-        backlog = self._make_backlog()
+        backlog = self._ensure_backlog()
         for entry in out:
-            # If a full disk took it before the rest of its batch, it may have left memory already.
+            # On a full disk, the message may have been written and evicted ahead of its batch.
             if entry.outstanding and not entry.message.is_absent():
                 self.unload(entry)
         for entry in out:
             if entry.state == VOLATILE:
-                # If it is nowhere any more, nobody wants its segment.
+                # Delete the segment if none of its messages is needed any more.
                 backlog.hold_out(entry.index, 0)
 
-    def _end_flight_out(self) -> list[QueueEntry]:
+    def _take_pending_writes(self) -> list[QueueEntry]:
         out = self.flying_out
         self.flying_out = []
         self.memory.flying_out_bytes -= self.flying_out_bytes
         self.flying_out_bytes = 0
         return out
 
-    def _make_backlog(self) -> Backlog:
+    def _ensure_backlog(self) -> Backlog:
         backlog = self.backlog
         if backlog is None:
             backlog = self.log.backlog if self.log is not None else None
@@ -551,41 +577,42 @@ class Line:
         return backlog
 
     def is_loaded(self) -> bool:
-        """Whether the first ready message, if there is one, is in memory."""
+        """Return whether the first ready message, if there is one, is in memory."""
         ready = self.ready
         if not ready.paged or ready.is_loaded():
             return True
         backlog = self.backlog
         if backlog is None or ready.on_disk == 0:
             return False
-        # Reading may have stopped at the end of a segment: a message that came back is first if it
-        # is before the next one.
+        # The last read may have ended at a segment boundary. Advance to the next segment to find
+        # out whether a requeued message precedes it.
         backlog.next_segment()
         ready.disk_next = backlog.next_index
         return ready.is_loaded()
 
     def body_bytes(self) -> i64:
-        """The size of the bodies of all ready messages, with an estimate for those that only the
-        disk knows."""
+        """Return the total body size of the ready messages, which is partly an estimate if some are
+        on disk.
+        """
         backlog = self.backlog
         if backlog is None:
             return self.ready.body_bytes
         return self.ready.body_bytes + max(backlog.unread_bytes, 0)
 
     def drop_segment(self) -> None:
-        """Drop what is not read of the next segment."""
+        """Drop the unread messages of the next segment."""
         backlog = self.backlog
         assert backlog is not None, self.id
-        self._tell_unread(backlog.next_segment())
+        self._notify_unread_settled(backlog.next_segment())
         dropped = backlog.drop_next()
         self._settle_dropped(backlog)
         self.ready.load([], 0, 0, dropped, backlog.next_index)
 
     def read_ahead(self, head_only: bool, drops: bool) -> None:
-        """Ask for the next messages on disk, if they will be wanted soon.
+        """Request a read of the next paged-out messages if they will be needed soon.
 
-        With `head_only` nobody but the queue's own rules wants to see the first of them; `drops`
-        says that those are dropping messages, and will probably want to see many.
+        `head_only` requests the head even without consumers, for expiry or a length limit. `drops`
+        indicates that these rules are dropping messages and will probably need many more.
         """
         backlog = self.backlog
         assert backlog is not None, self.id

@@ -1,19 +1,19 @@
-"""Counts the memory of all messages, and chooses the queues whose messages go to disk.
+"""Memory accounting for messages, and the choice of which lines to page out.
 
-`bytes` is kept exactly: a message counts once, however many queues hold it, from the moment that a
-queue gets it until the last one has settled it or put it on disk. What is out for delivery counts
-too. What is out and goes to disk as well (page_out.py) keeps a place in its queue and its channel,
-and counts in `unloaded` instead.
+`Memory.bytes` is exact. A message counts once, however many queues hold it, from when it is first
+enqueued until the last queue settles it or pages it out. Unacknowledged messages count too. If one
+is paged out (core/page_out.py), its entry stays in its queue and channel, and is counted in
+`unloaded` instead.
 
-A queue's tail goes to disk, oldest first, when the tail alone is too long, or, the longest tails
-first, when all messages together take more than `bytes_max`. It goes in pieces, a few with each
-batch of the journal, so that no turn is long. Of a queue that has much on disk already, the tail
-goes as soon as it is worth a write: what has come since the last batch is then written once, to its
-segment, and never to the journal.
+A line's tail is paged out, oldest messages first, when it grows too long. If all messages together
+exceed `bytes_max`, tails are paged out starting with the longest. Each journal batch takes only a
+limited amount, which keeps turns short. If a line already has a long backlog on disk, its tail is
+paged out as soon as it is worth a write, so that new messages go directly to a segment and bypass
+the journal.
 
-What is on its way to disk counts until it is there, encoded; if the disk refuses it, it is read
-from memory. While it is too much, publishers wait (`must_wait`). Reads come back through
-`Node.messages_read`; nothing waits for them but the queue itself.
+Messages being written count at their encoded size until the write completes; if it fails, they are
+read back from memory. Publishers are blocked while paging cannot keep up. Reads complete
+asynchronously through `Node.messages_read`, and delay only the queue that requested them.
 """
 
 from __future__ import annotations
@@ -38,60 +38,65 @@ if TYPE_CHECKING:
 
 MIB: Final = 1024 * 1024
 QUEUE_BYTES_MAX: Final = 128 * MIB
-# A tail of large bodies (this much a message) is not kept in memory beyond this.
+# A tail whose average message exceeds LARGE_COST bytes is paged out at a lower threshold.
 LARGE_COST: Final = 64 * 1024
 LARGE_TAIL_BYTES_MAX: Final = 4 * MIB
-# A tail behind messages on disk goes there when it has this much.
+# The size at which the tail of a line with a long backlog on disk is paged out.
 EAGER_BYTES: Final = 256 * 1024
-# So much was read ahead or came back, and is given back under pressure whoever wants it.
+# Under memory pressure, read-ahead and requeued messages beyond this size are evicted even if they
+# are about to be used.
 HEAD_BYTES_MAX: Final = 16 * MIB
 BACK_MIN: Final = 64 * 1024
 COPY_BYTES_MAX: Final = 8 * MIB
-# With fewer messages than this a line is not worth a segment.
+# The minimum number of requeued or unacknowledged messages that justifies a new segment.
 SEGMENT_COUNT_MIN: Final = 256
-# What one batch puts on disk at least of what need not be in it, and in how many segments at most.
+# The base budget for paging in one batch, not counting messages that it would contain anyway.
 SPILL_BYTES: Final = 4 * MIB
-# So much of it is tried on any disk: it may be full, but that has to be found out and said.
+# The minimum budget. Even a disk that seems full is written to, so that the error is detected and
+# reported.
 SPILL_BYTES_MIN: Final = 64 * 1024
-# Half of what is free on the disk, as journal files go only after their messages were moved.
+# Paging uses at most half of the free disk space, because journal files are deleted only after
+# their messages have been copied.
 ROOM_DIVISOR: Final = 2
 UNKNOWN_ROOM: Final = 1 << 60
 SPILL_WRITES_MAX: Final = 32
-# Small messages cost their number: so many are some milliseconds.
+# The maximum number of messages paged out in one batch, which takes a few milliseconds.
 SPILL_COUNT_MAX: Final = 8_192
-# Under pressure so much is put on disk that this share of the limit is left.
+# Under memory pressure, paging continues until this fraction of the limit is free.
 SPARE_DIVISOR: Final = 4
-# If there is nothing that could go, the next look is taken after a growth by this share of the
+# If nothing can be paged out, the next attempt waits until usage has grown by this fraction of the
 # limit.
 IDLE_DIVISOR: Final = 128
-# One read, and what may be left of what was read before when the next one is asked for. A line
-# begins with small reads, so that many whose consumers are busy do not fill the memory. Without
-# memory to spare all reads are small, and nothing is read ahead.
+# The maximum size of a read, and the amount of buffered messages below which the next read starts.
+# A line begins with small reads, so that many lines with busy consumers do not fill the memory.
+# Under memory pressure, all reads are small and there is no read-ahead.
 READ_BYTES: Final = 256 * 1024
 READ_AHEAD_BYTES: Final = 2 * MIB
 SMALL_READ_BYTES: Final = 64 * 1024
-# Bodies of up to this size that are not in memory share what stands for them.
+# Paged-out messages up to this body size share one placeholder object per size.
 SHARED_SIZE_MAX: Final = 16 * 1024
 LOOKED_AT_MAX: Final = 16_384
-# Of `Line.spill`: there was none.
+# Returned by `Line.spill` when there is nothing left to page out.
 NOTHING: Final = -1
 
 
 class Reader:
-    """Reads pieces of segments for something else than the queue's head."""
+    """The recipient of a segment read that is not for the head of a queue."""
 
     def wants(self, request: ReadRequest) -> bool:
-        """Whether this piece is still worth another attempt."""
+        """Return whether a failed read should be retried."""
         raise NotImplementedError
 
     def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
-        """A piece was read, or could not be for this reason."""
+        """Handle a completed read. If it failed, `data` is None and `reason` describes the
+        error.
+        """
         raise NotImplementedError
 
 
 @final
 class ReadRequest:
-    """A piece of a segment to be read; the answer goes to `Node.messages_read`."""
+    """A request to read part of a segment. The result is passed to `Node.messages_read`."""
 
     def __init__(self, line: Line, piece: SegmentPiece) -> None:
         self.line = line
@@ -100,53 +105,57 @@ class ReadRequest:
         self.length: i64 = piece.length
         self.generation: i64 = piece.generation
         self.attempts = 1
-        # Who wants it, if it is not for the queue's head.
+        # The recipient of the data, or None if the read is for the head of the queue.
         self.reader: Reader | None = None
 
 
 @final
 class Memory:
-    """The account of one node. `outbox` is the journal's."""
+    """The message memory accounting and paging state of one node. `outbox` is shared with the
+    journal.
+    """
 
     def __init__(self, outbox: SegmentOutbox, bytes_max: i64 = QUEUE_BYTES_MAX) -> None:
         self.bytes: i64 = 0
         self.bytes_max: i64 = bytes_max
-        # What is worth to be given back, and to be written to a segment of its own.
+        # The minimum size worth evicting from a line's head, and the minimum number of messages
+        # worth a new segment.
         self.back_min: i64 = BACK_MIN
         self.back_count_min: i64 = SEGMENT_COUNT_MIN
-        # So many deliveries of a line are looked at closely at once, the oldest first.
+        # The maximum number of a line's unacknowledged messages examined in one paging pass, oldest
+        # first.
         self.looked_at_max: i64 = LOOKED_AT_MAX
-        # What a mirror keeps of a line in its journal alone.
+        # The size at which a mirror moves a line's messages from the journal to segments.
         self.copy_bytes_max: i64 = COPY_BYTES_MAX
-        # What is worth to be written behind messages on disk.
+        # The minimum tail size worth appending to a backlog on disk.
         self.eager_bytes: i64 = EAGER_BYTES
-        # How much may be put on disk at once.
+        # The maximum number of bytes that may be paged out at once, given the free disk space.
         self.disk_room: i64 = UNKNOWN_ROOM
-        # Of `bytes`: on the way to disk, as segments have it, and what of that no batch has taken
-        # yet; and messages that are out for delivery until their copies are there.
+        # Parts of `bytes`: encoded segment data not yet on disk; the part of it not yet in a batch;
+        # and unacknowledged messages that will be evicted once they are written.
         self.flying_bytes: i64 = 0
         self.leaving_bytes: i64 = 0
         self.flying_out_bytes: i64 = 0
         self.read_bytes: i64 = READ_BYTES
         self.outbox = outbox
         self.writer = SegmentWriter()
-        # Lines with something to put on disk, and reads that were not taken by the edge yet.
+        # Lines being paged out, and reads that the I/O layer has not started yet.
         self.spilling: list[Line] = []
         self.reads: list[ReadRequest] = []
-        # Lines that are far behind, with a tail that is worth a write.
+        # Lines with a long backlog on disk and a tail that is worth writing.
         self.behind: list[Line] = []
-        # Lines with messages for the next batch, and in the one that is being written.
+        # Lines with segment data in the next batch, and in the batch being written.
         self.leaving: list[Line] = []
         self.stored: list[Line] = []
-        # What is out for delivery and only on disk; and whether more of that is to go there.
+        # The number of outstanding entries that are paged out, and whether more are to follow.
         self.unloaded: i64 = 0
         self.unloading = False
-        self._absent: dict[int, Message] = {}
-        # Nothing can be gained up to here.
-        self._idle_until: i64 = 0
+        self._placeholders: dict[int, Message] = {}
+        # Paging is not attempted again until usage exceeds this many bytes.
+        self._retry_above_bytes: i64 = 0
 
     def hold(self, message: Message) -> None:
-        """One more entry has this message."""
+        """Account for a new entry that references this message."""
         holders = message.holders
         message.holders = holders + 1
         if holders == 0:
@@ -154,7 +163,7 @@ class Memory:
         self.bytes += ENTRY_OVERHEAD_BYTES
 
     def release(self, message: Message) -> None:
-        """One entry less has this message."""
+        """Account for the removal of an entry that references this message."""
         holders = message.holders - 1
         message.holders = holders
         if holders == 0:
@@ -162,26 +171,28 @@ class Memory:
         self.bytes -= ENTRY_OVERHEAD_BYTES
 
     def unload(self, entry: QueueEntry) -> None:
-        """This entry is out for delivery, and its message is on disk: let go of it here."""
+        """Evict the message of an outstanding entry, replacing it with a placeholder. The message
+        must be on disk.
+        """
         message = entry.message
         size: i64 = len(message.body)
-        absent = self._absent.get(size)
+        absent = self._placeholders.get(size)
         if absent is None:
             absent = absent_message(size)
             if size <= SHARED_SIZE_MAX:
-                self._absent[size] = absent
+                self._placeholders[size] = absent
         self.release(message)
         entry.message = absent
         self.unloaded += 1
 
-    # Who goes to disk.
+    # Choosing what to page out.
 
     def disk_measured(self, free_bytes: i64) -> None:
-        """The disk takes so much more."""
+        """Derive the paging budget from the free disk space."""
         self.disk_room = max(free_bytes // ROOM_DIVISOR, SPILL_BYTES_MIN)
 
     def look_at(self, line: Line) -> None:
-        """The queue's turn is over: is this tail too long?"""
+        """Schedule a line's tail for paging if it has grown too long."""
         ready = line.ready
         cost = ready.tail_cost()
         if cost > self.eager_bytes:
@@ -194,37 +205,38 @@ class Memory:
                 self.behind.append(line)
 
     def spill(self, line: Line, left_bytes: i64) -> None:
-        """Put the tail of this line on disk until so much is left."""
+        """Schedule a line's tail to be paged out until at most `left_bytes` remain."""
         if line.spill_down_to < 0:
             self.spilling.append(line)
             line.spill_down_to = left_bytes
         elif left_bytes < line.spill_down_to:
             line.spill_down_to = left_bytes
 
-    def _staying(self) -> i64:
-        """The bytes of messages that are not on their way to disk."""
+    def _resident_bytes(self) -> i64:
+        """Return the size of the messages that are not being written to segments."""
         return self.bytes - self.flying_bytes - self.flying_out_bytes
 
     def is_short(self) -> bool:
-        """Whether `relieve` is wanted."""
-        staying = self._staying()
-        if staying <= self.bytes_max or staying <= self._idle_until:
+        """Return whether memory is over the limit and a new round of paging should start."""
+        resident = self._resident_bytes()
+        if resident <= self.bytes_max or resident <= self._retry_above_bytes:
             return False
         return not self.spilling and not self.unloading
 
     def must_wait(self) -> bool:
-        """Whether publishers must wait, since messages come faster than the disk takes them."""
+        """Return whether publishers must be blocked because paging cannot keep up with them."""
         if self.bytes <= self.bytes_max:
             return False
         return self.flying_bytes > 0 or bool(self.spilling) or self.unloading
 
     def excess(self) -> i64:
-        """Under pressure, so much is to go."""
-        return self._staying() - self.bytes_max + self.bytes_max // SPARE_DIVISOR
+        """Return the number of bytes to free under memory pressure."""
+        return self._resident_bytes() - self.bytes_max + self.bytes_max // SPARE_DIVISOR
 
     def relieve(self, lines: list[Line]) -> i64:
-        """All messages together take too much: the longest of these tails go to disk; how much must
-        go besides."""
+        """Schedule the longest tails for paging. Return how many more bytes must be freed
+        elsewhere.
+        """
         excess = self.excess()
         lines.sort(key=tail_cost, reverse=True)
         for line in lines:
@@ -238,8 +250,11 @@ class Memory:
     def give_back(
         self, lines: list[Line], excess: i64, bounds: dict[int, list[int]], can_write: bool
     ) -> None:
-        """Move messages to disk that were read ahead for busy consumers, or that came back.
-        `bounds`, by the line's id, and `can_write` are those of `Line.give_back`."""
+        """Page out requeued messages, and messages read ahead for busy consumers, to free `excess`
+        bytes.
+
+        `bounds` maps each line's id to the indexes that its new segments must not span.
+        """
         lines.sort(key=idle_cost, reverse=True)
         for line in lines:
             if excess <= 0 or idle_cost(line) < self.back_min:
@@ -247,15 +262,17 @@ class Memory:
             excess -= line.give_back(bounds.get(line.id, []), can_write)
 
     def relieved(self) -> None:
-        """Note that nothing more can go to disk now. Look again when there is more to be gained."""
-        staying = self._staying()
-        is_done = bool(self.spilling) or self.unloading
-        self._idle_until = 0 if is_done else staying + self.bytes_max // IDLE_DIVISOR
+        """End a round of paging. If it found nothing to do, postpone the next until usage has
+        grown.
+        """
+        resident = self._resident_bytes()
+        is_paging = bool(self.spilling) or self.unloading
+        self._retry_above_bytes = 0 if is_paging else resident + self.bytes_max // IDLE_DIVISOR
 
     def write_some(self) -> None:
-        """Put some of what is to go to disk into the next batch."""
-        staying = self._staying()
-        left = max(SPILL_BYTES, (staying - self.bytes_max) // SPARE_DIVISOR)
+        """Add scheduled tails to the next batch, within its budget."""
+        resident = self._resident_bytes()
+        left = max(SPILL_BYTES, (resident - self.bytes_max) // SPARE_DIVISOR)
         left = min(left, self.disk_room)
         writes = SPILL_WRITES_MAX
         count: i64 = SPILL_COUNT_MAX
@@ -276,7 +293,9 @@ class Memory:
                 writes -= 1
 
     def write_behind(self, can_write: bool) -> None:
-        """The turn is over: write the tails of lines that are far behind, if the disk takes it."""
+        """At the end of a turn, page out the tails of lines with a long backlog, or schedule them
+        if they cannot be written now.
+        """
         lines = self.behind
         self.behind = []
         for line in lines:
@@ -286,7 +305,7 @@ class Memory:
                 self.spill(line, 0)
 
     def leaves(self, line: Line, size: i64) -> None:
-        """Note that messages of this line with so many bytes will be in the next batch."""
+        """Account for `size` bytes of a line's segment data that were added to the next batch."""
         self.bytes += size
         self.flying_bytes += size
         self.leaving_bytes += size
@@ -295,7 +314,7 @@ class Memory:
             self.leaving.append(line)
 
     def batch_taken(self) -> None:
-        """Note that the messages for the next batch are in the one that is being written."""
+        """Record that the pending segment data is now in the batch being written."""
         for line in self.leaving:
             line.is_leaving = False
         self.stored.extend(self.leaving)
@@ -303,8 +322,9 @@ class Memory:
         self.leaving_bytes = 0
 
     def stored_ended(self, is_on_disk: bool) -> None:
-        """The batch is on disk; or the disk takes nothing any more, and what was on its way is read
-        from memory for ever."""
+        """Handle the end of a batch write. If the disk has failed permanently, the segment data
+        stays in memory and is read from there.
+        """
         if is_on_disk:
             self.bytes -= self.flying_bytes - self.leaving_bytes
         else:
@@ -317,22 +337,25 @@ class Memory:
             line.queue.wake()
 
     def read_length(self) -> i64:
-        """How much to read at once."""
+        """Return the maximum size of a read in bytes."""
         return SMALL_READ_BYTES if self.bytes > self.bytes_max else self.read_bytes
 
     def read_ahead(self) -> i64:
-        """The number of bytes that may be left in memory when more is read."""
+        """Return the amount of buffered messages, in bytes, up to which a line reads ahead."""
         return 0 if self.bytes > self.bytes_max else READ_AHEAD_BYTES
 
 
 def tail_cost(line: Line) -> int:
-    """The sort key of lines that may go to disk."""
+    """Return the size of a line's tail, as a sort key for paging."""
     return line.ready.tail_cost()
 
 
 def idle_cost(line: Line) -> int:
-    """The sort key of lines that may give something back. A window that is being used is not worth
-    it, nor one that a rule looks at: it would be read again at once."""
+    """Return the size of the read-ahead and requeued messages that are worth evicting from a line.
+
+    A small head that consumers or rules are using counts as 0, because it would be read again at
+    once.
+    """
     cost = line.ready.head_cost()
     queue = line.queue
     if queue.has_rules or queue.consumers.waiting_gets or queue.consumers.can_any_take():

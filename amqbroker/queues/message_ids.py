@@ -1,10 +1,10 @@
-"""The id of a message for deduplication, as it is read from the message's headers.
+"""Extraction of deduplication ids from message headers.
 
-An id is the encoded value of one header, with its type octet. The id of several headers is an array
-of their values. A queue remembers only a digest of it (deduplication.py).
+An id is the encoded value of a header, including its type byte. An id formed from several headers
+is an array of their values. Queues store only a digest of the id (deduplication.py).
 
-Clients encode the same number in different widths. Stored digests cannot be converted, so a number
-is remembered in the width that it came in, and looked up in the other widths as well.
+Different clients encode the same number in different widths. A stored digest cannot be converted,
+so a number is stored in the width in which it arrived, and lookups try the other widths too.
 """
 
 from __future__ import annotations
@@ -27,30 +27,32 @@ from amqbroker.wire.tables import (
     encode_table,
 )
 
-# One more octet would cost 16 more of memory.
+# One more byte would increase the allocation for each digest by 16 bytes.
 DIGEST_BYTES: Final = 15
 NO_ID: Final = b""
 
-# The formats of `struct` for the types of numbers, by their type octets.
+# The `struct` formats of the numeric field types, by type byte.
 _INTEGERS: Final = dict(zip(b"bBsuIilL", [f">{code}" for code in "bBhHiIqq"], strict=True))
 _FLOATS: Final = dict(zip(b"fd", (">f", ">d"), strict=True))
 NUMBER_TYPES: Final = bytes([*_INTEGERS, *_FLOATS])
-# A type octet and a size.
+# The encoded size of an empty string, array or table: a type byte and a 32-bit length.
 _EMPTY_BYTES: Final = 5
 
 
 def find_value(header: bytes, name: str) -> i64:
-    """Find the value of a header, as `find_header` does; -1 also if it is null or empty."""
-    place = find_header(header, name) if flags_of(header) & HEADERS != 0 else -1
-    if place < 0 or i64(header[place]) == VOID:
+    """Return the offset of a header's value, or -1 if it is missing, null or empty."""
+    offset = find_header(header, name) if flags_of(header) & HEADERS != 0 else -1
+    if offset < 0 or i64(header[offset]) == VOID:
         return -1
-    is_sized = i64(SIZES[header[place]]) == SIZED
-    return -1 if is_sized and checked_value_end(header, place) == place + _EMPTY_BYTES else place
+    is_sized = i64(SIZES[header[offset]]) == SIZED
+    return -1 if is_sized and checked_value_end(header, offset) == offset + _EMPTY_BYTES else offset
 
 
 def read_id(header: bytes, names: list[str]) -> bytes:
-    """Read the id in these headers. A message that lacks a value for any of them has NO_ID: the
-    other values alone do not identify it."""
+    """Return the id formed from the named headers.
+
+    Return NO_ID if any of them has no value, because the others alone do not identify the message.
+    """
     if len(names) == 1:
         return _read_value(header, names[0])
     values = [_read_value(header, name) for name in names]
@@ -61,22 +63,22 @@ def read_id(header: bytes, names: list[str]) -> bytes:
 
 
 def _read_value(header: bytes, name: str) -> bytes:
-    place = find_value(header, name)
-    return NO_ID if place < 0 else header[place : checked_value_end(header, place)]
+    offset = find_value(header, name)
+    return NO_ID if offset < 0 else header[offset : checked_value_end(header, offset)]
 
 
 def digest_of(message_id: bytes) -> bytes:
-    """Compute the digest that stands for an id in memory and on disk."""
+    """Compute the digest that represents an id in memory and on disk."""
     return blake2b(message_id, digest_size=DIGEST_BYTES).digest()
 
 
 def is_compound(message_id: bytes) -> bool:
-    """Whether the id is an array or a table."""
+    """Return whether the id is an array or a table."""
     return i64(message_id[0]) == ARRAY or i64(message_id[0]) == TABLE
 
 
 def is_number(message_id: bytes) -> bool:
-    """Whether the id is an integer or a floating-point number."""
+    """Return whether the id is an integer or a floating-point number."""
     return message_id[0] in _INTEGERS or message_id[0] in _FLOATS
 
 
@@ -84,7 +86,7 @@ def normalized(message_id: bytes) -> bytes:
     """Encode all numbers in an id with 64 bits, so that equal ids have equal bytes."""
     if not is_compound(message_id) and not is_number(message_id):
         return message_id
-    # As the only field of a table, with an empty name.
+    # Wrap the id in a table, under an empty key, to reuse the table codec.
     table = (len(message_id) + 1).to_bytes(4, "big") + b"\0" + message_id
     return encode_table(decode_checked_table(table, 0))[5:]
 

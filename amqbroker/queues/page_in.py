@@ -1,11 +1,11 @@
-"""Dead letters whose messages are only on disk: they are read before they are sent on.
+"""Reads paged-out messages back from disk so that they can be dead-lettered.
 
-What a client rejects may have left memory while it was out for delivery (core/page_out.py). It
-waits here until a piece of its segment was read, and so does all that its queue discards after it:
-dead letters keep their order. No more is read than `dead_lettering.py` takes at once. Until then an
-entry belongs to its old queue, neither ready nor outstanding, as one whose letter is refused.
+A rejected message may have been paged out while it was unacknowledged (core/page_out.py). It waits
+here until it has been read from its segment. Everything that its queue discards later waits too, so
+that dead letters keep their order. Reading stays within what core/dead_lettering.py can route.
+Meanwhile an entry still belongs to its source queue, and is neither ready nor unacknowledged.
 
-Loading continues after the queue is deleted, from segment files that are kept until it is done.
+If the queue is deleted, its segment files are kept until loading has finished.
 """
 
 from __future__ import annotations
@@ -27,13 +27,15 @@ if TYPE_CHECKING:
     from amqbroker.queues.turn import Turn
     from amqbroker.store.segment import Segment
 
-# So many entries are looked for in one piece.
+# The maximum number of entries looked up in the data of one read.
 WANTED_MAX: Final = 4096
 
 
 @final
 class DeadLetterLoader(Reader):
-    """The dead letters of one queue that wait for the disk, or behind those."""
+    """Loads the paged-out dead letters of one queue, holding back later ones to preserve their
+    order.
+    """
 
     def __init__(self, backlog: DeadLetterBacklog) -> None:
         self._backlog = backlog
@@ -44,16 +46,18 @@ class DeadLetterLoader(Reader):
         self._pinned: dict[tuple[int, int], Segment] = {}
 
     def add(self, entries: list[QueueEntry], reason: int) -> None:
-        """Discard more entries, behind the earlier ones."""
+        """Add discarded entries after the earlier ones."""
         self._discards.append(Discard(self._queue, entries, reason))
         self.go_on()
 
     def entries(self) -> list[QueueEntry]:
-        """All that wait, in order."""
+        """Return all waiting entries in order."""
         return [entry for each in self._discards for entry in each.entries[each.place :]]
 
     def go_on(self) -> None:
-        """Send on what is there, and ask for what is not, until there is enough to do."""
+        """Schedule loaded entries for routing and request the next read, until the backlog is
+        full.
+        """
         queue = self._queue
         while self._discards and not self._is_reading:
             if queue.holds_back or self._backlog.is_full():
@@ -70,7 +74,7 @@ class DeadLetterLoader(Reader):
             else:
                 entry = first.entries[first.place]
                 segment = self._segment_of(entry)
-                self._ask(entry, segment, segment.offset_of(entry.index), SMALL_READ_BYTES)
+                self._request_read(entry, segment, segment.offset_of(entry.index), SMALL_READ_BYTES)
         if not self._discards:
             self.let_go()
 
@@ -112,10 +116,10 @@ class DeadLetterLoader(Reader):
             discard.place += 1
         return loaded
 
-    # From disk.
+    # Disk reads.
 
-    def _ask(self, entry: QueueEntry, segment: Segment, offset: i64, length: i64) -> None:
-        """Ask for a piece of the segment that may have this entry."""
+    def _request_read(self, entry: QueueEntry, segment: Segment, offset: i64, length: i64) -> None:
+        """Request a read of the part of the segment that may contain this entry."""
         memory = entry.line.memory
         length = min(length, segment.offset - offset)
         length = memory.outbox.read_length(segment.name, offset, length)
@@ -134,27 +138,27 @@ class DeadLetterLoader(Reader):
         first = self._discards[0]
         entry = first.entries[first.place]
         if data is None:
-            self._lose(turn, request, reason)
+            self._drop_unreadable(turn, request, reason)
         else:
             segment = self._segment_of(entry)
             reader = SegmentReader(data, request.offset, segment.offset, segment.crc)
             self._load(first, reader)
-            for offset, what in reader.problems:
+            for offset, problem in reader.problems:
                 name = self._queue.name
-                text = f"queue '{name}': {request.name}, offset {offset}: {what}"
+                text = f"queue '{name}': {request.name}, offset {offset}: {problem}"
                 turn.log(log.ERROR, text, queue=name)
             if entry.message.is_absent():
-                # It lies further on, unless the file is shorter than it should be.
-                is_whole = len(data) == request.length and reader.offset < segment.offset
-                if is_whole and (reader.offset > request.offset or reader.wanted > len(data)):
+                # The message is later in the file, unless the file is truncated.
+                is_complete = len(data) == request.length and reader.offset < segment.offset
+                if is_complete and (reader.offset > request.offset or reader.wanted > len(data)):
                     length = max(reader.wanted, SMALL_READ_BYTES)
-                    self._ask(entry, segment, reader.offset, length)
+                    self._request_read(entry, segment, reader.offset, length)
                     return
-                self._lose(turn, request, "the message is not where it should be")
+                self._drop_unreadable(turn, request, "the message is missing from its segment")
         self.go_on()
 
     def _load(self, discard: Discard, reader: SegmentReader) -> None:
-        """Give entries the messages that are in this piece."""
+        """Attach the messages in the data that was read to their entries."""
         line = discard.entries[discard.place].line
         wanted = {
             entry.index: entry
@@ -176,8 +180,8 @@ class DeadLetterLoader(Reader):
         for entry in transient:
             line.backlog.hold_out(entry.index, -1)
 
-    def _lose(self, turn: Turn, request: ReadRequest, reason: str) -> None:
-        """The first one is damaged: there is no dead letter of it."""
+    def _drop_unreadable(self, turn: Turn, request: ReadRequest, reason: str) -> None:
+        """Drop the first entry, whose message is unreadable, and log the loss."""
         first = self._discards[0]
         entry = first.entries[first.place]
         first.place += 1
@@ -185,12 +189,12 @@ class DeadLetterLoader(Reader):
         turn.messages_lost += 1
         turn.log(
             log.ERROR,
-            f"queue '{self._queue.name}' has lost a dead letter that cannot be read in "
+            f"queue '{self._queue.name}' has lost a dead letter that cannot be read from "
             f"{request.name}: {reason}",
             queue=self._queue.name,
         )
 
 
 def has_absent(entries: list[QueueEntry]) -> bool:
-    """Whether the message of any of these is only on disk."""
+    """Return whether any of these entries is paged out."""
     return any(entry.message.is_absent() for entry in entries)

@@ -1,8 +1,8 @@
-"""Messages that come back from disk.
+"""Loads paged-out messages back into their queue.
 
-A piece of a segment is read by the edge and becomes entries here. What is damaged is stepped over,
-said with file and offset, and counted; a read that fails is tried again for a while, since the
-cause may pass.
+The I/O layer reads part of a segment, and this module decodes it into entries. Corrupt data is
+skipped, counted, and logged with its file and offset. A failed read is retried for a while, because
+the error may be temporary.
 """
 
 from __future__ import annotations
@@ -24,29 +24,30 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.turn import Turn
 
-# A disk that is away for a while must not cost messages.
+# Retry for about a minute, so that a brief disk outage does not lose messages.
 READ_ATTEMPTS_MAX: Final = 60
-# Of a segment in which something was lost already.
+# The lower limit for a segment that has already lost messages.
 DAMAGED_ATTEMPTS_MAX: Final = 3
 RETRY_S: Final = 1.0
 
 
 @final
 class ReadRetry(TimerTarget):
-    """Asks once more for a piece that could not be read."""
+    """A timer that retries a failed read."""
 
     def __init__(self, turn: Turn, request: ReadRequest) -> None:
         self._turn = turn
         self._request = request
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Read again after a failure."""
         self._request.attempts += 1
         self._turn.memory.reads.append(self._request)
 
 
 def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
-    """A piece was read, or could not be for this reason."""
+    """Handle a completed segment read. If it failed, `data` is None and `reason` describes the
+    error.
+    """
     reader = request.reader
     if reader is not None:
         if data is None and request.attempts < READ_ATTEMPTS_MAX and reader.wants(request):
@@ -66,7 +67,7 @@ def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: 
             turn.log(
                 log.WARNING,
                 f"queue '{queue.name}' cannot read {request.name} at offset {request.offset}: "
-                f"{reason}. It delivers nothing and tries again for a minute: check the disk",
+                f"{reason}. Deliveries are suspended while it retries for a minute. Check the disk",
                 queue=queue.name,
             )
         turn.timers.set(turn.now + RETRY_S, ReadRetry(turn, request), 0)
@@ -80,7 +81,7 @@ def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: 
 
 
 def _load(turn: Turn, line: Line, name: str, data: bytes) -> None:
-    """Turn a piece into entries."""
+    """Decode segment data into entries, and add them to the line's ready list."""
     queue = line.queue
     backlog = line.backlog
     assert backlog is not None, queue.name
@@ -96,14 +97,15 @@ def _load(turn: Turn, line: Line, name: str, data: bytes) -> None:
     size: i64 = 0
     body_bytes: i64 = 0
     kept: i64 = 0
-    # Messages that follow each other mostly share one.
+    # Consecutive messages usually share one header object, which is checked for BCC only once.
     header = b""
     while reader.next_block():
         if not backlog.wants_block(reader):
             continue
         wanted_flags = backlog.wanted_flags
         is_cut_up = backlog.is_cut_up
-        # Mostly all of a block were delivered before, or none: then no index is looked up.
+        # Usually all messages in a block are redelivered or none are, which avoids per-index
+        # lookups.
         some_redelivered = redelivered.touches(reader.first, reader.last)
         all_redelivered = some_redelivered and redelivered.covers(reader.first, reader.last)
         while True:
@@ -141,13 +143,15 @@ def _load(turn: Turn, line: Line, name: str, data: bytes) -> None:
     memory.bytes += size + len(entries) * ENTRY_OVERHEAD_BYTES
     lost = backlog.end_read(reader, len(data), len(entries), kept, body_bytes)
     line.ready.load(entries, size, body_bytes, lost, backlog.next_index)
-    for offset, what in reader.problems:
-        _report(turn, queue, name, offset, what)
+    for offset, problem in reader.problems:
+        _report(turn, queue, name, offset, problem)
     _count_lost(turn, queue, name, lost)
 
 
-def _report(turn: Turn, queue: Queue, name: str, offset: int, what: str) -> None:
-    turn.log(log.ERROR, f"queue '{queue.name}': {name}, offset {offset}: {what}", queue=queue.name)
+def _report(turn: Turn, queue: Queue, name: str, offset: int, problem: str) -> None:
+    turn.log(
+        log.ERROR, f"queue '{queue.name}': {name}, offset {offset}: {problem}", queue=queue.name
+    )
 
 
 def _count_lost(turn: Turn, queue: Queue, name: str, lost: int) -> None:
@@ -155,7 +159,7 @@ def _count_lost(turn: Turn, queue: Queue, name: str, lost: int) -> None:
         turn.messages_lost += lost
         turn.log(
             log.ERROR,
-            f"queue '{queue.name}' has lost {lost} messages that cannot be read in {name}. The "
-            "broker keeps the file under another name",
+            f"queue '{queue.name}' has lost {lost} messages that cannot be read from {name}. The "
+            "file is preserved under a different name",
             queue=queue.name,
         )

@@ -1,5 +1,4 @@
-"""The nodes that have the messages of a mirrored queue, as the controller of the cluster has
-decided."""
+"""The placement of a replicated queue: its leader and replicas, as assigned by the controller."""
 
 from __future__ import annotations
 
@@ -9,25 +8,26 @@ from mypy_extensions import i64
 
 from amqbroker.exchanges.base import Table
 
-# What a node is to a queue (`Queue.role`).
-ALONE: Final = 0  # it has the messages, and no other node has copies
-LEADER: Final = 1  # it leads the queue, and others may have copies
-ELSEWHERE: Final = 2  # another node has the messages, or is to lead next
+# A node's role for a queue (`Queue.role`).
+ALONE: Final = 0  # this node has the only replica
+LEADER: Final = 1  # this node is the leader, and there may be mirrors
+ELSEWHERE: Final = 2  # another node is the leader, or is about to be
 
-# A queue has fewer between two times that an operator gave definitions up (`Placement.leap`).
+# The steps by which the version and the term jump after a forced recovery. A queue uses fewer than
+# this between two such recoveries.
 VERSIONS: Final = 1 << 32
 TERMS: Final = 1 << 13
 
 
 @final
 class Placement:
-    """One version of that.
+    """One version of a queue's placement.
 
-    `leader` leads in this `term`, and only the `life` of its process that was known then: a leader
-    that starts again needs another term. `copies` are the nodes that are to have the messages, the
-    leader among them, and those in `in_sync` have all that was ever confirmed: any of them may
-    lead. There were `most_in_sync` at once; a queue that is mirrored from its declaration on begins
-    with the number of its copies.
+    `leader` leads during `term`, but only in the incarnation `life`: a restarted leader needs a new
+    term. `copies` lists the nodes that should have a replica, including the leader. The nodes in
+    `in_sync` have every confirmed message, so any of them can become the leader. `most_in_sync` is
+    the largest number of replicas that have been in sync at once; for a queue replicated since its
+    declaration, it starts at the number of replicas.
     """
 
     __slots__ = ("copies", "in_sync", "leader", "life", "most_in_sync", "term", "version")
@@ -37,34 +37,40 @@ class Placement:
         version: i64,
         term: i64,
         leader: str,
-        life: i64,
+        incarnation: i64,
         in_sync: list[str],
-        copies: list[str],
-        most_in_sync: i64 = 0,
+        replicas: list[str],
+        peak_in_sync: i64 = 0,
     ) -> None:
         self.version: i64 = version
         self.term: i64 = term
         self.leader = leader
-        self.life: i64 = life
+        self.life: i64 = incarnation
         self.in_sync = in_sync
-        self.copies = copies
-        self.most_in_sync: i64 = max(most_in_sync, len(in_sync))
+        self.copies = replicas
+        self.most_in_sync: i64 = max(peak_in_sync, len(in_sync))
 
     def next(
-        self, in_sync: list[str], copies: list[str], leader: str = "", life: i64 = 0
+        self, in_sync: list[str], replicas: list[str], leader: str = "", incarnation: i64 = 0
     ) -> Placement:
-        """The next version; with a leader, in a new term."""
+        """Return the next version. Passing a `leader` starts a new term."""
         term = self.term
         if leader:
             term += 1
         else:
             leader = self.leader
-            life = int(self.life)
-        return Placement(self.version + 1, term, leader, life, in_sync, copies, self.most_in_sync)
+            incarnation = int(self.life)
+        return Placement(
+            self.version + 1, term, leader, incarnation, in_sync, replicas, self.most_in_sync
+        )
 
     def leap(self, era: i64) -> Placement:
-        """The next version, behind all that were given up and that this node may not know. The
-        leader begins a new term. `era` grows each time."""
+        """Return the placement to use after an operator has forced a recovery that discards
+        definitions.
+
+        The version and term jump past any discarded ones, which this node may never have seen.
+        `era` increases with each such recovery.
+        """
         return Placement(
             max(self.version + VERSIONS, era * VERSIONS),
             max(self.term + TERMS, era * TERMS),
@@ -76,7 +82,7 @@ class Placement:
         )
 
     def table(self) -> Table:
-        """The table in the queue's definition. The definition names the leader itself."""
+        """Encode the placement for the queue's definition, which stores the leader separately."""
         return {
             "version": int(self.version),
             "term": int(self.term),
@@ -88,7 +94,7 @@ class Placement:
 
 
 def read_placement(leader: str, table: object) -> Placement | None:
-    """The placement of a definition; None for a queue that is on one node."""
+    """Decode the placement in a queue's definition. Return None if the queue is not replicated."""
     if not isinstance(table, dict):
         return None
     return Placement(
@@ -96,8 +102,8 @@ def read_placement(leader: str, table: object) -> Placement | None:
         _number(table["term"]),
         leader,
         _number(table["life"]),
-        _texts(table["in_sync"]),
-        _texts(table["copies"]),
+        _strings(table["in_sync"]),
+        _strings(table["copies"]),
         _number(table["most"]),
     )
 
@@ -107,6 +113,6 @@ def _number(value: object) -> int:
     return value
 
 
-def _texts(value: object) -> list[str]:
+def _strings(value: object) -> list[str]:
     assert isinstance(value, list), value
     return [str(each) for each in value]

@@ -101,10 +101,10 @@ class Policies:
         """Add a policy, and return the policy of the same name that it replaces, if any."""
         replaced = self.remove(policy.name)
         self.by_name[policy.name] = policy
-        place: i64 = 0
-        while place < len(self._ranked) and self._ranked[place].precedes(policy):
-            place += 1
-        self._ranked.insert(place, policy)
+        position: i64 = 0
+        while position < len(self._ranked) and self._ranked[position].precedes(policy):
+            position += 1
+        self._ranked.insert(position, policy)
         return replaced
 
     def remove(self, name: str) -> Policy | None:

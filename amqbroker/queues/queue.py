@@ -1,10 +1,10 @@
-"""One queue: its messages in lines, its consumers, and who gets what next.
+"""The `Queue` class, which connects a queue's messages to its consumers.
 
-A plain queue is one line. With `x-max-priority` there is a line for each level that was used, and
-the highest one with messages is served first.
+A plain queue has one line. With `x-max-priority` there is a line for each priority that has been
+used, and the highest non-empty line is served first.
 
-What consumers can take is sent once a turn, in `deliver`. A message that comes to an empty queue
-with a consumer that waits for it is sent at once (`publish`).
+Messages are normally delivered once per turn, by `deliver`. As a fast path, `publish` hands a
+message directly to a waiting consumer if the queue is empty.
 
 Source: RabbitMQ's `rabbit_amqqueue_process`, `rabbit_priority_queue`.
 """
@@ -45,12 +45,13 @@ if TYPE_CHECKING:
 
 # Maximum deliveries from one queue in a turn, so that other queues and the sockets are not starved.
 DELIVERIES_A_TURN: Final = 4096
-# A queue that keeps so many messages, with all its consumers at their limits, is outrun.
+# Publishers are considered to outpace consumers if more than this many messages remain when all
+# consumers are at their limits.
 OUTRUN_MIN: Final = 1024
 
 
 class QueueHost:
-    """The virtual host of a queue. Queues only know its name."""
+    """The base class of virtual hosts, which exposes only the name that queues need."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -161,7 +162,8 @@ class Queue:
 
         # Messages need individual checks: the rules require it, or one has its own expiration.
         self.has_rules = self.rules.limit_messages()
-        # Deliveries are suspended, because too many dead letters are blocked or retries delayed.
+        # Deliveries are suspended because there are too many blocked dead letters or delayed
+        # retries.
         self.holds_back = False
         # Messages may have a BCC header.
         self.has_bcc = False
@@ -195,9 +197,11 @@ class Queue:
         return None if log is None else log.journal
 
     def set_rules(self, rules: Rules) -> None:
-        """Other rules hold from now on: what they ask of the messages that are here is done at the
-        turn's end. Messages keep the expiry that they have. If the waits between attempts get
-        shorter, those that are under way end."""
+        """Replace the queue's rules, which are applied to existing messages at the end of the turn.
+
+        Existing messages keep their deadlines. If the new backoff is shorter, all current retry
+        delays end.
+        """
         if self.retries is not None and is_shorter(rules.backoff, self.rules.backoff):
             self.retries.end()
         is_same_id = rules.deduplication_header == self.rules.deduplication_header
@@ -218,7 +222,7 @@ class Queue:
         self.wake()
 
     def settings(self) -> Settings:
-        """Everything about the queue that an administrator can change."""
+        """Return the settings that an administrator can change."""
         last = self._settings
         return Settings(self.arguments, last.declared, self.consumers.is_paused, last.history)
 
@@ -227,28 +231,32 @@ class Queue:
         self._settings = settings
         self.consumers.single_active = is_single_active(settings.arguments)
         self.consumers.pause(settings.is_paused)
-        # Mirrors keep all messages, too.
+        # A replicated queue also persists its transient messages.
         keeps_all = type_of(settings.arguments).stores_transient or self.placement is not None
         for line in self.lines():
             line.keeps_all = keeps_all
 
     def expect_expiry(self) -> None:
-        """A message with an expiry of its own comes, or was found at a start."""
+        """Enable expiry checks, because a message with a deadline has arrived or was recovered."""
         self.has_rules = True
 
     def expect_bcc(self) -> None:
-        """A message that may have BCC keys comes, or was found on disk."""
+        """Enable BCC stripping, because a message that may have BCC keys has arrived or was read
+        from disk.
+        """
         self.has_bcc = True
         self.edits = True
 
     # Lines.
 
     def ids(self) -> i64:
-        """How many ids this queue has: its own, and those of its priorities."""
+        """Return the number of ids reserved for this queue: one for each of its possible lines."""
         return 1 + max(self.rules.max_priority, 0)
 
     def open_log(self, journal: Journal) -> None:
-        """A durable queue gets its log, and those of priorities that a start found."""
+        """Open the logs of a durable queue, including those of the priorities recovered at
+        startup.
+        """
         self.line.log = journal.open_queue(self.id)
         if self.seen is not None:
             self.seen.open_log(journal)
@@ -260,34 +268,36 @@ class Queue:
             priority += 1
 
     def lines(self) -> list[Line]:
-        """All lines, the first to be served first."""
+        """Return all lines, highest priority first."""
         return [self.line] if self.levels is None else self.levels
 
     def level(self, priority: i64) -> Line:
-        """The line of this priority, which is made when it is first used."""
+        """Return the line for this priority, creating it on first use."""
         levels = self.levels
         assert levels is not None, self.name
         line_id = self.id + priority
-        place = 0
+        position = 0
         for line in levels:
             if line.id == line_id:
                 return line
             if line.id < line_id:
                 break
-            place += 1
-        made = Line(self, line_id, self.line.memory)
-        made.keeps_all = self.line.keeps_all
+            position += 1
+        new_line = Line(self, line_id, self.line.memory)
+        new_line.keeps_all = self.line.keeps_all
         journal = self._journal()
         if journal is not None:
-            made.log = journal.open_queue(line_id)
+            new_line.log = journal.open_queue(line_id)
         if self.copier is not None:
-            self.copier.line_made(made)
-        levels.insert(place, made)
-        return made
+            self.copier.line_made(new_line)
+        levels.insert(position, new_line)
+        return new_line
 
     def first_line(self) -> Line:
-        """The line whose first message is the next one; an empty one if there is none. Uncommitted
-        messages of a high priority do not hold up committed ones of a lower priority."""
+        """Return the line with the next message to deliver, or an empty line if there is none.
+
+        Uncommitted messages of a high priority do not hold up committed ones of a lower priority.
+        """
         if self.levels is not None:
             for line in self.levels:
                 if line.ready.count > 0 and not line.is_head_uncommitted():
@@ -298,7 +308,7 @@ class Queue:
         return self.line
 
     def ready_count(self) -> i64:
-        """How many messages are ready or blocked."""
+        """Return the number of ready and blocked messages."""
         count: i64 = 0 if self.skipped is None else self.skipped.entries.count
         if self.levels is None:
             count += self.line.ready.count
@@ -308,7 +318,7 @@ class Queue:
         return count
 
     def ready_bytes(self) -> i64:
-        """The bytes of the bodies of all ready and blocked messages."""
+        """Return the total body size of the ready and blocked messages."""
         size: i64 = 0 if self.skipped is None else self.skipped.body_bytes
         if self.levels is None:
             size += self.line.body_bytes()
@@ -322,17 +332,23 @@ class Queue:
         return sum([int(line.pushed_out) for line in self.lines()])
 
     def has_committed_head(self) -> bool:
-        """Return whether `take` is certain to meet a committed message first. Priorities, rules and
-        consumers can all change the head before it is taken."""
+        """Return whether the next message taken is certain to be committed.
+
+        Priorities, rules and consumers can each change the head first, so the result is False with
+        any of them.
+        """
         is_plain = self.levels is None and not self.has_rules and not self.consumers.all
         return is_plain and not self.line.is_head_uncommitted()
 
-    # In and out.
+    # Enqueueing and delivery.
 
     def publish(self, message: Message, publisher: int) -> i64:
-        """Give the message at once to a consumer that waits for one, while it is in the processor's
-        cache, or else enqueue it. The connection `publisher` does not get it: its next commands
-        were sent without having seen this message. The answer is that of `enqueue`."""
+        """Enqueue a message, or deliver it directly to a waiting consumer while it is still in the
+        CPU cache.
+
+        The connection `publisher` gets no direct delivery, because it sent its following commands
+        without having seen this message. The result is as for `enqueue`.
+        """
         line = self.line
         if (
             line.ready.count == 0
@@ -352,15 +368,16 @@ class Queue:
         return self.admit(message)
 
     def enqueue(self, message: Message) -> i64:
-        """Append a message. The answer is the journal position to wait for, 0 if there is nothing
-        to wait for, or REFUSED (limits.py) if the queue has no room."""
+        """Enqueue a message. Return the journal position that its confirm must wait for, 0 if it
+        need not wait, or REFUSED (limits.py) if the queue is full.
+        """
         if self.role != ALONE:
             assert self.turn.forwarder is not None
             return self.turn.forwarder.forward(self, message)
         return self.admit(message)
 
     def line_for(self, message: Message) -> Line:
-        """The line for this message."""
+        """Return the line for this message's priority."""
         if self.levels is None:
             return self.line
         return self.level(min(priority_of(message.header), self.rules.max_priority))
@@ -379,7 +396,7 @@ class Queue:
         return line.append(message, 0)
 
     def admit_any(self, message: Message) -> i64:
-        """Enqueue a message on the node that leads the queue, whatever the limits are."""
+        """Enqueue a message on the node that leads the queue, ignoring length limits."""
         self.wake()
         if self.delays:
             return delays.enqueue(self, message)
@@ -388,7 +405,7 @@ class Queue:
         return limits.append(self, self.line_for(message), message)
 
     def wake(self) -> None:
-        """Look at this queue when the turn is settled."""
+        """Schedule a delivery pass for the end of the turn."""
         if not self.dirty:
             self.dirty = True
             self.turn.queues.append(self)
@@ -400,39 +417,45 @@ class Queue:
             self.dead_letters.loader.go_on()
         if self.holds_back and self.retries is not None:
             self.retries.check_full()
-        goes_on = self._serve()
+        has_more_work = self._serve()
         pruner = self.pruner
         if pruner is not None and pruner.is_overdue and pruner.budget() == 0:
             # Dead-letter routing wakes the queue when it has caught up.
             self.turn.stalled[self.id] = self
             return False
-        return goes_on
+        return has_more_work
 
     def catch_up(self) -> bool:
-        """Do at once what is for the end of the turn: somebody is about to count messages, or to
-        take some. False if there is more to do than is done at once."""
+        """Run pending deliveries and drops now, before messages are counted or taken. Return False
+        if work remains.
+        """
         must_serve = self.has_rules or self.turn.is_cut_off or self.consumers.can_any_take()
         return not must_serve or self.serve()
 
     def has_spare(self) -> bool:
-        """Whether there are messages that no consumer is about to get. What a consumer can take
-        belongs to it, though it goes out at the end of the turn."""
+        """Return whether there are more messages than the consumers can accept.
+
+        Messages that consumers have capacity for are reserved for them, although they are not sent
+        until the end of the turn.
+        """
         if self.groups is not None:
-            # Only the queue itself knows which ones consumers can take.
+            # With groups, only a delivery pass can determine which messages consumers can take.
             self.serve()
             return self.ready_count() > 0
         count = self.ready_count()
         return count > 0 and (self.holds_back or self.consumers.room(count) < count)
 
     def spare_count(self) -> i64:
-        """How many messages no consumer is about to get."""
+        """Return the number of messages that remain after consumers have taken all they can."""
         if not self.has_spare():
             return 0
         self.catch_up()
         return self.ready_count()
 
     def serve(self) -> bool:
-        """Do at once what is for the end of the turn; False if there is more to do."""
+        """Run a delivery pass now instead of at the end of the turn. Return False if work
+        remains.
+        """
         if self.serving or self.turn.is_cut_off or self._serve():
             self.wake()
             return False
@@ -451,7 +474,7 @@ class Queue:
         self.serving = True
         if self.pruner is not None:
             self.pruner.wants_head = self.pruner.is_overdue = False
-        # Below, a pruner also stands for `has_rules` as it was when the pass began.
+        # `pruner` is None unless `has_rules` was set when the pass began.
         pruner = self.ensure_pruner() if self.has_rules else None
         drops_max: i64 = 0 if pruner is None else pruner.budget()
         drops: i64 = 0
@@ -470,9 +493,9 @@ class Queue:
                     if self.skipped is not None and self._restore_for_consumer():
                         continue
                 elif consumers.first() is not None:
-                    parked = groups.pass_over(limit - sent)
-                    if parked > 0:
-                        sent += parked
+                    newly_blocked = groups.pass_over(limit - sent)
+                    if newly_blocked > 0:
+                        sent += newly_blocked
                         continue
                     if not groups.can_go:
                         break
@@ -482,7 +505,8 @@ class Queue:
             if ready.count == 0 or line.is_head_uncommitted():
                 break
             if ready.paged and not line.is_loaded():
-                # What is behind it was not offered to those who have room, either.
+                # Later messages have not been offered to the waiting consumers, so must not be
+                # dropped yet.
                 awaits_head = consumers.can_any_take()
                 break
             consumer = consumers.first()
@@ -522,7 +546,9 @@ class Queue:
         return self.consumers.first() is not None and self.restore_skipped()
 
     def restore_skipped(self) -> bool:
-        """Put skipped messages back if they precede the ready list; False if there are none."""
+        """Restore skipped messages that precede the ready list, and return whether there were
+        any.
+        """
         return self.skipped is not None and self.skipped.restore_head()
 
     def _prepare_next_pass(self, pruner: Pruner) -> None:
@@ -558,22 +584,25 @@ class Queue:
         for entry in entries:
             entry.line.settle(entry)
 
-    def is_head_known(self, takes_all: bool = False) -> bool:
-        """Whether `take` can answer now: it may have to wait for the disk, or for rules."""
+    def is_head_known(self, ignore_group_limits: bool = False) -> bool:
+        """Return whether `take` can give a result now, without waiting for a disk read or pending
+        drops.
+        """
         if not self.has_spare():
             return True
-        is_served = self._find_next(takes_all)
+        is_served = self._find_next(ignore_group_limits)
         line = self.first_line()
-        if self.watermark is not None and takes_all and line.is_head_uncommitted():
-            # The commands of clients have waited for the commit already (sessions/commit_wait.py).
+        if self.watermark is not None and ignore_group_limits and line.is_head_uncommitted():
+            # Only administrators wait here. Clients wait in sessions/commit_wait.py.
             return not self.watermark.is_pending()
         return is_served and line.is_loaded()
 
-    def _find_next(self, takes_all: bool) -> bool:
-        """Bring the message that `take` gives out to the head of the ready list; False if that is
-        too much for one turn."""
+    def _find_next(self, ignore_group_limits: bool) -> bool:
+        """Bring the message that `take` should return to the head of the ready list. Return False
+        if that needs more than one turn.
+        """
         groups = self.groups
-        if groups is not None and not takes_all:
+        if groups is not None and not ignore_group_limits:
             return groups.find_next()
         is_served = self.catch_up()
         while is_served and self.restore_skipped():
@@ -582,24 +611,25 @@ class Queue:
             groups.release_oldest()
         return is_served
 
-    def take(self, takes_all: bool = False) -> QueueEntry | None:
-        """The next message, for somebody who asked for one; None if there is none. Who `takes_all`
-        does not wait for other messages of a group."""
+    def take(self, ignore_group_limits: bool = False) -> QueueEntry | None:
+        """Remove and return the next message for a get request, or None if there is none."""
         if self.holds_back or not self.has_spare():
             return None
         groups = self.groups
-        if (groups is not None or self.skipped is not None) and not self._find_next(takes_all):
+        if (groups is not None or self.skipped is not None) and not self._find_next(
+            ignore_group_limits
+        ):
             return None
         line = self.first_line()
         if line.ready.count == 0 or not line.is_loaded() or line.is_head_uncommitted():
             return None
         if groups is not None:
-            if not (groups.can_go or takes_all):
+            if not (groups.can_go or ignore_group_limits):
                 return None
             groups.goes_out(line.ready.head())
         entry = line.ready.take()
         if self.has_rules:
-            # What has expired behind it does not count as left.
+            # Drop expired messages now, so that they are not included in the remaining count.
             self.catch_up()
             self.wake()
         return entry
@@ -616,7 +646,9 @@ class Queue:
         entry.line.unacked_bytes -= entry.counted_bytes
 
     def answer_gets(self) -> None:
-        """Messages came from disk, or there are none any more: answer who waits for them."""
+        """Complete the waiting get requests for which the head has become available or the queue
+        empty.
+        """
         waiting = self.consumers.waiting_gets
         self.consumers.waiting_gets = []
         for get in waiting:
@@ -628,13 +660,17 @@ class Queue:
                 self.consumers.waiting_gets.append(get)
 
     def refuses(self, message: Message) -> bool:
-        """Whether this queue has no room for this message, and would not make any."""
+        """Return whether the queue is too full for this message and its overflow mode rejects
+        publishes.
+        """
         return self.has_rules and limits.refuses(self, message)
 
     def requeue(self, entries: list[QueueEntry], failed: bool) -> None:
-        """Outstanding entries come back, marked as redelivered: to their places, or for another
-        attempt later. `failed` says that their client did not process them, or is gone; otherwise
-        it gave them back."""
+        """Requeue unacknowledged entries as redelivered, either immediately or after a retry delay.
+
+        `failed` is true if the client failed to process them or disconnected, and false if it
+        returned them deliberately.
+        """
         if self.deleted:
             for entry in entries:
                 entry.line.settle(entry)
@@ -648,10 +684,13 @@ class Queue:
         self.come_back(entries)
 
     def come_back(self, entries: list[QueueEntry]) -> None:
-        """Entries that were taken are ready again, at their places."""
+        """Return entries to their original positions, apply the length limits and wake the
+        queue.
+        """
         self.put_back(entries)
         if self.has_rules:
-            # Before anybody gets them: what is too much goes, even if it has just come back.
+            # Drop any excess before the next delivery, even if it includes the entries just
+            # requeued.
             limits.came_back(self, entries, DROPS_A_TURN)
         self.wake()
 
@@ -664,9 +703,9 @@ class Queue:
             self.line.put_back(entries)
         else:
             for line in self.levels:
-                back = [entry for entry in entries if entry.line is line]
-                if back:
-                    line.put_back(back)
+                own_entries = [entry for entry in entries if entry.line is line]
+                if own_entries:
+                    line.put_back(own_entries)
 
     def lie_down(self) -> None:
         """Stop timers and abandon pending work, because another node now leads the queue."""
@@ -685,21 +724,23 @@ class Queue:
         self.holds_back = False
 
     def retrying_count(self) -> i64:
-        """How many messages wait for their next attempt."""
+        """Return the number of messages waiting for a delayed retry."""
         return 0 if self.retries is None else self.retries.entries.count
 
     def waiting_count(self) -> i64:
-        """How many messages are ready, blocked or delayed."""
+        """Return the number of ready, blocked and delayed messages."""
         return self.ready_count() + self.retrying_count()
 
     def purge(self) -> int:
-        """Drop every message that no consumer is about to get; how many there were."""
+        """Drop all waiting messages except those that consumers can take now, and return their
+        number.
+        """
         count = self.spare_count() + self.retrying_count()
         if count == 0:
             return 0
         if self.pruner is not None:
             self.pruner.clear_surplus()
-        self._drop_held_back()
+        self._drop_waiting()
         for line in self.lines():
             line.purge()
         if self.consumers.waiting_gets or self.groups is not None:
@@ -707,7 +748,7 @@ class Queue:
         return count
 
     def take_held_back(self) -> list[QueueEntry]:
-        """Take the delayed, the blocked and the skipped messages."""
+        """Remove and return all delayed, blocked and skipped messages."""
         found: list[QueueEntry] = []
         if self.retries is not None:
             found = self.retries.take_all()
@@ -717,13 +758,16 @@ class Queue:
             found.extend(self.skipped.take_all())
         return found
 
-    def _drop_held_back(self) -> None:
+    def _drop_waiting(self) -> None:
         for entry in self.take_held_back():
             entry.line.settle(entry)
 
     def delete(self) -> int:
-        """Drop everything, for ever; how many messages were ready, blocked or delayed. Outstanding
-        ones settle into nothing."""
+        """Delete the queue's contents, and return the number of ready, blocked and delayed
+        messages.
+
+        Unacknowledged messages are dropped when they are settled or requeued.
+        """
         self.deleted = True
         if self.expiry is not None:
             self.expiry.cancel()
@@ -736,7 +780,7 @@ class Queue:
         count = self.waiting_count()
         for line in self.lines():
             line.close()
-        self._drop_held_back()
+        self._drop_waiting()
         if self.seen is not None:
             self.seen.close()
         if self.consumers.waiting_gets:
@@ -745,10 +789,10 @@ class Queue:
 
 
 def is_single_active(arguments: Table) -> bool:
-    """Whether only one consumer at a time gets messages."""
+    """Return whether the arguments enable single active consumer."""
     return arguments.get("x-single-active-consumer") is True
 
 
 def last_served(queue: Queue) -> int:
-    """The sort key of queues that are to deliver."""
+    """Return the sort key that puts the least recently served queue first."""
     return queue.served

@@ -1,23 +1,23 @@
-"""The messages of one queue that wait for a consumer, in index order.
+"""The ready list: the messages of one line that wait for a consumer, in index order.
 
-New messages are appended at the tail and taken at the head. A message that was taken and comes back
-goes to its old place: returned entries are a list of their own that is sorted by index, largest
-first, and served from its end. Those that came back since it was last looked at wait in a list
-without order, so that many that come back one by one are sorted once.
+New messages are appended at the tail and taken from the head. A requeued message regains its
+original position. Requeued entries are kept in a separate list, sorted by descending index and
+served from its end. They are first collected in an unsorted list, so that many individual requeues
+need only one sort.
 
-A queue that keeps up has one list, whose head is taken and whose tail grows. When the middle of a
-long queue went to disk it is `paged`, and in pieces, until all of that was read and taken:
+While consumers keep up, all other entries are in a single list. Once the middle of a long queue has
+been written to disk, the list is `paged` and has these parts, until everything on disk has been
+read and taken:
 
-    returned | front: read ahead from disk | on disk only | tail: the newest
+    requeued | front: read ahead from disk | on disk only | tail: the newest
 
-`_entries` is the front and `_tail` the tail; they are the same list as long as it is not paged.
-What is in the front was in the queue before it was paged, or is in a segment as well; it does not
-go to disk.
+`_entries` is the front and `_tail` the tail; they are the same object unless the list is paged.
+Entries in the front either predate paging or are also in a segment, so they are never written out.
 
-Invariants: every index in `_entries` from `_head` on is smaller than `disk_next`, which is no
-larger than any index on disk, and those are smaller than any in the tail. `_returned` has entries
-that were taken, and those of the journal that a start found among segments. `count` is exact: it
-has what is on disk as well.
+Invariants: every index in `_entries` from `_head` on is less than `disk_next`, which is at most the
+lowest index on disk, and all indexes on disk are less than those in the tail. `_requeued` contains
+requeued entries, and entries recovered from the journal whose indexes lie between segments. `count`
+is exact and includes the messages on disk.
 """
 
 from __future__ import annotations
@@ -30,23 +30,23 @@ from amqbroker.message import ENTRY_OVERHEAD_BYTES, PENDING, Entry, index_of
 from amqbroker.queues.entry import QueueEntry
 
 COMPACT_MIN: Final = 512
-# So many returned entries are put to their places one by one.
+# Up to this many requeued entries are inserted individually; more than that trigger a full sort.
 INSERTS_MAX: Final = 64
 
 
 @final
 class Ready:
-    """A FIFO that takes entries back at their place."""
+    """A FIFO queue of entries in which requeued entries regain their original position."""
 
     __slots__ = (
         "_entries",
         "_front_bytes",
         "_head",
-        "_late",
-        "_returned",
-        "_returned_bytes",
+        "_requeued",
+        "_requeued_bytes",
         "_tail",
         "_tail_bytes",
+        "_unsorted",
         "body_bytes",
         "count",
         "disk_next",
@@ -58,13 +58,14 @@ class Ready:
         self._entries: list[QueueEntry | None] = []
         self._tail = self._entries
         self._head: i64 = 0
-        self._returned: list[QueueEntry] = []
-        self._late: list[QueueEntry] = []
-        self._returned_bytes: i64 = 0
-        # The cost of messages. Of one list that is front and tail, only the sum counts.
+        self._requeued: list[QueueEntry] = []
+        self._unsorted: list[QueueEntry] = []
+        self._requeued_bytes: i64 = 0
+        # The memory used by the messages in the front and the tail. Unless the list is paged, only
+        # the sum is meaningful.
         self._front_bytes: i64 = 0
         self._tail_bytes: i64 = 0
-        # Of all bodies that are in memory.
+        # The total size of the bodies in memory.
         self.body_bytes: i64 = 0
         self.count: i64 = 0
         self.paged = False
@@ -72,18 +73,18 @@ class Ready:
         self.disk_next: i64 = 0
 
     def mark_last(self) -> None:
-        """The message that came last may have been delivered before."""
+        """Mark the newest message as redelivered."""
         last = self._tail[-1] if self._tail else None
         if last is not None:
             last.redelivered = True
 
     def mark_all(self) -> None:
-        """All in memory may have been delivered before."""
+        """Mark all messages in memory as redelivered."""
         for entry in self.entries():
             entry.redelivered = True
 
     def append(self, entry: QueueEntry) -> None:
-        """`entry.index` is larger than every index before it."""
+        """Append an entry, whose index must be larger than all earlier ones."""
         self._tail.append(entry)
         message = entry.message
         self._tail_bytes += message.cost
@@ -93,23 +94,23 @@ class Ready:
     def take(self) -> QueueEntry:
         """Remove and return the entry with the smallest index.
 
-        The caller knows that `count` is not 0, and if this is paged, that `is_loaded`.
+        The list must not be empty, and `is_loaded` must be true.
         """
         self.count -= 1
         head = self._head
-        if self._late:
-            self._sort_late()
-        if self._returned and self._returned_is_first():
-            returned = self._returned.pop()
+        if self._unsorted:
+            self._sort_requeued()
+        if self._requeued and self._requeued_is_first():
+            returned = self._requeued.pop()
             self.body_bytes -= len(returned.message.body)
-            self._returned_bytes -= returned.message.cost
+            self._requeued_bytes -= returned.message.cost
             return returned
         entry = self._entries[head]
         assert entry is not None, head
         message = entry.message
         self._front_bytes -= message.cost
         self.body_bytes -= len(message.body)
-        # The slot lets go of the message at once; the list itself is cut when half of it is empty.
+        # Release the entry now, but shrink the list only when half of its slots are empty.
         self._entries[head] = None
         head += 1
         size: i64 = len(self._entries)
@@ -129,47 +130,47 @@ class Ready:
         return entry
 
     def head(self) -> QueueEntry:
-        """The entry that `take` would remove, under the same conditions."""
-        if self._late:
-            self._sort_late()
-        if self._returned and self._returned_is_first():
-            return self._returned[-1]
+        """Return the first entry without removing it. The preconditions of `take` apply."""
+        if self._unsorted:
+            self._sort_requeued()
+        if self._requeued and self._requeued_is_first():
+            return self._requeued[-1]
         entry = self._entries[self._head]
         assert entry is not None, self._head
         return entry
 
     def is_loaded(self) -> bool:
-        """Whether `take` can go on without the disk."""
+        """Return whether `take` can proceed without a disk read."""
         if not self.paged or self._head < len(self._entries):
             return True
-        if self._late:
-            self._sort_late()
-        return bool(self._returned) and self._returned[-1].index < self.disk_next
+        if self._unsorted:
+            self._sort_requeued()
+        return bool(self._requeued) and self._requeued[-1].index < self.disk_next
 
-    def _returned_is_first(self) -> bool:
-        """Whether a returned entry is the first of all."""
+    def _requeued_is_first(self) -> bool:
+        """Return whether the first requeued entry precedes the front."""
         if self._head == len(self._entries):
             return True
         entry = self._entries[self._head]
         assert entry is not None, self._head
-        return self._returned[-1].index < entry.index
+        return self._requeued[-1].index < entry.index
 
     def put_back(self, entries: list[QueueEntry]) -> None:
-        """Return entries that were taken before, in any order."""
+        """Requeue entries that were taken earlier. They may be given in any order."""
         self.count += len(entries)
         for entry in entries:
             self.body_bytes += len(entry.message.body)
-            self._returned_bytes += entry.message.cost
-        self._late.extend(entries)
+            self._requeued_bytes += entry.message.cost
+        self._unsorted.extend(entries)
 
     def pick(self, index: i64) -> QueueEntry | None:
         """Remove and return the entry with this index, if it is in memory."""
-        if self._late:
-            self._sort_late()
-        place = self._place(index)
-        if place < len(self._returned) and self._returned[place].index == index:
-            found = self._returned.pop(place)
-            self._returned_bytes -= found.message.cost
+        if self._unsorted:
+            self._sort_requeued()
+        place = self._insertion_point(index)
+        if place < len(self._requeued) and self._requeued[place].index == index:
+            found = self._requeued.pop(place)
+            self._requeued_bytes -= found.message.cost
         else:
             position = _find(self._entries, self._head, index)
             entry = self._entries[position] if position >= 0 else None
@@ -184,51 +185,53 @@ class Ready:
         self.body_bytes -= len(found.message.body)
         return found
 
-    def _sort_late(self) -> None:
-        """All that came back goes to its place."""
-        late = self._late
-        self._late = []
-        if len(late) <= INSERTS_MAX:
-            for entry in late:
-                self._returned.insert(self._place(entry.index), entry)
+    def _sort_requeued(self) -> None:
+        """Merge the newly requeued entries into the sorted list."""
+        unsorted = self._unsorted
+        self._unsorted = []
+        if len(unsorted) <= INSERTS_MAX:
+            for entry in unsorted:
+                self._requeued.insert(self._insertion_point(entry.index), entry)
         else:
-            self._returned.extend(late)
-            self._returned.sort(key=index_of, reverse=True)
+            self._requeued.extend(unsorted)
+            self._requeued.sort(key=index_of, reverse=True)
 
-    def _place(self, index: i64) -> i64:
-        """The place in the returned entries for this index."""
+    def _insertion_point(self, index: i64) -> i64:
+        """Return the insertion point for this index among the requeued entries."""
         low: i64 = 0
-        high: i64 = len(self._returned)
+        high: i64 = len(self._requeued)
         while low < high:
             middle: i64 = (low + high) // 2
-            if self._returned[middle].index > index:
+            if self._requeued[middle].index > index:
                 low = middle + 1
             else:
                 high = middle
         return low
 
-    # To disk and back.
+    # Paging.
 
     def tail_count(self) -> i64:
-        """How many messages could go to disk."""
+        """Return the number of messages that can be paged out from the tail."""
         if self.paged:
             return len(self._tail)
         return i64(len(self._entries)) - self._head
 
     def tail_cost(self) -> i64:
-        """The bytes that `cut_tail` would free."""
+        """Return the memory that paging out the whole tail would free."""
         cost = self._tail_bytes if self.paged else self._front_bytes + self._tail_bytes
         return cost + self.tail_count() * ENTRY_OVERHEAD_BYTES
 
     def front_cost(self) -> i64:
-        """The bytes of the messages that were read ahead. Only if this is paged."""
+        """Return the memory used by read-ahead messages. Valid only while the list is paged."""
         return self._front_bytes + (i64(len(self._entries)) - self._head) * ENTRY_OVERHEAD_BYTES
 
     def cut_tail(self, keep: i64, cost_max: i64, extra_max: i64, count_max: i64) -> list[Entry]:
-        """Remove the oldest of the tail to be put on disk, about this much; they still count.
+        """Remove and return about `cost_max` bytes of the tail's oldest entries for paging out.
+        They remain in `count`.
 
-        `extra_max` limits what would not be in the next batch anyway. Of a queue that is not paged
-        yet the oldest `keep` stay, for its consumers. `tail_count` must be larger.
+        `extra_max` limits the size of the entries that are not already pending in the journal. If
+        the list is not paged yet, its first `keep` entries stay in memory for consumers; the tail
+        must be longer than that.
         """
         if not self.paged:
             self._split(keep)
@@ -238,14 +241,14 @@ class Ready:
         extra: i64 = 0
         for entry in self._tail:
             assert entry is not None
-            one = entry.message.cost + ENTRY_OVERHEAD_BYTES
+            entry_cost = entry.message.cost + ENTRY_OVERHEAD_BYTES
             if entry.state != PENDING:
                 if extra >= extra_max:
                     break
-                extra += one
+                extra += entry_cost
             taken.append(entry)
             size += entry.message.cost
-            cost += one
+            cost += entry_cost
             self.body_bytes -= len(entry.message.body)
             if cost >= cost_max or len(taken) >= count_max:
                 break
@@ -255,28 +258,31 @@ class Ready:
         return taken
 
     def head_cost(self) -> i64:
-        """The bytes of the messages that were read ahead or came back."""
-        count: i64 = len(self._returned) + len(self._late)
-        cost = self._returned_bytes + count * ENTRY_OVERHEAD_BYTES
+        """Return the memory used by read-ahead and requeued messages."""
+        count: i64 = len(self._requeued) + len(self._unsorted)
+        cost = self._requeued_bytes + count * ENTRY_OVERHEAD_BYTES
         return cost + self.front_cost() if self.paged else cost
 
     def cut_head(self) -> list[Entry]:
-        """Remove what was read ahead and what came back, in index order, to be given back to the
-        disk; `keep` or `load` must follow. They still count."""
-        if self._late:
-            self._sort_late()
+        """Remove the read-ahead and requeued entries for paging out, and return them in index
+        order.
+
+        They remain in `count`. The caller must then call `keep` or `load`.
+        """
+        if self._unsorted:
+            self._sort_requeued()
         if not self.paged:
             self._split(0)
-        if self._returned:
-            self._pass_tail(self._returned[0].index)
-        taken: list[Entry] = [cast("Entry", entry) for entry in reversed(self._returned)]
+        if self._requeued:
+            self._move_tail_to_requeued(self._requeued[0].index)
+        taken: list[Entry] = [cast("Entry", entry) for entry in reversed(self._requeued)]
         taken.extend([cast("Entry", entry) for entry in self._entries[self._head :]])
-        if self._returned:
+        if self._requeued:
             taken.sort(key=index_of)
         for cut in taken:
             self.body_bytes -= len(cut.message.body)
-        self._returned = []
-        self._returned_bytes = 0
+        self._requeued = []
+        self._requeued_bytes = 0
         self._entries = []
         self._head = 0
         self._front_bytes = 0
@@ -284,8 +290,9 @@ class Ready:
         return taken
 
     def keep(self, entries: list[Entry], disk_next: i64) -> None:
-        """Keep those of the cut entries that cannot be on disk. The messages on disk begin at
-        `disk_next`."""
+        """Take back the entries from `cut_head` that could not be paged out. `disk_next` is the
+        first index on disk.
+        """
         self.on_disk -= len(entries)
         self.count -= len(entries)
         self.put_back([cast("QueueEntry", entry) for entry in entries])
@@ -294,16 +301,19 @@ class Ready:
             self._end_paging()
 
     def went_back(self, count: i64, disk_next: i64, last: i64) -> None:
-        """Note that taken messages are ready again, and only on disk; `last` is the last of them.
-        The messages on disk begin at `disk_next`. Those that were read ahead may come behind, and
-        are kept with those that came back."""
+        """Account for `count` requeued messages that are paged out, of which `last` is the highest
+        index.
+
+        `disk_next` is the first index on disk. Read-ahead entries may now follow messages on disk,
+        so they move to the requeued list.
+        """
         if not self.paged:
             self._split(0)
-        self._pass_tail(last)
+        self._move_tail_to_requeued(last)
         for entry in self._entries[self._head :]:
             assert entry is not None
-            self._late.append(entry)
-        self._returned_bytes += self._front_bytes
+            self._unsorted.append(entry)
+        self._requeued_bytes += self._front_bytes
         self._front_bytes = 0
         self._entries = []
         self._head = 0
@@ -311,27 +321,33 @@ class Ready:
         self.count += count
         self.disk_next = disk_next
 
-    def _pass_tail(self, index: i64) -> None:
-        """Keep what stands in the tail before this index with what came back, as all that is on
-        disk is before the tail. Only a message that was picked comes back behind others."""
+    def _move_tail_to_requeued(self, index: i64) -> None:
+        """Move the tail's entries up to this index to the requeued list, so that everything on disk
+        still precedes the tail.
+
+        Such entries exist only if a message was removed out of order by `pick` and then requeued.
+        """
         place = 0
         for entry in self._tail:
             assert entry is not None
             if entry.index > index:
                 break
-            self._returned.append(entry)
-            self._returned_bytes += entry.message.cost
+            self._requeued.append(entry)
+            self._requeued_bytes += entry.message.cost
             self._tail_bytes -= entry.message.cost
             place += 1
         if place > 0:
             del self._tail[:place]
-            self._returned.sort(key=index_of, reverse=True)
+            self._requeued.sort(key=index_of, reverse=True)
 
     def indexes(self) -> list[int]:
-        """The indexes of what came back, and the first one of what never went, before and behind
-        what is on disk. All others that never went are larger."""
-        found: list[int] = [entry.index for entry in self._returned]
-        found.extend([entry.index for entry in self._late])
+        """Return the indexes of all requeued entries and of the first entries of the front and the
+        tail.
+
+        These are the in-memory indexes that a new segment of older messages must not span.
+        """
+        found: list[int] = [entry.index for entry in self._requeued]
+        found.extend([entry.index for entry in self._unsorted])
         if self._head < len(self._entries):
             entry = self._entries[self._head]
             assert entry is not None, self._head
@@ -350,8 +366,9 @@ class Ready:
         lost: i64,
         disk_next: i64,
     ) -> None:
-        """Add entries that were read from disk. `lost` more cannot be read. `size` is the cost of
-        the messages."""
+        """Add entries that were read from disk. `size` is their messages' memory, and `lost` is the
+        number of further messages that were dropped or unreadable.
+        """
         self._entries.extend(entries)
         self._front_bytes += size
         self.body_bytes += body_bytes
@@ -362,7 +379,9 @@ class Ready:
             self._end_paging()
 
     def recover(self, on_disk: i64, disk_next: i64) -> None:
-        """A start found so much in segments. What is appended from now on is behind it."""
+        """Start with `on_disk` messages that were recovered from segments. New messages follow
+        them.
+        """
         assert self.count == 0, self.count
         self.count = on_disk
         self.on_disk = on_disk
@@ -371,7 +390,7 @@ class Ready:
         self.paged = True
 
     def _split(self, keep: i64) -> None:
-        """The oldest become the front, the others the tail."""
+        """Split the list into a front of the oldest `keep` entries and a tail."""
         start = self._head + keep
         front = self._entries[self._head : start]
         size: i64 = 0
@@ -387,20 +406,20 @@ class Ready:
         self.paged = True
 
     def _end_paging(self) -> None:
-        """Nothing is on disk any more, and all that was read is taken: the tail is all there is."""
+        """Make the tail the only list, now that nothing is on disk and the front is empty."""
         self._entries = self._tail
         self._head = 0
         self.paged = False
 
     def take_all(self) -> list[QueueEntry]:
-        """Remove everything, and return what is in memory, in index order."""
+        """Empty the list, and return the entries that were in memory, in index order."""
         everything = self.entries()
         self._entries = []
         self._tail = self._entries
         self._head = 0
-        self._returned = []
-        self._late = []
-        self._returned_bytes = 0
+        self._requeued = []
+        self._unsorted = []
+        self._requeued_bytes = 0
         self._front_bytes = 0
         self._tail_bytes = 0
         self.body_bytes = 0
@@ -410,26 +429,27 @@ class Ready:
         return everything
 
     def first(self, count: i64) -> list[QueueEntry]:
-        """The entries in memory among the first `count` ready ones, and perhaps more, in index
-        order. They stay ready."""
+        """Return, in index order, at least those of the first `count` entries that are in memory,
+        without removing them.
+        """
         found: list[QueueEntry] = []
-        if self._late:
-            self._sort_late()
-        if count < i64(len(self._returned)):
-            found.extend(self._returned[len(self._returned) - count :])
+        if self._unsorted:
+            self._sort_requeued()
+        if count < i64(len(self._requeued)):
+            found.extend(self._requeued[len(self._requeued) - count :])
         else:
-            found.extend(self._returned)
-        found.extend(_some_of(self._entries, self._head, count))
+            found.extend(self._requeued)
+        found.extend(_first_entries(self._entries, self._head, count))
         if self.paged:
-            found.extend(_some_of(self._tail, 0, count))
+            found.extend(_first_entries(self._tail, 0, count))
         found.sort(key=index_of)
         return found
 
     def entries(self) -> list[QueueEntry]:
-        """Everything in memory, in index order, left where it is."""
-        if self._late:
-            self._sort_late()
-        found = self._returned[::-1]
+        """Return all entries that are in memory, in index order, without removing them."""
+        if self._unsorted:
+            self._sort_requeued()
+        found = self._requeued[::-1]
         for entry in self._entries[self._head :]:
             if entry is not None:
                 found.append(entry)
@@ -437,14 +457,16 @@ class Ready:
             for entry in self._tail:
                 if entry is not None:
                     found.append(entry)
-        if self._returned:
-            # Those that no segment has may stand among those that were read.
+        if self._requeued:
+            # Requeued entries may be interleaved with those read from disk.
             found.sort(key=index_of)
         return found
 
 
 def _find(entries: list[QueueEntry | None], start: i64, index: i64) -> i64:
-    """The place of the entry with this index, from `start` on; -1 if there is none."""
+    """Return the position of the entry with this index, searching from `start`, or -1 if there is
+    none.
+    """
     low = start
     high: i64 = len(entries)
     while low < high:
@@ -459,7 +481,7 @@ def _find(entries: list[QueueEntry | None], start: i64, index: i64) -> i64:
     return low if found is not None and found.index == index else -1
 
 
-def _some_of(entries: list[QueueEntry | None], start: i64, count: i64) -> list[QueueEntry]:
+def _first_entries(entries: list[QueueEntry | None], start: i64, count: i64) -> list[QueueEntry]:
     found: list[QueueEntry] = []
     place = start
     while place < i64(len(entries)) and i64(len(found)) < count:

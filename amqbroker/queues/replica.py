@@ -1,14 +1,13 @@
-"""One line of a mirrored queue as a node has it on disk: the leader, and each mirror.
+"""A node's replica of one line of a replicated queue, on the leader or on a mirror.
 
-The leader and its mirrors have the same messages, each in its own journal and segments, by the same
-indexes. A `Replica` knows those that are in the journal; the line's log knows the segments. On a
-mirror nothing else is known of the queue: there are no consumers, and no rules act. So a mirror
-that becomes the leader does what a start does with the messages that it finds (`stand_up`), and a
-leader that is none any more forgets all but its copy (`lie_down`).
+The leader and its mirrors store the same messages under the same indexes, each in its own journal
+and segments. A `Replica` tracks the messages in the journal, and the line's log tracks the
+segments. A mirror has no other queue state: it has no consumers and applies no rules. A mirror that
+is promoted therefore rebuilds its ready list as at startup, and a leader that steps down discards
+everything but its replica.
 
-    index    the number of the leader's term, then 40 bits that count the messages of the term
-
-So no two leaders give one index to two messages.
+An index consists of the leader's term followed by a 40-bit sequence number, so two leaders never
+assign the same index.
 """
 
 from __future__ import annotations
@@ -39,13 +38,14 @@ from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.ranges import Ranges, difference
 
 NO_INDEX: Final = 1 << 62
-# How much of a long copy stays in the journal alone when the rest goes to segments.
+# The fraction of the size limit that stays in the journal when a replica moves messages to
+# segments.
 KEEP_DIVISOR: Final = 4
 
 
 @final
 class Replica(LogObserver):
-    """The copy of one line on one node."""
+    """One node's replica of a line."""
 
     __slots__ = (
         "copier",
@@ -60,20 +60,20 @@ class Replica(LogObserver):
 
     def __init__(self, line: Line) -> None:
         self.line = line
-        # What is in the journal and in no segment, by index.
+        # The entries that are in the journal but not in a segment, by index.
         self.entries: dict[int, QueueEntry] = {}
         self.cost: i64 = 0
-        # While a mirror lacks messages: it has all up to the first index, and from the second on.
+        # While a mirror is catching up, it lacks only the messages between these two indexes.
         self.fed_until: i64 = -1
         self.missing_until: i64 = 0
-        # What came behind messages that never came was dropped, from this index on.
+        # The index from which messages were dropped because earlier ones never arrived.
         self.gap_at: i64 = NO_INDEX
-        # A leader had nothing from this index on when its term began.
+        # When its term began, this leader had no messages from this index on.
         self.had_until: i64 = NO_INDEX
-        # Only a leader has one.
+        # Set only on the leader.
         self.copier: Replicator | None = None
 
-    # As the log tells.
+    # LogObserver callbacks.
 
     def appended(self, entry: Entry) -> None:
         own = cast("QueueEntry", entry)
@@ -95,11 +95,12 @@ class Replica(LogObserver):
         if self.copier is not None:
             self.copier.returned(self.line, cast("QueueEntry", entry))
 
-    # What the leader has, as its mirrors do.
+    # Applying the leader's changes on a mirror.
 
     def put(self, message: Message, index: i64, expires_at: i64, deliveries: i64) -> i64:
-        """One more message, that no consumer of this node gets; the journal position to wait
-        for."""
+        """Store a replicated message without making it ready. Return the journal position at which
+        it is durable.
+        """
         line = self.line
         log = line.log
         assert log is not None, line.id
@@ -115,21 +116,24 @@ class Replica(LogObserver):
         return position
 
     def drop(self, first: i64, last: i64) -> None:
-        """Settle the messages with these indexes, wherever they are."""
+        """Settle the messages in this index range, whether they are in the journal or in
+        segments.
+        """
         line = self.line
         log = line.log
         assert log is not None, line.id
-        for entry in self._between(first, last):
+        for entry in self._entries_between(first, last):
             self.cost -= entry.message.cost + ENTRY_OVERHEAD_BYTES
             line.settle(entry)
         parts = log.backlog.parts_of(first, last)
         if parts:
-            # Those that are withdrawn stay on disk for as long as their ids do.
+            # Withdrawn messages must stay on disk as long as their deduplication ids do.
             log.settle_ranges(difference(parts, log.journal.replaced_in(line.id)))
 
     def withdraw(self, ranges: list[tuple[int, int]]) -> None:
-        """Take back the messages with these indexes that have ids (deduplication.py): their
-        publishers will send them again. A message and its id leave the disk in one batch."""
+        """Remove the messages in these ranges that have deduplication ids, because their publishers
+        will resend them. Each message and its id are removed in one atomic batch.
+        """
         line = self.line
         log, seen = line.log, line.queue.seen
         if seen is None or log is None:
@@ -144,14 +148,14 @@ class Replica(LogObserver):
                 self.cost -= entry.message.cost + ENTRY_OVERHEAD_BYTES
                 line.settle(entry)
             elif segment is not None and not segment.settled.contains(index):
-                line.settle(self._absent(index))
+                line.settle(self._paged_out_entry(index))
         log.journal.replaces = False
 
     def count(self, index: i64, deliveries: i64) -> None:
-        """This message came back so often."""
+        """Set the delivery count of a requeued message."""
         entry = self.entries.get(index)
         if entry is None:
-            # A segment has the message. Its count goes to the journal.
+            # The message is in a segment, but its count is written to the journal.
             entry = QueueEntry(LET_GO, self.line, index)
             entry.state = WRITTEN
             entry.file = IN_SEGMENT
@@ -160,7 +164,7 @@ class Replica(LogObserver):
             self.line.log.returned(entry)
 
     def returned_among(self, ranges: list[tuple[int, int]]) -> list[int]:
-        """Choose the messages with these indexes that were delivered and came back."""
+        """Return the indexes in these ranges whose messages have been requeued."""
         log = self.line.log
         assert log is not None, self.line.id
         found = [index for index, entry in self.entries.items() if entry.deliveries > 0]
@@ -173,7 +177,7 @@ class Replica(LogObserver):
         return [index for index in found if among.contains(index)]
 
     def deliveries_of(self, index: i64) -> i64:
-        """How often this message came back."""
+        """Return how many times this message has been requeued."""
         entry = self.entries.get(index)
         log = self.line.log
         if entry is not None or log is None:
@@ -181,11 +185,13 @@ class Replica(LogObserver):
         return log.counts.of(index, 0)
 
     def has_any(self, first: i64, last: i64) -> bool:
-        """Whether any of these indexes is of a message in the journal."""
-        return len(self._between(first, last)) > 0
+        """Return whether the journal has a message in this index range."""
+        return len(self._entries_between(first, last)) > 0
 
-    def _between(self, first: i64, last: i64) -> list[QueueEntry]:
-        """Neither a long range nor many entries are walked through if the other is short."""
+    def _entries_between(self, first: i64, last: i64) -> list[QueueEntry]:
+        """Return the entries in an index range, scanning either the range or the entries, whichever
+        is smaller.
+        """
         if last - first >= len(self.entries):
             return [entry for index, entry in self.entries.items() if first <= index <= last]
         found: list[QueueEntry] = []
@@ -198,7 +204,7 @@ class Replica(LogObserver):
         return found
 
     def indexes(self) -> list[tuple[int, int]]:
-        """All that would outlive a restart, as ranges in order."""
+        """Return the indexes of all messages that would survive a restart, as sorted ranges."""
         log = self.line.log
         assert log is not None, self.line.id
         log.look_ahead()
@@ -216,25 +222,27 @@ class Replica(LogObserver):
         found.sort()
         return found
 
-    # Memory.
+    # Paging.
 
     def store(self, keep_bytes: i64) -> None:
-        """Put the oldest into segments with the next batch, until about so much is left."""
+        """Move the oldest messages to segments with the next batch, until about `keep_bytes`
+        remain.
+        """
         line = self.line
         log = line.log
         if log is None or self.cost <= keep_bytes:
             return
-        self._add_up()
+        self._recompute_cost()
         entries: list[Entry] = [cast("Entry", entry) for entry in self.entries.values()]
         entries.sort(key=index_of)
         if self.missing_until == 0:
             self._store(log, entries, keep_bytes)
             return
-        # A segment has no place for messages that are still to come.
+        # A segment must not span the missing messages, which could not be inserted later.
         self._store(log, [each for each in entries if each.index <= self.fed_until], keep_bytes)
         self._store(log, [each for each in entries if each.index >= self.missing_until], keep_bytes)
 
-    def _add_up(self) -> None:
+    def _recompute_cost(self) -> None:
         self.cost = 0
         for entry in self.entries.values():
             self.cost += entry.message.cost + ENTRY_OVERHEAD_BYTES
@@ -245,7 +253,8 @@ class Replica(LogObserver):
         start: i64 = 0
         while self.cost > keep_bytes and start < len(entries):
             if log.backlog.segment_of(entries[start].index) is not None:
-                # It came again, and a segment had it before: it stays in the journal.
+                # The message was received again and a segment already covers its index, so it stays
+                # in the journal.
                 start += 1
                 continue
             group = line.group(entries, start, [])
@@ -260,11 +269,12 @@ class Replica(LogObserver):
                 memory.release(stored.message)
                 stored.message = LET_GO
 
-    # Another role.
+    # Changes of role.
 
     def lie_down(self, held: list[QueueEntry]) -> None:
-        """This node does not lead the queue: nothing is ready, and nobody holds anything; `held`
-        are those that somebody did."""
+        """Become a mirror: discard the ready list and all delivery state. `held` lists the entries
+        that were outstanding.
+        """
         line = self.line
         log = line.log
         assert log is not None, line.id
@@ -275,7 +285,7 @@ class Replica(LogObserver):
                 line.memory.unloaded -= 1
             else:
                 line.memory.release(entry.message)
-        self._add_up()
+        self._recompute_cost()
         log.look_ahead()
         log.backlog.lie_still()
         line.backlog = None
@@ -283,8 +293,11 @@ class Replica(LogObserver):
         line.spill_down_to = -1
 
     def stand_up(self, term: i64, held: list[int]) -> dict[int, QueueEntry]:
-        """This node leads the queue, from this term on. The messages that clients hold are
-        returned; all others are ready, and may have been delivered before."""
+        """Become the leader for `term`, and return the entries for the indexes in `held`, which
+        clients still hold.
+
+        All other messages become ready and are marked as redelivered.
+        """
         line = self.line
         log = line.log
         assert log is not None, line.id
@@ -292,13 +305,13 @@ class Replica(LogObserver):
         log.look_ahead()
         backlog.begin_anew()
         found: dict[int, QueueEntry] = {}
-        # Two nodes may name the same one.
+        # Two nodes may report the same index.
         wanted = dict.fromkeys(held, True)
         on_disk = [index for index in wanted if index not in self.entries]
         unknown = dict.fromkeys(backlog.hand(on_disk), True) if on_disk else {}
         for index in on_disk:
             if index not in unknown:
-                found[index] = self._absent(index)
+                found[index] = self._paged_out_entry(index)
         entries = list(self.entries.values())
         entries.sort(key=index_of)
         ready: list[QueueEntry] = []
@@ -316,8 +329,11 @@ class Replica(LogObserver):
         return found
 
     def close_gap(self) -> None:
-        """The leader is gone from which messages were still to come. Nothing behind them was
-        confirmed, and those who published it begin with what is missing."""
+        """Drop all messages after the gap, because the leader failed before filling it.
+
+        None of them was confirmed, and their publishers will resend them, starting with the missing
+        ones.
+        """
         if self.missing_until != 0:
             self.withdraw([(self.missing_until, self.line.next_index)])
             self.drop(self.missing_until, self.line.next_index)
@@ -325,7 +341,7 @@ class Replica(LogObserver):
             self.missing_until = 0
 
     def begin_term(self, term: i64) -> None:
-        """New messages get indexes that no other leader has given."""
+        """Start a term, so that new messages get indexes that no other leader has used."""
         line = self.line
         self.fed_until = -1
         self.missing_until = 0
@@ -337,20 +353,24 @@ class Replica(LogObserver):
         line.arrivals = Arrivals()
 
     def never_had(self, ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
-        """Choose those that came to a leader before this one, and not to this node."""
-        term_begins = self.line.next_index >> TERM_BITS << TERM_BITS
+        """Return the parts of these ranges that an earlier leader accepted but this node never
+        received.
+        """
+        term_start = self.line.next_index >> TERM_BITS << TERM_BITS
         return [
-            (max(first, int(self.had_until)), min(last, int(term_begins) - 1))
+            (max(first, int(self.had_until)), min(last, int(term_start) - 1))
             for first, last in ranges
-            if last >= self.had_until and first < term_begins
+            if last >= self.had_until and first < term_start
         ]
 
     def may_have_missed(self, index: i64) -> bool:
-        """Whether this index is of a term so early that `never_had` cannot tell."""
+        """Return whether this index belongs to a term too old to tell whether this node received
+        the message.
+        """
         return self.had_until != NO_INDEX and index >> TERM_BITS < self.had_until >> TERM_BITS
 
-    def _absent(self, index: i64) -> QueueEntry:
-        """A message that a client holds, and that is only on disk here."""
+    def _paged_out_entry(self, index: i64) -> QueueEntry:
+        """Create an outstanding entry for a message that is only on disk on this node."""
         entry = QueueEntry(absent_message(0), self.line, index)
         entry.state = WRITTEN
         entry.file = IN_SEGMENT
@@ -359,14 +379,15 @@ class Replica(LogObserver):
         return entry
 
     def begin(self, held: list[QueueEntry]) -> None:
-        """Other nodes are to have copies of a line that this node leads already; `held` are its
-        messages that are not ready."""
+        """Start replicating a line that this node already leads. `held` lists its entries that are
+        not ready.
+        """
         for entry in [*self.line.ready.entries(), *held]:
             if entry.state in (PENDING, WRITTEN) and entry.file != IN_SEGMENT:
                 self.entries[entry.index] = entry
 
     def clear(self) -> None:
-        """This node is to have none of it any more."""
+        """Delete this replica's messages."""
         line = self.line
         log = line.log
         if log is None:
@@ -378,8 +399,11 @@ class Replica(LogObserver):
 
 
 def put_ready(line: Line, entries: list[QueueEntry], last_held: i64 = -1) -> None:
-    """Make entries from the journal ready, in index order. Some may stand between those of
-    segments, or of clients, whose last one is `last_held`."""
+    """Make entries recovered from the journal ready. `entries` must be in index order.
+
+    They may be interleaved with messages in segments or held by clients; `last_held` is the highest
+    index of the latter.
+    """
     log = line.log
     backlog = log.backlog if log is not None else None
     last = last_held
@@ -391,7 +415,7 @@ def put_ready(line: Line, entries: list[QueueEntry], last_held: i64 = -1) -> Non
             if segment.expires_from != 0:
                 line.queue.expect_expiry()
     returned: list[QueueEntry] = []
-    # Messages that follow each other mostly share one.
+    # Consecutive messages usually share one header object, which is checked for BCC only once.
     header = b""
     for entry in entries:
         if entry.expires_at != 0:
@@ -408,14 +432,16 @@ def put_ready(line: Line, entries: list[QueueEntry], last_held: i64 = -1) -> Non
         line.ready.put_back(returned)
 
 
-def attach(line: Line, copier: Replicator | None) -> Replica:
-    """The copy of this line, which tells `copier` of its changes from now on."""
+def attach(line: Line, replicator: Replicator | None) -> Replica:
+    """Return the line's replica, creating it if necessary, and make it report changes to
+    `replicator`.
+    """
     log = line.log
     assert log is not None, line.id
-    copy = log.witness
-    if not isinstance(copy, Replica):
-        copy = Replica(line)
-        log.witness = copy
+    replica = log.witness
+    if not isinstance(replica, Replica):
+        replica = Replica(line)
+        log.witness = replica
         line.keeps_all = True
-    copy.copier = copier
-    return copy
+    replica.copier = replicator
+    return replica

@@ -1,5 +1,4 @@
-"""The interface by which a queue tells of its changes, to keep the copies on other nodes up to
-date."""
+"""The interface through which a queue reports its changes for replication to its mirrors."""
 
 from __future__ import annotations
 
@@ -13,24 +12,26 @@ if TYPE_CHECKING:
 
 
 class Replicator:
-    """Is told of all that changes in one queue, whose leader this node is."""
+    """An observer of all changes to a queue that this node leads."""
 
     def line_made(self, line: Line) -> None:
-        """The first message of a priority comes."""
+        """Handle the creation of a line for a newly used priority."""
         raise NotImplementedError
 
     def appended(self, line: Line, entry: QueueEntry) -> None:
-        """A message came."""
+        """Handle a newly enqueued message."""
         raise NotImplementedError
 
     def settled(self, line: Line, first: i64, last: i64) -> None:
-        """Hear that the messages with these indexes are settled."""
+        """Handle the settlement of the messages with indexes from `first` to `last`."""
         raise NotImplementedError
 
     def has_stored(self, position: i64) -> bool:
-        """Whether all in-sync replicas have the messages up to this journal position on disk."""
+        """Return whether all in-sync replicas have the messages up to this journal position on
+        disk.
+        """
         raise NotImplementedError
 
     def returned(self, line: Line, entry: QueueEntry) -> None:
-        """This one came back, and its deliveries count."""
+        """Handle a requeued message whose delivery count has changed."""
         raise NotImplementedError

@@ -1,12 +1,12 @@
-"""The messages of a queue that returned, and wait for their next attempt.
+"""Delayed retries: requeued messages that wait before their next delivery.
 
-They are neither ready nor with a consumer: other messages overtake them, and length limits do not
-count them. When its time is over, a message goes back to its place. It waits no longer than it
-lives, and then it expires. Only its return is written down, not its wait: a restart and another
-leader end all waits.
+A delayed message is neither ready nor unacknowledged. Other messages overtake it, and it does not
+count towards length limits. When its delay ends it returns to its original position, unless its TTL
+runs out first. The requeue is persisted but the delay is not, so a restart or failover ends all
+delays.
 
-Waits are measured on the monotonic clock. If the time of day jumps forward, they are shortened by
-as much, as the lives of messages are.
+Delays use the monotonic clock. If the wall clock jumps forward, they are shortened by the same
+amount, to stay consistent with TTLs.
 """
 
 from __future__ import annotations
@@ -28,57 +28,63 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.timers import Timer
 
-# So many go back to the queue at once, and the next ones a little later.
+# The maximum number of messages made ready at once, and the pause before the next batch.
 BACK_AT_ONCE: Final = 2048
 PAUSE_S: Final = 0.001
 MICROSECONDS: Final = 1_000_000
-# Two backoffs are compared at these numbers of returns. An exponential one has reached its maximum
-# after 64, and a linear one after the last.
+# The requeue counts at which two backoffs are compared. An exponential backoff reaches its maximum
+# by 64, and a linear one by the last value.
 COMPARED_RETURNS: Final = (*range(1, 65), 1 << 40)
 
 
 def count_returns(queue: Queue, entries: list[QueueEntry], failed: bool) -> list[QueueEntry]:
-    """Keep the counts of messages that returned; those that may be delivered at once. The others
-    are discarded, or wait for their next attempt. `failed` is that of `Queue.requeue`."""
+    """Persist the delivery counts of requeued entries, and return those that can be redelivered
+    immediately.
+
+    The others have exceeded the delivery limit and are discarded, or are delayed. `failed` is as
+    for `Queue.requeue`.
+    """
     limit = queue.rules.delivery_limit
     kept: list[QueueEntry] = []
-    over: list[QueueEntry] = []
+    over_limit: list[QueueEntry] = []
     for entry in entries:
         if limit != NO_LIMIT and entry.deliveries > limit:
-            over.append(entry)
+            over_limit.append(entry)
             continue
         kept.append(entry)
         log = entry.line.log
         if log is not None:
             log.returned(entry)
-    if over:
-        queue.discard(over, DELIVERY_LIMIT)
+    if over_limit:
+        queue.discard(over_limit, DELIVERY_LIMIT)
     backoff = queue.rules.backoff
-    return kept if backoff is None else _hold_back(queue, kept, backoff, failed)
+    return kept if backoff is None else _apply_backoff(queue, kept, backoff, failed)
 
 
-def _hold_back(
+def _apply_backoff(
     queue: Queue, entries: list[QueueEntry], backoff: Backoff, failed: bool
 ) -> list[QueueEntry]:
-    """Let messages wait; those that do not."""
+    """Delay entries according to the backoff, and return those that need no delay."""
     retries = queue.retries or Retries(queue)
     groups = queue.groups
-    at_once: list[QueueEntry] = []
+    immediate: list[QueueEntry] = []
     for entry in entries:
         wait_ms = backoff.wait_ms(entry.deliveries, failed)
         if entry.expires_at != 0:
-            # One that has expired already waits a moment, and is discarded as a delayed message.
+            # An already expired message is delayed for 1 ms, and then discarded by the retry timer.
             wait_ms = min(wait_ms, max(entry.expires_at + 1 - queue.turn.wall_ms(), 1))
         if wait_ms > 0 and (groups is None or groups.keeps(entry)):
             retries.add(entry, queue.turn.now + wait_ms / 1000)
         else:
-            at_once.append(entry)
+            immediate.append(entry)
     retries.settle_in()
-    return at_once
+    return immediate
 
 
 def is_shorter(new: Backoff | None, old: Backoff | None) -> bool:
-    """Whether some message would wait less under the new backoff than under the old one."""
+    """Return whether any message would have a shorter delay under the new backoff than under the
+    old.
+    """
     if old is None or new is None:
         return old is not None
     return any(
@@ -89,7 +95,7 @@ def is_shorter(new: Backoff | None, old: Backoff | None) -> bool:
 
 
 def delay_again(queue: Queue, entry: QueueEntry, due_at: float) -> None:
-    """Let a message that was taken from the delayed ones wait for the rest of its time."""
+    """Put a message back among the delayed ones, with its original due time."""
     retries = queue.retries or Retries(queue)
     retries.add(entry, due_at)
     retries.settle_in()
@@ -97,35 +103,35 @@ def delay_again(queue: Queue, entry: QueueEntry, due_at: float) -> None:
 
 @final
 class Retries(Waiting):
-    """The delayed messages of one queue. The queue knows this object while there are any."""
+    """The delayed messages of one queue. `queue.retries` is None while there are none."""
 
     __slots__ = ("_ahead_s", "_by_time", "_has_warned", "_queue", "_timer", "is_full")
 
     def __init__(self, queue: Queue) -> None:
         super().__init__()
         self._queue = queue
-        # The tag of an entry is the end of its wait in microseconds, on a clock that is `_ahead_s`
-        # ahead of the monotonic one.
+        # An entry's `delivery_tag` holds its due time in microseconds, on a clock that is
+        # `_ahead_s` seconds ahead of the monotonic clock.
         self._by_time = SortedEntries(BY_TAG)
         self._ahead_s = 0.0
         self._timer: Timer | None = None
-        # With so many messages that wait, the queue gives its consumers no others.
+        # Whether deliveries are suspended because too many messages are delayed.
         self.is_full = False
         self._has_warned = False
 
     def add(self, entry: QueueEntry, due_at: float) -> None:
-        """Let a message wait until this monotonic time; `settle_in` must follow."""
+        """Delay a message until this monotonic time. The caller must then update the timer."""
         entry.delivery_tag = int((due_at + self._ahead_s) * MICROSECONDS)
         self.enter(entry)
         self._by_time.add(entry)
         self._queue.turn.delayed_quota.count += 1
 
     def due_at(self, entry: QueueEntry) -> float:
-        """Return the monotonic time at which the wait of a message ends."""
+        """Return the monotonic time at which a message's delay ends."""
         return float(entry.delivery_tag) / MICROSECONDS - self._ahead_s
 
     def settle_in(self, not_before: float = 0.0) -> None:
-        """Set the timer for the next message. Without any the queue forgets this object."""
+        """Set the timer for the next due message, or detach from the queue if there is none."""
         queue = self._queue
         timer = self._timer
         self.check_full()
@@ -162,49 +168,50 @@ class Retries(Waiting):
             self._has_warned = True
             queue.turn.log(
                 WARNING,
-                f"queue '{queue.name}' gives its consumers no messages until some of the "
-                f"{count} that failed are due for their next attempt. Find out why they fail, "
+                f"queue '{queue.name}' has suspended deliveries until some of its {count} "
+                "delayed messages are due for a retry. Find out why they fail, "
                 "or purge the queue",
                 queue=queue.name,
             )
 
     def alarm_rang(self, now: float) -> None:
-        """Act on the timer."""
+        """Requeue the due messages when the timer fires."""
         self._timer = None
         self.come_back(now)
 
     def come_back(self, now: float) -> None:
-        """Give the queue the messages whose wait is over, or some of them, and discard those that
-        have expired."""
+        """Make a batch of due messages ready, and discard those that have expired."""
         queue = self._queue
         wall_ms = queue.turn.wall_ms()
-        back: list[QueueEntry] = []
+        due: list[QueueEntry] = []
         expired: list[QueueEntry] = []
         for _ in range(BACK_AT_ONCE):
             entry = self._by_time.first()
             if entry is None or self.due_at(entry) > now + 1 / MICROSECONDS:
                 break
             self._remove(entry)
-            (expired if 0 < entry.expires_at <= wall_ms else back).append(entry)
+            (expired if 0 < entry.expires_at <= wall_ms else due).append(entry)
         self.settle_in(now + PAUSE_S)
         if expired:
             queue.discard(expired, EXPIRED)
-        queue.come_back(back)
+        queue.come_back(due)
 
     def pass_time(self, seconds: float) -> None:
-        """Shorten all waits: the time of day has jumped forward."""
+        """Shorten all delays, because the wall clock has jumped forward."""
         self._ahead_s += seconds
         self.come_back(self._queue.turn.now)
 
     def end(self) -> None:
-        """End all waits. The messages return with the timer, or with `come_back`."""
+        """Make all messages due now. They become ready when the timer fires."""
         now = self._queue.turn.now
         for entry in self._clear():
             self.add(entry, now)
         self.settle_in()
 
     def pick(self, line_id: i64, index: i64) -> QueueEntry | None:
-        """Take the message with this index, if it is delayed. It keeps the slot of its group."""
+        """Remove and return the delayed message with this index, if any. It keeps its group
+        slot.
+        """
         entry = self.entries.first_from(line_id, index)
         if entry is None or entry.queue_id != line_id or entry.index != index:
             return None
@@ -234,11 +241,10 @@ class Retries(Waiting):
 
 @final
 class Alarm(TimerTarget):
-    """Ends the waits that are over."""
+    """The timer that ends retry delays."""
 
     def __init__(self, retries: Retries) -> None:
         self._retries = retries
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Give the queue its messages back."""
         self._retries.alarm_rang(now)

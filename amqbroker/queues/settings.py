@@ -1,7 +1,8 @@
 """The part of a queue's definition that an administrator can change while the queue is in use.
 
-Earlier releases ignore arguments that they do not know, and applications may have sent such ones
-for a long time. A queue that an earlier release stored goes on without them.
+Older releases store but ignore arguments that they do not support, and applications may have been
+sending such arguments for a long time. They remain ignored for queues stored by those releases, so
+that an upgrade does not change a queue's behaviour.
 """
 
 from __future__ import annotations
@@ -12,16 +13,19 @@ from amqbroker.exchanges.base import Table
 from amqbroker.queues.arguments import same_value
 from amqbroker.releases import release_for_argument
 
-# The first release that knows settings at all.
+# The first release that supports changing a queue's settings.
 FIRST_RELEASE: Final = 3
-# A queue that a program changes again and again keeps only so many of its latest arguments.
+# The maximum number of previous argument tables kept for a queue.
 HISTORY_MAX: Final = 1000
 
 
 @final
 class Settings:
-    """The settings that hold for a queue. Its application may declare it with the `arguments`, with
-    those that were `declared` at first, if these are others, or with any of the `history`."""
+    """The current settings of a queue.
+
+    A redeclaration may use the current `arguments`, the originally `declared` ones (None if they
+    are the same), or any in `history`.
+    """
 
     __slots__ = ("arguments", "declared", "history", "is_paused")
 
@@ -38,11 +42,11 @@ class Settings:
         self.history = history
 
     def earlier(self) -> list[Table]:
-        """List all arguments that the queue had before the present ones."""
+        """Return the queue's previous argument tables."""
         return list(self.history) if self.declared is None else [self.declared, *self.history]
 
     def with_arguments(self, arguments: Table) -> Settings:
-        """Make the settings that follow these when the queue gets other arguments."""
+        """Return a copy with new arguments, recording the current ones in the history."""
         first = self.arguments if self.declared is None else self.declared
         history = [
             each
@@ -53,7 +57,7 @@ class Settings:
         return Settings(arguments, declared, self.is_paused, tuple(history[-HISTORY_MAX:]))
 
     def is_same(self, other: Settings) -> bool:
-        """Whether both are the same settings."""
+        """Return whether all fields are equal."""
         return (self.arguments, self.declared, self.is_paused, self.history) == (
             other.arguments,
             other.declared,
@@ -62,13 +66,16 @@ class Settings:
         )
 
     def table(self) -> Table:
-        """The fields of the queue's definition. Earlier releases than `needs` would ignore some."""
+        """Encode the settings for the queue's definition. The field `needs` is the oldest release
+        that supports them all.
+        """
         releases = [release_for_argument(key, value) for key, value in self.arguments.items()]
         needs = max(releases, default=0)
-        is_changed = self.declared is not None and _known_to(0, self.declared) != self.arguments
+        is_changed = self.declared is not None and _supported_by(0, self.declared) != self.arguments
         if self.is_paused or is_changed:
             needs = max(needs, FIRST_RELEASE)
-        # A node that ignores the history only refuses more declarations.
+        # The history does not raise `needs`: a node that ignores it merely rejects more
+        # redeclarations.
         history: Table = {"history": list(self.history)} if self.history else {}
         if needs == 0:
             stored = self.arguments if self.declared is None else self.declared
@@ -81,16 +88,16 @@ class Settings:
         return table
 
 
-# Of a queue whose arguments were never changed.
+# Placeholder settings for a queue whose arguments were never changed.
 UNCHANGED: Final = Settings({})
 
 
 def read_settings(table: Table) -> Settings:
-    """The settings in a queue's definition."""
+    """Decode the settings in a queue's definition."""
     arguments, declared, release = table["arguments"], table.get("declared"), table.get("needs", 0)
     assert isinstance(arguments, dict), arguments
     assert isinstance(release, int), release
-    known = _known_to(release, arguments)
+    known = _supported_by(release, arguments)
     if len(known) < len(arguments) and not isinstance(declared, dict):
         declared = arguments
     history = table.get("history", [])
@@ -103,8 +110,8 @@ def read_settings(table: Table) -> Settings:
     )
 
 
-def _known_to(release: int, arguments: Table) -> Table:
-    """Leave out the arguments that a node of this release ignores."""
+def _supported_by(release: int, arguments: Table) -> Table:
+    """Return the arguments that this release supports."""
     return {
         key: value
         for key, value in arguments.items()

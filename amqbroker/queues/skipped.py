@@ -1,8 +1,8 @@
-"""The ready messages that a move has looked at and left in their queue.
+"""Ready messages that a move has examined and left in their queue.
 
 A move reads a queue from its head, so it must set aside the messages that it does not select. They
-still count as ready, and they are still first: whoever wants the head of the queue gets them back,
-a few at a time. The move sets aside again those that nobody took.
+still count as ready and keep their position: whenever the head of the queue is needed, a few of
+them are restored to the ready list. The move skips them again if they are not consumed.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.queue import Queue
 
-# So many return to the ready list at once. If they are on disk, they share a read.
+# The number of messages restored at a time, so that paged-out ones share a disk read.
 RESTORED_AT_ONCE: Final = 64
 
 
@@ -27,14 +27,14 @@ def skip(queue: Queue, entry: QueueEntry) -> None:
         skipped = Skipped(queue)
         queue.skipped = skipped
         queue.turn.skipped[queue.id] = skipped
-        # Queues without rules never look for skipped messages.
+        # The delivery loop checks for skipped messages only if this flag is set.
         queue.has_rules = True
     skipped.enter(entry)
 
 
 @final
 class Skipped(Waiting):
-    """The skipped messages of one queue. The queue knows this object while there are any."""
+    """The skipped messages of one queue. `queue.skipped` is None while there are none."""
 
     __slots__ = ("_queue",)
 
@@ -43,8 +43,9 @@ class Skipped(Waiting):
         self._queue = queue
 
     def restore_head(self) -> bool:
-        """Make sure that the ready list begins with the first message of the queue. Returns whether
-        that changed the list."""
+        """Restore a batch of skipped messages if they precede the ready list. Return whether any
+        were restored.
+        """
         first = self.entries.first()
         assert first is not None, self._queue.name
         line = self._queue.first_line()

@@ -14,22 +14,23 @@ from amqbroker.queues.entry import QueueEntry
 
 CHUNK_MAX: Final = 512
 
-# The orders. By place is the order of delivery: the highest priority first, then by index. It also
-# breaks the ties of the other two.
+# Sort orders. The first is delivery order: by descending priority, then by index. It also breaks
+# ties in the other two.
 BY_PLACE: Final = 0
 BY_EXPIRY: Final = 1
 BY_TAG: Final = 2
 
 
 def precedes(entry: QueueEntry, line_id: i64, index: i64) -> bool:
-    """Whether an entry is delivered before the one with this index in this line."""
+    """Return whether an entry is delivered before the one with this line id and index."""
     return entry.queue_id > line_id or (entry.queue_id == line_id and entry.index < index)
 
 
 @final
 class SortedEntries:
-    """Entries in one of the orders. The field that sorts an entry must not change while it is in
-    the list."""
+    """A sorted collection of entries. An entry's sort key must not change while it is in the
+    collection.
+    """
 
     __slots__ = ("_chunks", "_order", "count")
 
@@ -40,20 +41,20 @@ class SortedEntries:
         self.count: i64 = 0
 
     def add(self, entry: QueueEntry) -> None:
-        """Insert an entry behind all that do not sort after it."""
+        """Insert an entry after any with an equal sort key."""
         self.count += 1
         chunks = self._chunks
         rank = self._rank(entry)
-        line_id, behind = entry.queue_id, entry.index + 1
-        if not chunks or self._is_before(chunks[-1][-1], rank, line_id, behind):
+        line_id, next_index = entry.queue_id, entry.index + 1
+        if not chunks or self._is_before(chunks[-1][-1], rank, line_id, next_index):
             if chunks and len(chunks[-1]) < CHUNK_MAX:
                 chunks[-1].append(entry)
             else:
                 chunks.append([entry])
             return
-        number = self._find_chunk(rank, line_id, behind)
+        number = self._find_chunk(rank, line_id, next_index)
         chunk = chunks[number]
-        chunk.insert(self._find_place(chunk, rank, line_id, behind), entry)
+        chunk.insert(self._find_position(chunk, rank, line_id, next_index), entry)
         if len(chunk) > CHUNK_MAX:
             chunks.insert(number + 1, chunk[CHUNK_MAX // 2 :])
             del chunk[CHUNK_MAX // 2 :]
@@ -62,18 +63,18 @@ class SortedEntries:
         """Remove an entry that is in the list."""
         chunks = self._chunks
         number: i64 = 0
-        place: i64 = 0
+        position: i64 = 0
         if chunks[0][0] is not entry:
             rank = self._rank(entry)
             number = self._find_chunk(rank, entry.queue_id, entry.index)
-            place = self._find_place(chunks[number], rank, entry.queue_id, entry.index)
-            # Refused messages that become dead letters share an index.
-            while chunks[number][place] is not entry:
-                place += 1
-                if place == len(chunks[number]):
+            position = self._find_position(chunks[number], rank, entry.queue_id, entry.index)
+            # Refused publishes that are dead-lettered can share an index, so compare by identity.
+            while chunks[number][position] is not entry:
+                position += 1
+                if position == len(chunks[number]):
                     number += 1
-                    place = 0
-        del chunks[number][place]
+                    position = 0
+        del chunks[number][position]
         if not chunks[number]:
             del chunks[number]
         self.count -= 1
@@ -83,15 +84,17 @@ class SortedEntries:
         return self._chunks[0][0] if self._chunks else None
 
     def first_from(self, line_id: i64, index: i64) -> QueueEntry | None:
-        """Return the first entry at this place or behind it. The list must be sorted by place."""
+        """Return the first entry at or after this line id and index. The list must be in delivery
+        order.
+        """
         number = self._find_chunk(0, line_id, index)
         if number == len(self._chunks):
             return None
         chunk = self._chunks[number]
-        return chunk[self._find_place(chunk, 0, line_id, index)]
+        return chunk[self._find_position(chunk, 0, line_id, index)]
 
     def some(self, count_max: i64) -> list[QueueEntry]:
-        """List the first entries."""
+        """Return the first `count_max` entries."""
         found: list[QueueEntry] = []
         for chunk in self._chunks:
             if len(found) >= count_max:
@@ -100,7 +103,7 @@ class SortedEntries:
         return found
 
     def entries(self) -> list[QueueEntry]:
-        """List all entries."""
+        """Return all entries in order."""
         return self.some(self.count)
 
     def _rank(self, entry: QueueEntry) -> i64:
@@ -124,7 +127,7 @@ class SortedEntries:
                 high = middle
         return low
 
-    def _find_place(self, chunk: list[QueueEntry], rank: i64, line_id: i64, index: i64) -> i64:
+    def _find_position(self, chunk: list[QueueEntry], rank: i64, line_id: i64, index: i64) -> i64:
         """Find the first entry of a chunk that is not before this key."""
         low: i64 = 0
         high: i64 = len(chunk)

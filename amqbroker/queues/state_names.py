@@ -1,4 +1,6 @@
-"""The names of the message states (states.py). The command line imports them without the broker."""
+"""The names of the message states (states.py), separate so that the CLI need not import the
+broker.
+"""
 
 from __future__ import annotations
 

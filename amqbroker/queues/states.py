@@ -1,16 +1,16 @@
-"""The states of a queue's messages, with the figures of each state.
+"""The states of a queue's messages, and statistics for each state.
 
-Every message that a queue has accepted and not settled is in exactly one of them:
+Every message that a queue has accepted and not settled is in exactly one state:
 
-- ready: it waits for a consumer.
-- blocked: the queue has passed over it, because its group is at its limit (groups.py).
-- delayed: it was returned, and waits for its next attempt (retries.py).
-- unacknowledged: a client, a lease or a move has it.
-- dead_lettering: it stays until its dead letter is safe in the next queue.
+- ready: waiting for a consumer.
+- blocked: passed over because its group is at its limit (groups.py).
+- delayed: requeued and waiting for a retry (retries.py).
+- unacknowledged: held by a client, a lease or a move.
+- dead_lettering: kept until its dead letter is safely stored in the target queue.
 
-A message counts as ready until the queue looks at it for a consumer, even if its group is busy.
-Ages count from the moment when the message entered the queue. They come from samples (arrivals.py),
-so they may be a few seconds too low.
+A message counts as ready until the queue tries to deliver it, even if its group is busy. Ages are
+measured from when the message was enqueued. They are based on samples (arrivals.py), so they may be
+a few seconds too low.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def count_in(queue: Queue, state: str) -> int:
 
 
 def bytes_in(queue: Queue, state: str) -> int:
-    """Add up the body sizes of the messages in this state."""
+    """Return the total body size of the messages in this state."""
     if state == READY:
         return int(queue.ready_bytes()) - bytes_in(queue, BLOCKED)
     if state == UNACKNOWLEDGED:
@@ -70,13 +70,16 @@ def oldest_s(queue: Queue, state: str) -> float:
 
 
 def entries_in(queue: Queue, state: str, count_max: int = ALL) -> list[QueueEntry]:
-    """List the first messages of a state in delivery order. Their bodies may be on disk only. Of
-    the ready messages it lists those that a move has skipped; the others are in their lines."""
+    """Return the first entries in this state, in delivery order. Their bodies may be paged out.
+
+    For the ready state this returns only the entries that a move has skipped; the others are in the
+    lines' ready lists.
+    """
     if state == UNACKNOWLEDGED:
         holders = queue.turn.holders() if queue.unacked_count > 0 else []
         held = [entry for holder in holders for entry in unacknowledged_of(holder)]
         own = [entry for entry in held if entry.line.queue is queue]
-        return heapq.nsmallest(count_max, own, key=_place_of)
+        return heapq.nsmallest(count_max, own, key=_delivery_order)
     found: list[QueueEntry] = []
     for entries in _lists(queue, state):
         found.extend(entries.some(count_max - len(found)))
@@ -84,16 +87,17 @@ def entries_in(queue: Queue, state: str, count_max: int = ALL) -> list[QueueEntr
 
 
 def unacknowledged_of(holder: Holder) -> list[QueueEntry]:
-    """List the unacknowledged messages that a holder has of this node's queues."""
+    """Return a holder's unacknowledged entries from queues on this node."""
     if isinstance(holder, Waiting):
         return []
     return [entry for entry in holder.held() if entry.file != HELD_ELSEWHERE]
 
 
 def sample_ages(line: Line, oldest_unacked: i64) -> None:
-    """Record the arrivals of a line. `oldest_unacked` is the lowest index of its unacknowledged
-    messages, or ALL without any."""
-    # Without any, the first ready message is the next to be unacknowledged.
+    """Record an arrival-time checkpoint for a line. `oldest_unacked` is the lowest index of its
+    unacknowledged messages, or ALL if there are none.
+    """
+    # If nothing is unacknowledged, the first ready message will be the next to become so.
     line.oldest_unacked = line.first_index() if oldest_unacked == ALL else oldest_unacked
     oldest = line.next_index
     for state in STATES:
@@ -123,25 +127,30 @@ def _waiting(queue: Queue, state: str) -> Waiting | None:
 
 
 def _lists(queue: Queue, state: str) -> list[SortedEntries]:
-    """Return the lists that a queue keeps of a state, besides its ready lists."""
+    """Return the sorted lists that hold a queue's entries in this state, excluding the ready
+    lists.
+    """
     if state == DEAD_LETTERING:
         return [line.dead_letters for line in queue.lines() if line.dead_letters is not None]
     waiting = _waiting(queue, state)
     return [] if waiting is None else [waiting.entries]
 
 
-def _place_of(entry: QueueEntry) -> tuple[int, int]:
+def _delivery_order(entry: QueueEntry) -> tuple[int, int]:
     return -int(entry.queue_id), int(entry.index)
 
 
 def blocked_groups(queue: Queue, count_max: int) -> list[tuple[str, int]]:
-    """List the groups with blocked messages, the largest first: key and number of messages."""
+    """Return the keys of the groups with the most blocked messages, each with its count, largest
+    first.
+    """
     return [] if queue.groups is None else queue.groups.largest(count_max)
 
 
 def retry_now(queue: Queue) -> int:
-    """End the delay of all delayed messages, and return their number. The first ones are ready at
-    once; thousands take a few turns."""
+    """End all retry delays, and return the number of messages affected. The first batch becomes
+    ready immediately; thousands of messages take a few turns.
+    """
     count = int(queue.retrying_count())
     retries = queue.retries
     if retries is not None:

@@ -1,8 +1,8 @@
-"""The lists of things that must be looked at when a turn ends, and the state that queues share.
+"""The work lists for the end of a turn, and the state shared by all queues of a node.
 
-A turn is: all inputs that are there, then `Node.end_turn` once, then the edges drain the outputs.
-Whoever changes something that must be looked at puts itself on one of these lists, at most once (a
-flag on the object says so).
+In each turn, the core processes all available input, `Node.end_turn` runs once, and the I/O layer
+drains the output. An object that needs attention at the end of the turn adds itself to one of these
+lists; a flag on the object prevents duplicates.
 """
 
 from __future__ import annotations
@@ -31,26 +31,28 @@ if TYPE_CHECKING:
     from amqbroker.queues.unacked import Holder
     from amqbroker.queues.watermark import Watermark
 
-# What a turn does for those who send, and for those who receive: some milliseconds of each.
+# The work budget of a turn, applied separately to input and to deliveries. It amounts to a few
+# milliseconds.
 WORK_A_TURN: Final = 8_192
-# What one connection may have of that. A read of small messages that go to one queue is less.
+# One connection may use this fraction of the budget, which covers one socket read of small messages
+# for a single queue.
 SHARE_DIVISOR: Final = 4
-# After so many times as much a connection that sends waits for another turn.
+# Once a turn has used this multiple of its budget, further input waits for the next turn.
 LONG_TURNS: Final = 2
-# Messages that one queue keeps from its consumers take 160 MB then, besides their bodies.
+# The maximum number of blocked, or of delayed, messages in one queue. Their entries take 160 MB,
+# excluding bodies.
 HELD_BACK_MAX: Final = 1_000_000
 
 
 class Forwarder:
-    """Takes messages for queues that another node of a cluster leads."""
+    """The interface for forwarding messages to queues that another node leads."""
 
     def forward(self, queue: Queue, message: Message) -> i64:
-        """Enqueue a message of another node's queue there; the answer is that of
-        `Queue.enqueue`."""
+        """Forward a message to the queue's leader. The result is as for `Queue.enqueue`."""
         raise NotImplementedError
 
     def queue_gone(self, queue: Queue) -> None:
-        """Hear that a queue is deleted."""
+        """Handle the deletion of a queue."""
         raise NotImplementedError
 
 
@@ -60,7 +62,7 @@ def _no_holders() -> list[Holder]:
 
 @final
 class Turn:
-    """The work lists of the turn that is under way."""
+    """The work lists of the current turn, and the state that a node's queues share."""
 
     def __init__(
         self, memory: Memory | None = None, holders: Callable[[], list[Holder]] | None = None
@@ -70,81 +72,87 @@ class Turn:
         self.forwarder: Forwarder | None = None
         # The monotonic time of the last input, in seconds.
         self.now = 0.0
-        # Nobody gets a message for now: other nodes may have gone on without this one.
+        # Deliveries are suspended, because the rest of the cluster may have failed over from this
+        # node.
         self.is_cut_off = False
-        # Queues with something to deliver or someone to deliver to.
+        # The queues that need a delivery pass.
         self.queues: list[Queue] = []
-        # Grows with every queue that delivers.
+        # A counter that increases whenever a queue delivers, used to serve queues fairly.
         self.served: i64 = 0
-        # When publishers last outran consumers that work: all got what they may have, and much is
-        # left.
+        # The last time publishers outpaced active consumers: all were at their limits and a long
+        # backlog remained.
         self.outrun_at = -1.0
-        # What left its queues without an ack, and has a dead-letter exchange to go to.
+        # Discarded messages that are waiting to be routed to a dead-letter exchange.
         self.discards: list[Discard] = []
-        # How many entries that are.
+        # The number of entries in `discards`.
         self.discarded: i64 = 0
-        # How many there ever were, by their reasons.
+        # The total number of dead-lettered messages, by reason.
         self.deaths = [0] * len(REASONS)
-        # How much of it one queue may have before its consumers get no more.
+        # The count and size of unrouted dead letters at which a queue suspends deliveries.
         self.dying_max: i64 = HELD_MAX
         self.dying_bytes_max: i64 = HELD_BYTES_MAX
-        # What comes to queues now may have come before: it is a dead letter of a mirrored queue.
+        # The message being enqueued may be a duplicate: it is a dead letter from a replicated
+        # queue.
         self.may_repeat = False
-        # What comes to queues now is dropped where they are full, though no client hears of it.
+        # A full queue may refuse the message being enqueued, although there is no publisher to
+        # notify.
         self.may_be_refused = False
-        # Queues were asked whether they have room for what comes to them now.
+        # The length limits have already been checked for the message being enqueued.
         self.room_is_known = False
-        # Ids of messages that are to be in the next batch (deduplication.py).
+        # The deduplication caches that have new ids for the next batch.
         self.remembering: list[SeenIds] = []
         # The watermarks of queues with uncommitted messages.
         self.uncommitted: list[Watermark] = []
-        # Queues, by id, that will discard more when dead letters go on.
+        # Queues, by id, whose drops are postponed until dead-letter routing catches up.
         self.stalled: dict[int, Queue] = {}
-        # By the queue's id: the delayed messages, the blocked ones, and those that a move skipped.
+        # The delayed, blocked and skipped messages of each queue that has any, by queue id.
         self.retries: dict[int, Retries] = {}
         self.parking: dict[int, Groups] = {}
         self.skipped: dict[int, Skipped] = {}
-        # The limits on delayed and on blocked messages: for each queue, and for the node.
+        # The limits on delayed and blocked messages: per queue, and for the whole node.
         self.held_back_max: i64 = HELD_BACK_MAX
         self.delayed_quota = Quota()
         self.blocked_quota = Quota()
-        # Lists all objects that have messages which are not ready.
+        # Returns every object that holds messages outside the ready lists.
         self.holders: Callable[[], list[Holder]] = _no_holders if holders is None else holders
         self.log_lines: list[LogLine] = []
-        # The number and the time of the last moment at which figures were kept, and how long
-        # messages waited (traffic.py).
+        # The number and time of the latest statistics sample (traffic.py).
         self.moment: i64 = 0
         self.sampled_at = 0.0
-        # The figures of the node once a minute, and the number of the last minute.
+        # The node's per-minute statistics, and the number of the latest minute.
         self.minutes = History()
         self.minute: i64 = 0
         self.waits = Waits()
-        # Messages that could not be read from disk.
+        # The number of messages lost because they could not be read from disk.
         self.messages_lost = 0
-        # What was done since the turn began: commands, entries made and settled, queues looked at;
-        # and how much of it is enough, for what comes in, and for what goes out.
+        # The work done in this turn (commands, entries created and settled, queues served), and its
+        # budget, which applies separately to input and to deliveries.
         self.work: i64 = 0
         self.work_max: i64 = WORK_A_TURN
-        # Tells the time of day, in seconds since 1970; without one it is the monotonic time.
+        # Returns the Unix time in seconds. If it is None, the monotonic time is used instead.
         self.clock: Callable[[], float] | None = None
-        # How far it is behind the time of day that counts: the nodes of a cluster agree on one.
+        # The number of seconds by which `clock` lags the time that the cluster has agreed on.
         self.clock_behind = 0.0
 
     def share(self) -> i64:
-        """The amount of `work` up to which one connection may go on now. In a turn that is long
-        already each gets one command, so that small questions are answered at once."""
+        """Return the value of `work` at which the current connection must yield.
+
+        Once the turn is over budget, each connection gets a single command, so that small requests
+        are still answered promptly.
+        """
         if self.work < self.work_max:
             return self.work + self.work_max // SHARE_DIVISOR
         return self.work + 1 if self.work < LONG_TURNS * self.work_max else self.work
 
     def log(self, level: int, text: str, **fields: object) -> None:
-        """One line for the log."""
+        """Queue a line for the I/O layer to log."""
         self.log_lines.append(LogLine(level, text, fields))
 
     def wall_ms(self) -> i64:
-        """The time of day, in milliseconds since 1970.
+        """Return the wall-clock time in Unix milliseconds.
 
-        It is read whenever it is asked for: it goes on while the machine sleeps, and can be set.
+        It is not cached, because the wall clock can be set and keeps running while the machine is
+        suspended.
         """
         clock = self.clock
         return i64(((self.now if clock is None else clock()) + self.clock_behind) * 1000)

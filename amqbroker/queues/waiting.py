@@ -1,11 +1,12 @@
-"""The base of the lists of messages that wait outside a queue's ready list, and their limit.
+"""The base class for messages that wait outside a queue's ready list, and the limit on their
+number.
 
-Blocked messages (groups.py), delayed ones (retries.py) and those that a move has skipped
-(skipped.py) belong to their queue, not to a client. They are kept in delivery order, so that peek,
-a move and the age of the oldest message need no scan.
+Blocked messages (groups.py), delayed messages (retries.py) and messages that a move has skipped
+(skipped.py) belong to their queue, not to a client. They are kept in delivery order, so that
+peeking, moving and finding the oldest message need no scan.
 
-Their bodies leave memory when it is short (core/page_out.py), but an entry stays for each. `Quota`
-limits the number of these entries across all queues of a node.
+Their bodies are paged out under memory pressure (core/page_out.py), but their entries stay in
+memory. `Quota` limits the number of these entries across all queues of a node.
 """
 
 from __future__ import annotations
@@ -21,21 +22,21 @@ if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.queue import Queue
 
-# The memory that one waiting message takes when its body is on disk.
+# The memory used by a waiting message whose body is paged out.
 WAITING_BYTES: Final = 200
-# Blocked messages may take this share of the memory watermark, and so may delayed ones.
+# Blocked messages and delayed messages may each use this fraction of the memory watermark.
 WATERMARK_DIVISOR: Final = 4
 # A fifth of a quota is reserved for queues with fewer waiting messages than this, so that one long
 # backlog does not stop all other queues.
 FEW: Final = 1024
 RESERVE_DIVISOR: Final = 5
-# Queues that the quota has stopped try again when this share of it has been freed.
+# Queues that hit the quota resume when this fraction of it has been freed.
 RESUME_DIVISOR: Final = 64
 UNLIMITED: Final = 1 << 60
 
 
 class Waiting(Holder):
-    """The messages of one queue that wait for the same reason, and the size of their bodies."""
+    """The messages of one queue that are waiting for the same reason, and their total body size."""
 
     __slots__ = ("body_bytes", "entries")
 
@@ -73,12 +74,12 @@ class Waiting(Holder):
 
 @final
 class Quota:
-    """The number of messages in one waiting state on a node, and its limit."""
+    """A node-wide count and limit of the messages in one waiting state."""
 
     def __init__(self) -> None:
         self.count: i64 = 0
         self.count_max: i64 = UNLIMITED
-        # The queues that were refused, by id, and the count at which they try again.
+        # The queues that hit the limit, by id, and the count at which they resume.
         self._stopped: dict[int, Queue] = {}
         self._resume_at: i64 = 0
 
@@ -88,8 +89,10 @@ class Quota:
         self._resume()
 
     def allows(self, queue: Queue, present: i64) -> bool:
-        """Whether a queue with so many messages in this state may have another one. If the node has
-        too many, the queue is woken when there is room again."""
+        """Return whether a queue with `present` messages in this state may add another.
+
+        If the node-wide limit is the obstacle, the queue is woken when capacity is freed.
+        """
         if present >= queue.turn.held_back_max:
             return False
         limit = self.count_max
@@ -104,7 +107,7 @@ class Quota:
         return False
 
     def release(self, count: i64) -> None:
-        """Note that so many messages have left the state."""
+        """Record that `count` messages have left the state."""
         self.count -= count
         if self._stopped and self.count <= self._resume_at:
             self._resume()

@@ -1,11 +1,11 @@
-"""A pass over the ready, blocked and delayed messages of a queue, in delivery order.
+"""A scan of a queue's ready, blocked and delayed messages, in delivery order.
 
-A move uses it. It looks at one message after the other, and takes each or leaves it. A message that
-is left keeps its state and its place, and consumers go on meanwhile: blocked and delayed messages
-are looked at where they are, and ready ones are set aside (skipped.py).
+A move uses the scan to examine each message and either take it or leave it. A message that is left
+keeps its state and position, and consumers keep running meanwhile: blocked and delayed messages are
+examined in place, and ready ones are set aside (skipped.py).
 
-The pass covers the messages that the queue had when it began. It does not come back for one that
-was unacknowledged when its turn came.
+The scan covers only the messages that the queue had when it began. It does not revisit a message
+that was unacknowledged when the scan passed its position.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.turn import Turn
 
-# The outcomes of `Walk.look`. FOUND: `found` is the next message. AGAIN: some work was done, look
-# again. HEAD: wait until `is_head_known`. READING: wait while `is_reading`.
+# The results of one step of a scan. FOUND: `found` is the next message. AGAIN: some work was done;
+# call again. HEAD: wait until `is_head_known`. READING: wait while `is_reading`.
 FOUND: Final = 0
 AGAIN: Final = 1
 HEAD: Final = 2
@@ -40,8 +40,9 @@ END: Final = 4
 
 @final
 class Found:
-    """A message that a walk has come to. `message` has its body, even if the entry has not.
-    `is_new` is False if the walk has been here before."""
+    """A message that a scan has reached. `message` includes the body even if the entry is paged
+    out. `is_new` is False if the scan has visited it before.
+    """
 
     __slots__ = ("due_at", "entry", "is_new", "message", "state")
 
@@ -50,33 +51,36 @@ class Found:
         self.message = message
         self.state = state
         self.is_new = is_new
-        # The end of the wait of a delayed message that was taken.
+        # The due time of a delayed message that was taken.
         self.due_at = 0.0
 
 
 @final
 class Walk(Reader):
-    """One pass over a queue. `unreadable` counts the messages that it left because their bodies
-    cannot be read."""
+    """One scan of a queue. `unreadable` counts the messages skipped because their bodies could not
+    be read.
+    """
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
-        # The index behind the last message of each line.
+        # The index at which the scan ends, by line id.
         self._ends: dict[int, int] = {line.id: line.next_index for line in queue.lines()}
-        # The next place to look at, and the farthest that this has been.
+        # The next position to examine, and the farthest position reached so far.
         self._line_id: i64 = queue.lines()[0].id
         self._index: i64 = 0
         self._farthest_line_id: i64 = self._line_id
         self._farthest_index: i64 = 0
-        self._absent = EvictedMessages()
+        self._evicted = EvictedMessages()
         # The entry whose body is being read, and the last one for which that failed.
-        self._wanted: QueueEntry | None = None
+        self._reading: QueueEntry | None = None
         self._failed: QueueEntry | None = None
         self.found: Found | None = None
         self.unreadable = 0
 
     def look(self) -> int:
-        """Go to the next message. After FOUND, `take` or `leave` must follow at once."""
+        """Advance towards the next message. After FOUND, the caller must call `take` or `leave`
+        immediately.
+        """
         queue = self._queue
         if queue.has_rules and queue.may_expire() and drop_expired(queue, 1, False) > 0:
             queue.wake()
@@ -90,20 +94,22 @@ class Walk(Reader):
         ):
             waiting, state = delayed, DELAYED
         if not self._has_more_ready():
-            return END if waiting is None else self._look_at_waiting(waiting, state)
+            return END if waiting is None else self._visit_waiting(waiting, state)
         line = queue.first_line()
         if waiting is not None and precedes(waiting, line.id, line.first_index()):
-            return self._look_at_waiting(waiting, state)
+            return self._visit_waiting(waiting, state)
         if not line.is_loaded():
             return HEAD
         entry = line.ready.head()
         if self._is_too_new(entry) or precedes(entry, self._line_id, self._index):
             skip(queue, line.ready.take())
             return AGAIN
-        return self._arrive(entry, entry.message, READY)
+        return self._set_found(entry, entry.message, READY)
 
     def take(self, found: Found) -> None:
-        """Take the message that was found out of its state, and count it as unacknowledged."""
+        """Remove the current message from the queue's waiting messages, and count it as
+        unacknowledged.
+        """
         queue, entry = self._queue, found.entry
         if found.state == DELAYED:
             assert queue.retries is not None, queue.name
@@ -123,13 +129,14 @@ class Walk(Reader):
         queue.wake()
 
     def leave(self, found: Found) -> None:
-        """Leave the message that was found in its state."""
+        """Leave the current message in the queue."""
         if found.state == READY:
             skip(self._queue, found.entry.line.ready.take())
 
     def give_back(self, taken: list[Found]) -> None:
-        """Return messages that are no longer counted as unacknowledged. The walk comes to them
-        again."""
+        """Put taken messages back, and rewind the scan to visit them again. The caller must already
+        have stopped counting them as unacknowledged.
+        """
         ready: list[QueueEntry] = []
         for each in taken:
             entry = each.entry
@@ -145,18 +152,18 @@ class Walk(Reader):
     def end(self) -> None:
         """Return the skipped messages to the ready list."""
         queue = self._queue
-        self._wanted = None
+        self._reading = None
         if queue.skipped is not None:
             queue.put_back(queue.skipped.take_all())
             queue.wake()
 
     def is_head_known(self) -> bool:
-        """Whether the wait after HEAD is over."""
+        """Return whether the scan can continue after returning HEAD."""
         return not self._awaits_commit() and self._queue.first_line().is_loaded()
 
     def is_reading(self) -> bool:
-        """Whether the body of a blocked or delayed message is on its way from disk."""
-        return self._wanted is not None
+        """Return whether the body of a blocked or delayed message is being read from disk."""
+        return self._reading is not None
 
     def _awaits_commit(self) -> bool:
         watermark = self._queue.watermark
@@ -169,9 +176,9 @@ class Walk(Reader):
         return entry.index >= self._ends.get(entry.queue_id, 0)
 
     def _has_more_ready(self) -> bool:
-        """Whether a ready list has messages that were there when the walk began."""
+        """Return whether any ready list has messages from before the scan began."""
         for line in self._queue.lines():
-            # That also finds out where the messages on disk begin.
+            # Called for its side effect: it updates the first index on disk.
             line.is_loaded()
             if line.first_index() < self._ends.get(line.id, 0) and not line.is_head_uncommitted():
                 return True
@@ -185,46 +192,46 @@ class Walk(Reader):
             entry = waiting.entries.first_from(entry.queue_id - 1, 0)
         return entry
 
-    def _arrive(self, entry: QueueEntry, message: Message, state: str) -> int:
-        self.found = Found(entry, message, state, self._pass(entry))
+    def _set_found(self, entry: QueueEntry, message: Message, state: str) -> int:
+        self.found = Found(entry, message, state, self._advance_past(entry))
         return FOUND
 
-    def _pass(self, entry: QueueEntry) -> bool:
-        """Go on behind an entry; False if the walk has passed it before."""
+    def _advance_past(self, entry: QueueEntry) -> bool:
+        """Move the cursor past an entry, and return whether this is the first visit."""
         self._line_id, self._index = entry.queue_id, entry.index + 1
         if precedes(entry, self._farthest_line_id, self._farthest_index):
             return False
         self._farthest_line_id, self._farthest_index = self._line_id, self._index
         return True
 
-    # Bodies that are only on disk.
+    # Paged-out bodies.
 
-    def _look_at_waiting(self, entry: QueueEntry, state: str) -> int:
+    def _visit_waiting(self, entry: QueueEntry, state: str) -> int:
         if not entry.message.is_absent():
-            return self._arrive(entry, entry.message, state)
-        message = self._absent.find(entry.line, entry.index)
+            return self._set_found(entry, entry.message, state)
+        message = self._evicted.find(entry.line, entry.index)
         if message is not None:
-            return self._arrive(entry, message, state)
-        piece = None if entry is self._failed else self._absent.next_piece(entry.line, entry.index)
+            return self._set_found(entry, message, state)
+        piece = None if entry is self._failed else self._evicted.next_piece(entry.line, entry.index)
         if piece is None:
-            if self._pass(entry):
+            if self._advance_past(entry):
                 self.unreadable += 1
             return AGAIN
         request = ReadRequest(entry.line, piece)
         request.reader = self
         entry.line.memory.reads.append(request)
-        self._wanted = entry
+        self._reading = entry
         return READING
 
     def wants(self, request: ReadRequest) -> bool:
-        """Whether the message is still where it was."""
-        return self._wanted is not None and self._wanted.outstanding
+        """Return whether the message being read is still blocked or delayed."""
+        return self._reading is not None and self._reading.outstanding
 
     def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
-        """End the wait after READING."""
+        """Handle the completed read, so that the scan can continue."""
         if data is None:
-            self._failed = self._wanted
+            self._failed = self._reading
         else:
-            self._absent.piece_read(data)
-        self._wanted = None
+            self._evicted.piece_read(data)
+        self._reading = None
         self._queue.wake()

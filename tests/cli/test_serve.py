@@ -197,7 +197,7 @@ def test_definitions_are_checked_with_the_configuration(tmp_path: Path) -> None:
     assert wrong.exit_code == 2
     path = f"amqbroker: {definitions}: queues"
     assert [line.partition(": ")[0] for line in wrong.stderr.splitlines()] == ["amqbroker"] * 3
-    assert f"{path}[0].arguments: x-max-length is a whole number from 0" in wrong.stderr
+    assert f"{path}[0].arguments: x-max-length must be a whole number from 0" in wrong.stderr
     assert f"{path}[1].vhost: there is no virtual host 'w'" in wrong.stderr
     stream = {**queue, "arguments": {"x-queue-type": "stream"}}
     definitions.write_text(json.dumps({"queues": [stream]}))

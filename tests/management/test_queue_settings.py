@@ -240,7 +240,7 @@ def test_applications_declare_the_queue_with_any_arguments_that_it_has_had(bench
     [
         ({}, ": a list of objects is needed"),
         ([{}, 5], "[1]: an object is needed"),
-        ([{"x-queue-type": "stream"}], '[0]: x-queue-type is classic or quorum, not "stream"'),
+        ([{"x-queue-type": "stream"}], '[0]: x-queue-type must be classic or quorum, not "stream"'),
     ],
 )
 def test_an_import_checks_the_earlier_arguments(earlier, problem):

@@ -1,4 +1,4 @@
-"""The broker in memory that the tests of the core have."""
+"""Reuses the in-memory broker fixture of the core tests."""
 
 from tests.core.conftest import ch, house
 

@@ -1,4 +1,4 @@
-"""Arguments of queues: accepted or refused, the same or not, and in which words."""
+"""Validation and equivalence of queue arguments, including the error messages."""
 
 from __future__ import annotations
 
@@ -149,33 +149,34 @@ def test_a_known_argument_of_another_type_is_refused(kind: str, key: str) -> Non
 @pytest.mark.parametrize(
     ("arguments", "plain"),
     [
-        ({"x-max-priority": 300}, "x-max-priority is a whole number from 0 to 255, not 300"),
+        ({"x-max-priority": 300}, "x-max-priority must be a whole number from 0 to 255, not 300"),
         (
             {"x-delayed-retry-min": 5, "x-delayed-retry-max": 4},
-            "x-delayed-retry-max is smaller than x-delayed-retry-min",
+            "x-delayed-retry-max must not be less than x-delayed-retry-min",
         ),
-        ({"x-group-limit": 1}, "x-group-limit needs x-group-header"),
+        ({"x-group-limit": 1}, "x-group-limit requires x-group-header"),
         (
             {"x-group-header": "customer", "x-max-priority": 5},
-            "x-group-header is not for queues with x-max-priority or with x-overflow: drop-head",
+            "x-group-header cannot be combined with x-max-priority or x-overflow: drop-head",
         ),
         (
             {"x-group-header": "customer", "x-overflow": "drop-head"},
-            "x-group-header is not for queues with x-max-priority or with x-overflow: drop-head",
+            "x-group-header cannot be combined with x-max-priority or x-overflow: drop-head",
         ),
-        ({"x-delayed-retry-type": "all"}, "x-delayed-retry-type needs x-delayed-retry-min"),
-        ({"x-max-length": "5"}, 'x-max-length is a whole number from 0, not "5"'),
-        ({"x-max-length": None}, "x-max-length is a whole number from 0, not null"),
-        ({"x-queue-mode": []}, "x-queue-mode is default or lazy, not a list"),
+        ({"x-delayed-retry-type": "all"}, "x-delayed-retry-type requires x-delayed-retry-min"),
+        ({"x-max-length": "5"}, 'x-max-length must be a whole number from 0, not "5"'),
+        ({"x-max-length": None}, "x-max-length must be a whole number from 0, not null"),
+        ({"x-queue-mode": []}, "x-queue-mode must be default or lazy, not a list"),
         (
             {"x-overflow": "drop-tail"},
-            'x-overflow is one of drop-head, reject-publish, reject-publish-dlx, not "drop-tail"',
+            "x-overflow must be one of drop-head, reject-publish, reject-publish-dlx, "
+            'not "drop-tail"',
         ),
         (
             {"x-dead-letter-routing-key": "k"},
-            "x-dead-letter-routing-key needs x-dead-letter-exchange",
+            "x-dead-letter-routing-key requires x-dead-letter-exchange",
         ),
-        ({"x-max-age": "1D"}, "x-max-age is not for queues of type classic"),
+        ({"x-max-age": "1D"}, "x-max-age is not supported by classic queues"),
     ],
 )
 def test_plain_words_for_administrators(arguments: Table, plain: str) -> None:

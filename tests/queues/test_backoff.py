@@ -1,4 +1,4 @@
-"""Waits between two attempts, and the arguments and policies that ask for them."""
+"""Retry delays, and the arguments and policies that configure them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whose turn it is: round robin, priorities, blocked consumers, single active consumer."""
+"""Consumer selection: round-robin, priorities, blocked consumers and single active consumer."""
 
 from __future__ import annotations
 

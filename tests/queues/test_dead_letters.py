@@ -1,4 +1,4 @@
-"""The header of a dead letter, against a slow model of tables; histories that publishers send."""
+"""Dead-letter headers, checked against a reference model, and `x-death` sent by publishers."""
 
 from __future__ import annotations
 

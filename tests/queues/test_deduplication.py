@@ -1,4 +1,4 @@
-"""A queue with deduplication drops a message that comes again, and no other one."""
+"""A queue with deduplication drops duplicates and nothing else."""
 
 from __future__ import annotations
 
@@ -133,7 +133,7 @@ def test_the_oldest_ids_make_room(ch: Channel, house: House) -> None:
     publish(ch, 1)
     publish(ch, 3)
     assert len(ch.get_bodies("q")) == 1
-    assert sum("remembers no more than 2 ids" in line for line in house.log_lines) == 1
+    assert sum("limit of 2 deduplication ids" in line for line in house.log_lines) == 1
 
 
 @pytest.mark.parametrize("clean", [True, False])

@@ -1,4 +1,4 @@
-"""Delayed messages wait in queues of the broker's own, with round times to live."""
+"""The internal queues, with rounded TTLs, that hold the messages of delayed exchanges."""
 
 from __future__ import annotations
 

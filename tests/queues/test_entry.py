@@ -1,4 +1,4 @@
-"""An entry: a message's place in a queue, and who has it."""
+"""Queue entries and their delivery state."""
 
 from __future__ import annotations
 

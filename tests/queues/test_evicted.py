@@ -1,4 +1,4 @@
-"""Reading messages whose bodies have left memory."""
+"""Reading paged-out message bodies."""
 
 import pytest
 

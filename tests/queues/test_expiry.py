@@ -1,4 +1,4 @@
-"""Time to live, where the clients' view (tests/semantics) does not reach: timers, disk, starts."""
+"""Expiry internals: timers, paging and restarts. tests/semantics covers what clients see."""
 
 from __future__ import annotations
 

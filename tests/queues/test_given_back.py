@@ -1,4 +1,4 @@
-"""Read-ahead windows and messages that came back, under pressure."""
+"""Eviction of read-ahead and requeued messages under memory pressure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A mirror knows which messages it has, though its segments do not say where they have gaps."""
+"""A mirror determines which messages it has even if the holes in its segments are not recorded."""
 
 import pytest
 from pamqp.commands import Basic

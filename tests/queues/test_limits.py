@@ -1,5 +1,4 @@
-"""Length limits, where the clients' view (tests/semantics) does not reach: disk, restarts, rules
-that change."""
+"""Length limits with paging, restarts and rule changes. tests/semantics covers what clients see."""
 
 from __future__ import annotations
 

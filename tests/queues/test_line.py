@@ -1,4 +1,4 @@
-"""A line: what a queue has in the store."""
+"""Lines, and how they persist their messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The account of messages in memory, and who goes to disk."""
+"""Memory accounting for messages, and the choice of which lines to page out."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The header values that are ids, and those that are equal."""
+"""Extraction and equality of deduplication ids."""
 
 import struct
 from hashlib import blake2b

@@ -1,4 +1,4 @@
-"""Dead letters that come from disk first: which, in which order, and what becomes of damage."""
+"""Dead-lettering of paged-out messages: ordering, and the handling of corrupt segments."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A queue whose head is on disk, as its clients see it; and disks that fail or are slow."""
+"""Delivery from a queue whose head is paged out, including slow and failing disks."""
 
 from __future__ import annotations
 
@@ -196,8 +196,8 @@ def test_a_read_that_fails_is_tried_again_and_then_stepped_over() -> None:
         house.advance(RETRY_S)
     name = segment_of(house)
     first = (
-        f"queue 'q' cannot read {name} at offset 32: Input/output error. It delivers nothing and "
-        "tries again for a minute: check the disk"
+        f"queue 'q' cannot read {name} at offset 32: Input/output error. Deliveries are suspended "
+        "while it retries for a minute. Check the disk"
     )
     assert house.log_lines.count(first) == 1
     assert f"queue 'q': {name}, offset 32: Input/output error" in house.log_lines

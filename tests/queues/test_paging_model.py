@@ -1,6 +1,6 @@
-"""Nodes that have no memory for messages at all; tests/model runs its model against them.
+"""Nodes with a message memory limit of zero, against which tests/model runs its model.
 
-Every tail goes to segments of a few messages, and comes back in the smallest reads.
+Every tail is paged out to tiny segments and read back with the smallest possible reads.
 """
 
 from __future__ import annotations

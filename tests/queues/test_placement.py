@@ -1,4 +1,4 @@
-"""The nodes of a mirrored queue, from one version to the next."""
+"""The placement of a replicated queue, and how it changes between versions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The policy that applies to a name, and the definition that two of them make together."""
+"""Policy matching, and the merging of a policy with an operator policy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A queue's turn: how much it sends, who comes first, and what it keeps account of."""
+"""The delivery loop of a queue: its budget, ordering and accounting."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A queue's ready messages against a sorted list."""
+"""The ready list, checked against a plain sorted list."""
 
 from __future__ import annotations
 

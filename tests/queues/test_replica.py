@@ -1,4 +1,4 @@
-"""The copy that a node has of a queue that others lead."""
+"""A mirror's replica of a queue."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""Messages that wait for their next attempt: what they cost, and who else knows of them. What
-clients see is in tests/semantics/test_retries.py."""
+"""Delayed retries: their resource use and interaction with other features.
+
+tests/semantics/test_retries.py covers what clients see.
+"""
 
 import pytest
 from pamqp.commands import Basic
@@ -67,7 +69,7 @@ def test_lists_have_them(house, ch):
 def test_with_too_many_consumers_get_nothing_else(house, ch):
     core(house.node).turn.held_back_max = 2
     fail(house, ch, 2)
-    assert "gives its consumers no messages" in house.log_lines[-1]
+    assert "has suspended deliveries" in house.log_lines[-1]
     ch.publish(b"3", key="q")
     assert ch.get("q") is None
     house.advance(1.1)
@@ -83,7 +85,7 @@ def test_operators_hear_once_that_there_are_too_many(house, ch):
         ch.publish(b"m", key="q")
         ch.nack(ch.must_get("q").tag)
         house.advance(0.6)
-    assert sum("gives its consumers no messages" in line for line in house.log_lines) == 2
+    assert sum("has suspended deliveries" in line for line in house.log_lines) == 2
 
 
 def test_a_message_whose_client_has_it_after_all_waits_no_longer(house, ch):

@@ -1,4 +1,4 @@
-"""Settings in the definition of a queue, also in those that an earlier release wrote."""
+"""Encoding of settings in a queue's definition, including definitions from older releases."""
 
 import pytest
 

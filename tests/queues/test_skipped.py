@@ -1,4 +1,4 @@
-"""The ready messages that a move leaves behind stay first in their queue."""
+"""Ready messages that a move skips keep their position at the head of the queue."""
 
 import pytest
 from pamqp.commands import Basic

@@ -1,4 +1,4 @@
-"""The sorted list of entries, against Python's `sorted`."""
+"""`SortedEntries`, checked against Python's `sorted`."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""The lists of a turn: each name is on them once, and they are empty once the turn is over."""
+"""The work lists of a turn have no duplicates, and are empty when the turn ends."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Outstanding deliveries against a dict, and what they may cost."""
+"""The list of unacknowledged deliveries, checked against a dict, and its memory use."""
 
 from __future__ import annotations
 

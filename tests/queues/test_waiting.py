@@ -33,7 +33,7 @@ def test_all_queues_together_block_no_more_than_the_node_allows(house, ch):
     first, second = block(house, "first", 8), block(house, "second", 8)
     assert [count_in(house.queue(name), BLOCKED) for name in ("first", "second")] == [8, 2]
     assert [list(bodies(first)), list(bodies(second))] == [[b"a0", b"b0"], [b"a0"]]
-    assert sum("looks no further" in line for line in house.log_lines) == 1
+    assert sum("until these groups make progress" in line for line in house.log_lines) == 1
     ch.purge("first")
     assert list(bodies(second)) == [b"b0"]
     ch.delete_queue("second")

@@ -1,5 +1,6 @@
-"""A move among consumers: it takes what it selects from every waiting state, and leaves the rest as
-it is."""
+"""A move that runs alongside consumers takes the selected messages from every waiting state, and
+leaves the others unchanged.
+"""
 
 import random
 

@@ -75,7 +75,7 @@ def test_a_document_with_mistakes_changes_nothing(tmp_path: Path) -> None:
         code, text = error_of(ask(process, "import_definitions", definitions=document))
         assert code == "bad-data"
         lines = str(text).splitlines()
-        assert lines[0] == "queues[0].arguments: x-max-length is a whole number from 0, not -1"
+        assert lines[0] == "queues[0].arguments: x-max-length must be a whole number from 0, not -1"
         assert lines[-1] == "and 100 more"
         assert rows(process, "list_vhosts") == [["/"]]
         assert rows(process, "list_queues", vhost="/") == []

@@ -34,7 +34,7 @@ def test_a_queue_in_use_is_paused_and_changed(running: Broker) -> None:
     assert listed() == ["running", {}]
     result = invoke(running, "change_queue", "q", '{"x-max-length": -5}')
     assert result.exit_code == 64
-    assert "x-max-length is a whole number from 0, not -5" in result.stderr
+    assert "x-max-length must be a whole number from 0, not -5" in result.stderr
     assert invoke(running, "change_queue", "q", "x-max-length=5").exit_code == 64
     assert invoke(running, "pause_queue", "nothing").exit_code == 69
 

@@ -240,7 +240,7 @@ WRONG: list[tuple[dict[str, object], str]] = [
     ),
     (
         {"queues": [{"name": "q", "vhost": "/", "arguments": {"x-max-length": -1}}]},
-        "queues[0].arguments: x-max-length is a whole number from 0, not -1",
+        "queues[0].arguments: x-max-length must be a whole number from 0, not -1",
     ),
     (
         {"queues": [{"name": "q", "vhost": "/", "arguments": {"x-dead-letter-exchange": 1}}]},

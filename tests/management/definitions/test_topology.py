@@ -136,6 +136,6 @@ def test_a_queue_that_has_the_name_of_a_partition_stays(house: House) -> None:
 def test_partitions_that_cannot_be(house: House) -> None:
     work = check(house, _partitioned([], x_partition_arguments={"x-expires": 0}))
     assert work.problems == [
-        "exchanges[0].arguments: exchange 'orders' in vhost '/': x-expires is a whole number of "
-        "milliseconds from 1 to 315360000000, not 0"
+        "exchanges[0].arguments: exchange 'orders' in vhost '/': x-expires must be a whole number "
+        "of milliseconds from 1 to 315360000000, not 0"
     ]
