@@ -30,16 +30,16 @@ if TYPE_CHECKING:
     from amqbroker.queues.turn import Turn
     from amqbroker.store.journal import Journal
 
-# `Line.uncommitted_from` of a line whose messages are all committed.
+# The value of `Line.uncommitted_from` when all messages of the line are committed.
 ALL_COMMITTED: Final = 1 << 62
 
 
 def update_watermark(queue: Queue) -> None:
-    """Give the queue a watermark or remove it, as its type, rules and replicas require."""
+    """Create or remove the queue's watermark, as its type, rules and replicas require."""
     log = queue.line.log
     rules = queue.rules
-    # An uncommitted message that a failover takes back is sent again under a new index. With
-    # groups, a second worker would get it while the first one still has the group.
+    # An uncommitted message that is lost in a failover is resent under a new index. With groups, a
+    # second worker would receive it while the first is still processing that group.
     needs_replicas = queue.type.delivers_after_commit or queue.groups is not None
     if (
         log is not None
@@ -70,7 +70,7 @@ class Run:
     def __init__(self, line: Line, position: i64) -> None:
         self.line = line
         self.position: i64 = position
-        # The index behind the last message.
+        # One past the index of the last message.
         self.end: i64 = 0
         self.count: i64 = 0
         self.body_bytes: i64 = 0
@@ -81,7 +81,7 @@ class Watermark:
     """The uncommitted messages of one queue, and the commands that wait for them."""
 
     __slots__ = (
-        "_is_listed",
+        "_is_scheduled",
         "_journal",
         "_last",
         "_queue",
@@ -97,13 +97,15 @@ class Watermark:
         self._runs: deque[Run] = deque()
         self._last: Run | None = None
         self._waiting: deque[tuple[int, WaitingGet]] = deque()
-        self._is_listed = False
+        self._is_scheduled = False
         self.count: i64 = 0
         self.body_bytes: i64 = 0
 
     def appended(self, entry: QueueEntry, position: i64) -> None:
-        """Hold back a new message until all disks have reached `position`. That is 0 for a
-        transient message, which only waits for those before it."""
+        """Withhold a new message until all replicas have stored `position`.
+
+        `position` is 0 for a transient message, which waits only for the messages before it.
+        """
         if position == 0:
             if self._last is None:
                 return
@@ -117,7 +119,7 @@ class Watermark:
             self._runs.append(run)
             self._last = run
             line.uncommitted_from = min(line.uncommitted_from, first)
-            self._list()
+            self._schedule()
         run.end = line.next_index
         run.count += count
         run.body_bytes += body_bytes
@@ -125,29 +127,34 @@ class Watermark:
         self.body_bytes += body_bytes
 
     def hold_all(self, position: i64) -> None:
-        """Hold back every ready message: a new leader does not know which ones are committed."""
+        """Withhold every ready message, because a new leader does not know which ones are
+        committed.
+        """
         for line in self._queue.lines():
             if line.ready.count > 0:
                 self._add(line, 0, line.ready.count, line.body_bytes(), position)
 
     def is_pending(self) -> bool:
-        """Whether there are uncommitted messages that are worth waiting for. With a full or failed
-        disk they are not: consumers must be able to drain the committed ones."""
+        """Return whether there are uncommitted messages worth waiting for.
+
+        With a full or failed disk this is False, so that consumers can still drain the committed
+        ones.
+        """
         return self._last is not None and not self._journal.broken and not self._journal.is_full()
 
     def wait(self, waiter: WaitingGet) -> None:
-        """Answer `waiter` when the messages that are uncommitted now are committed."""
+        """Complete `waiter` once all currently uncommitted messages are committed."""
         assert self._last is not None, self._queue.name
         self._waiting.append((int(self._last.position), waiter))
 
     def advance(self) -> None:
         """Release committed messages, and the commands that waited for them."""
-        self._is_listed = False
+        self._is_scheduled = False
         runs = self._runs
         while runs and self._is_committed(runs[0].position):
             self._release(runs.popleft())
         if runs:
-            self._list()
+            self._schedule()
         else:
             self._last = None
         if self._queue.consumers.waiting_gets and not self.is_pending():
@@ -159,14 +166,14 @@ class Watermark:
                 waiter.answer()
 
     def reset(self) -> None:
-        """Hold nothing back. Commands that wait continue at the next `advance`."""
+        """Release all messages. Waiting commands resume at the next `advance`."""
         while self._runs:
             self._release(self._runs.popleft())
         self._last = None
 
-    def _list(self) -> None:
-        if not self._is_listed:
-            self._is_listed = True
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
             self._queue.turn.uncommitted.append(self)
 
     def _is_committed(self, position: i64) -> bool:
