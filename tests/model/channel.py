@@ -70,11 +70,6 @@ class Transaction:
             return len({each.consumer for each in earlier + deliveries}) <= 1
         return outcome == REJECT or all(each in (REJECT, outcome) for _, each in self.settles)
 
-    def returns_limited(self, queue):
-        """Return whether the commit requeues to `queue` a delivery under the channel's limit."""
-        returned = [d for each, how in self.settles if how in (FAILED, RETURNED) for d in each]
-        return any(each.queue is queue and each.is_limited for each in returned)
-
     def deliveries(self):
         """Return all deliveries that the commit will settle."""
         return [delivery for deliveries, _ in self.settles for delivery in deliveries]
@@ -182,14 +177,16 @@ class Channel:
         for queue in arrivals:
             for content in [] if queue in late else arrivals[queue]:
                 queue.append(content)
-        for deliveries, outcome in transaction.settles:
+        for done, (deliveries, outcome) in enumerate(transaction.settles, 1):
+            self.transaction = Transaction(settles=transaction.settles[done:])
             self.finish(deliveries, outcome)
-        for queue in filter(transaction.returns_limited, arrivals):
-            # The requeues free capacity under the channel's limit only after the rules have acted.
-            if not view.delivers(queue.next()):
-                queue.apply_rules()
-        for queue in late:
+            is_early = outcome in (FAILED, RETURNED) and any(d.is_limited for d in deliveries)
+            for queue in dict.fromkeys(d.queue for d in deliveries if d.queue in arrivals):
+                # The queue applies its rules before the requeue frees the channel's prefetch limit.
+                if is_early and (not view.delivers(queue.next()) or broker.order.deviates()):
+                    queue.apply_rules()
             yield
+        for queue in late:
             for content in arrivals[queue]:
                 queue.append(content)
 

@@ -202,6 +202,14 @@ def move(run):
 def _follow_move(queue, plan, answer, expected, view):
     """Apply a move to the model. A refused message keeps its state, and the move stops soon
     after."""
+    if answer.get("refused") and queue.broker.order.deviates():
+        # Refused dead letters may take the space of the messages that the move holds for a while.
+        states = {message: message.state for message, _ in plan}
+        for message in states:
+            message.state = UNACKNOWLEDGED
+        yield
+        for message, state in states.items():
+            message.state = state
     overflowing = []
     for message, home in plan:
         if "refused" in expected and view.find(queue, message.state, message):
