@@ -26,7 +26,10 @@ OLDER_STAYS_BLOCKED = 3000559
 DELETED_WHILE_LOADING = 2000157
 # Dead letters arrive together in a full queue with priorities, ahead of an expired message.
 LETTERS_IN_A_BATCH = 6000722
+# A dead letter becomes the head of a queue with priorities before the old head expires.
+LETTER_BEFORE_EXPIRY = 6001280
 RARE_CASES = [
+    LETTER_BEFORE_EXPIRY,
     LETTERS_IN_A_BATCH,
     DELETED_WHILE_LOADING,
     OLDER_STAYS_BLOCKED,
