@@ -1,1 +1,1 @@
-"""The edges: sockets, tasks, the clock, signals. They hold no broker rule."""
+"""The I/O layer: sockets, tasks, the clock and signals. It contains no broker logic."""

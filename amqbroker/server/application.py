@@ -1,7 +1,8 @@
-"""A broker that is stopped and started again within its process, by `stop_app` and `start_app`.
+"""Stops and restarts the broker within its process, for `stop_app` and `start_app`.
 
-All of the broker ends, as on SIGTERM: clients, listeners, the HTTP API, its place in a cluster. The
-process stays, keeps the data folder for itself, and answers on the control socket.
+The whole broker shuts down as on SIGTERM: client connections, listeners, the HTTP API and its links
+to the cluster. The process keeps running, holds the lock on the data directory, and serves the
+control socket.
 """
 
 from __future__ import annotations
@@ -28,91 +29,97 @@ logger = logging.getLogger("amqbroker")
 
 @final
 class Application:
-    """The broker of a process: its start, its stop, and pauses by stop_app and start_app."""
+    """The life cycle of a process's broker: start-up, shutdown, `stop_app` and `start_app`."""
 
     def __init__(self, config: Config, reread: Reread | None) -> None:
         self.config = config
-        # Ends the broker, or the wait for start_app.
+        # Set to stop the broker, or to end the wait for start_app.
         self.stop = anyio.Event()
         self.reread = reread
-        self._reloading: ConfigReloader | None = None
-        self._is_first = True
+        self._reloader: ConfigReloader | None = None
+        self._is_first_start = True
         self._has_served = False
-        self._must_end = False
-        # By stop_app, and by start_app.
-        self._pauses = False
-        self._starts = False
-        # Why start_app did not succeed.
+        self._must_exit = False
+        # Set by stop_app and start_app, respectively.
+        self._pause_requested = False
+        self._start_requested = False
+        # The error from the last start_app, or "" if it has not failed.
         self.failure = ""
 
-    def begins(self, reloading: ConfigReloader) -> None:
+    def begins(self, reloader: ConfigReloader) -> None:
         """Direct SIGHUP to the broker that is starting."""
-        self._reloading = reloading
+        self._reloader = reloader
 
     def serves(self) -> None:
-        """Clients can connect."""
+        """Record that the broker has started accepting clients."""
         self._has_served = True
 
     def hang_up(self) -> None:
-        """SIGHUP. A stopped broker reads its configuration when it starts."""
-        if self._reloading is not None:
-            self._reloading.hang_up()
+        """Handle SIGHUP. A stopped broker ignores it, as it rereads its configuration on start."""
+        if self._reloader is not None:
+            self._reloader.hang_up()
 
     def end(self) -> None:
-        """The process is to end."""
-        self._must_end = True
+        """Stop the broker and let the process exit."""
+        self._must_exit = True
         self.stop.set()
 
     async def must_start(self) -> bool:
-        """Whether to start the broker: at first, and after stop_app when start_app comes. False if
-        the process is to end. Raises DiskError if another process has taken the data folder."""
-        if self._is_first:
-            self._is_first = False
+        """Wait until the broker should start, and return False if the process should exit instead.
+
+        The first call returns immediately; after stop_app, a call waits for start_app. Raises
+        DiskError if another process has locked the data directory.
+        """
+        if self._is_first_start:
+            self._is_first_start = False
             return True
-        if self._must_end or not self._pauses:
+        if self._must_exit or not self._pause_requested:
             return False
         await self._wait_for_start()
-        return self._starts and not self._must_end
+        return self._start_requested and not self._must_exit
 
     def bears(self, error: BaseException) -> bool:
-        """Whether start_app failed by this error: its client hears of it, and the process stays."""
-        if self._has_served or not self._starts:
+        """Return whether the error is a failed start_app, and if so record it for the command.
+
+        The process survives such an error and waits for another start_app.
+        """
+        if self._has_served or not self._start_requested:
             return False
         while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
             error = error.exceptions[0]
         if not isinstance(error, StartError | DiskError):
             return False
         self.failure = str(error)
-        logger.error("the broker cannot start: %s. Correct this and use start_app again", error)
-        self._pauses = True
+        logger.error("the broker cannot start: %s. Fix the problem and run start_app again", error)
+        self._pause_requested = True
         return True
 
     async def _wait_for_start(self) -> None:
-        self._reloading = None
-        self._pauses = self._starts = self._has_served = False
+        self._reloader = None
+        self._pause_requested = self._start_requested = self._has_served = False
         self.stop = anyio.Event()
-        # The memory of the broker that ended is for the next one.
+        # Free the previous broker's objects, which were frozen at start-up.
         gc.unfreeze()
         gc.collect()
-        folder = Path(self.config.data_dir)
-        lock = FolderLock(folder)
-        control = ControlServer(folder, commands_while_stopped(self))
+        directory = Path(self.config.data_dir)
+        lock = FolderLock(directory)
+        control = ControlServer(directory, commands_while_stopped(self))
         try:
             await control.open()
             logger.warning(
-                "the broker is stopped, and serves no clients until `amqbroker ctl start_app`"
+                "the broker is stopped; run `amqbroker ctl start_app` to serve clients again"
             )
             await self.stop.wait()
         finally:
             with anyio.CancelScope(shield=True):
                 await control.close()
             lock.release()
-        if self._starts:
+        if self._start_requested:
             self.stop = anyio.Event()
 
     def pause(self) -> None:
         """Stop the broker and keep the process running."""
-        self._pauses = True
+        self._pause_requested = True
         self.stop.set()
 
     def resume(self) -> None:
@@ -121,5 +128,5 @@ class Application:
             self.config = with_data_dir(self.reread(), self.config.data_dir)
         logs.configure(self.config.log.level, self.config.log.format)
         self.failure = ""
-        self._starts = True
+        self._start_requested = True
         self.stop.set()

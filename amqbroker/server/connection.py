@@ -1,23 +1,24 @@
-"""One client's socket.
+"""The socket of one client connection.
 
-An asyncio protocol, not a pair of anyio tasks: bytes reach the node in the callback that read them,
-and what the node answers is written at the end of the turn. A message that comes alone takes half
-as many passes of the event loop as with tasks, and a connection a quarter of the memory.
+This is an asyncio protocol rather than a pair of anyio tasks. Bytes reach the node in the callback
+that read them, and the node's output is written at the end of the turn. Compared with tasks, a
+single message needs half as many event-loop iterations, and a connection a quarter of the memory.
 
-Reading: all sockets of a node are read into one buffer, which stays in the processor's cache. A
-read is handed to the node in slices, one a turn, so that a publisher that never waits takes no more
-than its share. While a slice waits, or the node asks for a pause, the socket is not read, and the
-peer feels it.
+Reading: all sockets of a node share one read buffer, which stays in the CPU cache. Each read is
+passed to the node in slices, one per turn, so that a fast publisher cannot starve other
+connections. While slices are pending or the node requests a pause, the socket is not read, which
+applies TCP backpressure to the peer.
 
-Writing: the node's output is taken only when the socket has accepted the output before; until then
-it is the node that holds it, and its consumers wait.
+Writing: output is taken from the node only after the socket has accepted the previous output. Until
+then it stays in the node, and the connection's consumers receive no deliveries.
 
-A peer that sends no more may still read: clients end their side right behind connection.close and
-wait for close-ok. TLS in asyncio cannot close one side alone: what there is to say is said at once.
-A peer that still sends when all is said is read by linger.py.
+Closing: a peer that has stopped sending may still read, as clients half-close right after
+connection.close and then wait for close-ok. asyncio does not support half-closing with TLS, so
+there the remaining output is written immediately. linger.py drains a peer that keeps sending after
+the broker's last byte.
 
-When a connection ends, the node gets every byte that has arrived: the slices that wait, and after a
-reset also those that the socket still holds.
+When a connection ends, the node receives every byte that has arrived: the pending slices and, after
+a reset, the bytes still in the socket's receive buffer.
 """
 
 from __future__ import annotations
@@ -39,25 +40,25 @@ from amqbroker.wire.outbox import Piece
 if TYPE_CHECKING:
     from amqbroker.server.runner import Runner
 
-# What one connection may put into a turn. Messages larger than that are cheaper in few large
-# slices.
+# The most input that one connection may feed into a turn. Smaller slices would make large messages
+# more expensive.
 SLICE_BYTES: Final = 65_536
-# What is read at once: as much as libuv would, so that a fast publisher costs few reads.
+# The size of one read. It matches libuv's, so that a fast publisher needs few system calls.
 READ_BYTES: Final = 4 * SLICE_BYTES
-# The longest that a publisher is held back for the sake of consumers that it outruns, after each
-# whole slice. One that sends less at a time is not.
+# The longest pause after each full slice for a publisher that is outrunning its consumers. A
+# publisher that sends less than a slice at a time is never paused.
 YIELD_S: Final = 0.001
-# More reads than it takes to empty the receive buffer of a socket.
+# An upper bound on the reads needed to drain a socket's receive buffer.
 LAST_READS_MAX: Final = 128
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Connection:
-    """One accepted socket."""
+    """The asyncio protocol callbacks and the flow control of one client socket."""
 
     __slots__ = (
-        "_closing",
-        "_may_write",
+        "_is_writable",
+        "_linger",
         "_mechanisms",
         "_runner",
         "_slices",
@@ -74,29 +75,30 @@ class Connection:
         mechanisms: tuple[str, ...] = (),
         tls: Callable[[asyncio.BaseTransport], TlsPeer] | None = None,
     ) -> None:
-        """`mechanisms` are the listener's own, if it has any; `tls` knows what TLS says of the
-        peer."""
+        """`mechanisms` are the listener's SASL mechanisms, if it overrides the default. On a TLS
+        listener, `tls` returns the peer's TLS details.
+        """
         self._runner = runner
         self._mechanisms = mechanisms
         self._tls = tls
         self._transport: asyncio.Transport | None = None
         self._write_pieces: Callable[[list[Piece]], None]
-        self._closing: Linger | None = None
+        self._linger: Linger | None = None
         self.id = 0
-        self._may_write = True
-        # What was read and not handed on yet, the last slice first.
+        self._is_writable = True
+        # Input not yet passed to the node, in reverse order.
         self._slices: list[bytes] = []
-        # The connection lets consumers get ahead until then.
+        # Reading is paused until this time, so that consumers can catch up.
         self.yield_until = 0.0
 
-    # What the event loop calls.
+    # Callbacks from the event loop.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """A socket was accepted. Nagle's algorithm is off: asyncio and uvloop see to that."""
+        """Register the accepted socket. asyncio and uvloop already disable Nagle's algorithm."""
         host, port = address_of(transport.get_extra_info("peername"))
         descriptor = transport.get_extra_info("socket").fileno()
-        is_welcome = self._runner.file_limit.leaves_files(descriptor, f"{host}:{port}")
-        if not is_welcome or self._runner.turns_away:
+        is_within_limit = self._runner.file_limit.leaves_files(descriptor, f"{host}:{port}")
+        if not is_within_limit or self._runner.turns_away:
             cast("asyncio.Transport", transport).abort()
             return
         self._transport = cast("asyncio.Transport", transport)
@@ -107,54 +109,58 @@ class Connection:
         self.id = self._runner.connected(self, peer)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """The buffer to read the socket into."""
+        """Return the shared read buffer."""
         return self._runner.read_buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        """The socket was read."""
+        """Split the received bytes into slices and pass the first slice to the node."""
         data = self._runner.read_buffer[:nbytes]
         step = SLICE_BYTES
         if nbytes > step and self._runner.node.awaits_large_frame(self.id):
             step = nbytes
         starts = range(0, nbytes, step)
         self._slices = [bytes(data[at : at + step]) for at in reversed(starts)]
-        # After a large read libuv would read on, up to 32 times, before anybody else has a turn.
-        if self._hand_on() or nbytes > SLICE_BYTES:
+        # After a large read, libuv would read up to 32 more times before serving another socket.
+        if self._feed_slice() or nbytes > SLICE_BYTES:
             self._runner.waiting[self.id] = self
             if self._transport is not None:
                 self._transport.pause_reading()
 
     def eof_received(self) -> bool:
-        """The peer sends no more; True keeps the socket open for what it is still owed."""
-        self._hand_on_all()
+        """Handle the peer's EOF. Return True to keep the socket open for the remaining output."""
+        self._feed_all_slices()
         if self._runner.ended(self.id) or self._tls is not None:
             self.flush()
-            is_owed = not self._may_write or not self._runner.node.must_close(self.id)
-            return self._tls is None and is_owed
+            has_output = not self._is_writable or not self._runner.node.must_close(self.id)
+            return self._tls is None and has_output
         self.abort()
         return False
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The socket is closed."""
+        """Pass the remaining input to the node and report that the socket has closed."""
         transport = self._transport
         self._transport = None
         if self.id == 0:
             return
-        self._hand_on_all()
+        self._feed_all_slices()
         is_broken = exc is not None or self._runner.node.must_reset(self.id)
-        if is_broken and transport is not None and self._tls is None and self._closing is None:
-            self._read_rest(transport)
-        # A client that leaves while bytes are on the way to it resets the connection.
-        is_closed = exc is None or isinstance(exc, (ConnectionResetError, BrokenPipeError))
-        self._runner.lost(self.id, "" if is_closed else str(exc))
+        if is_broken and transport is not None and self._tls is None and self._linger is None:
+            self._drain_socket(transport)
+        # A client that closes with data still in flight to it causes a reset, which is not an
+        # error.
+        is_normal_close = exc is None or isinstance(exc, (ConnectionResetError, BrokenPipeError))
+        self._runner.lost(self.id, "" if is_normal_close else str(exc))
 
-    def _hand_on_all(self) -> None:
+    def _feed_all_slices(self) -> None:
         while self._slices:
             self._runner.received(self.id, self._slices.pop())
 
-    def _read_rest(self, transport: asyncio.Transport) -> None:
-        """Hand on the bytes that a broken socket has received. The event loop gives up a socket at
-        the first write that fails, and closes it after `connection_lost`."""
+    def _drain_socket(self, transport: asyncio.Transport) -> None:
+        """Pass the bytes left in a broken socket to the node.
+
+        The event loop stops reading a socket at the first failed write, but closes it only after
+        `connection_lost` returns.
+        """
         socket = transport.get_extra_info("socket")
         descriptor = -1 if socket is None else socket.fileno()
         buffer = self._runner.read_buffer
@@ -168,45 +174,47 @@ class Connection:
             self._runner.received(self.id, bytes(buffer[:count]))
 
     def pause_writing(self) -> None:
-        """The socket does not keep up."""
-        self._may_write = False
+        """Stop taking output from the node: the write buffer is full."""
+        self._is_writable = False
 
     def resume_writing(self) -> None:
-        """The socket has taken most of what was written."""
-        self._may_write = True
+        """Resume writing: the write buffer has drained."""
+        self._is_writable = True
         self.flush()
 
-    # What the runner calls.
+    # Methods for the runner.
 
     def read_on(self) -> None:
-        """A turn later: hand on what is left of the last read; with nothing left, read again."""
-        # With nothing left, others got ahead after the last slice already: one consumer that never
-        # reads would else stop this connection for good.
-        if self._hand_on() if self._slices else self._runner.node.must_pause(self.id):
+        """Pass the next pending slice to the node, or resume reading if there is none."""
+        # With no slice left, the connection has already yielded after its last one. Yielding again
+        # would let a consumer that never reads block this connection forever.
+        if self._feed_slice() if self._slices else self._runner.node.must_pause(self.id):
             self._runner.waiting[self.id] = self
         elif self._transport is not None:
             self._transport.resume_reading()
 
-    def _hand_on(self) -> bool:
-        """Give the next slice to the node; whether others have their turn before the next one."""
+    def _feed_slice(self) -> bool:
+        """Pass the next slice to the node, and return whether reading must pause."""
         data = self._slices.pop()
         self._runner.received(self.id, data)
         must_wait = self._runner.must_wait(self, len(data) >= SLICE_BYTES)
         return must_wait or bool(self._slices)
 
     def flush(self) -> None:
-        """Write the node's output, if the socket takes it now; close if that was the last."""
+        """Write the node's output if the socket is writable, and close the socket if the node is
+        done.
+        """
         transport = self._transport
         if transport is None:
             return
-        if self._may_write:
+        if self._is_writable:
             pieces = self._runner.take_output(self.id)
             if len(pieces) == 1:
                 transport.write(pieces[0])
             elif pieces:
                 self._write_pieces(pieces)
         if self._runner.node.must_close(self.id):
-            # asyncio reports the end twice if a transport is closed while it calls resume_writing.
+            # asyncio calls connection_lost twice if a transport is closed inside resume_writing.
             self._runner.loop.call_soon(self._close)
 
     def _close(self) -> None:
@@ -216,30 +224,30 @@ class Connection:
         if self._runner.node.must_reset(self.id):
             reset(transport)
             return
-        if self._closing is None:
+        if self._linger is None:
             self._slices.clear()
             self._runner.waiting.pop(self.id, None)
-            self._closing = Linger(self, transport, self._runner.read_buffer, self._runner.loop)
-        if self._may_write:
-            self._may_write = False
-            self._closing.all_is_said()
+            self._linger = Linger(self, transport, self._runner.read_buffer, self._runner.loop)
+        if self._is_writable:
+            self._is_writable = False
+            self._linger.all_is_said()
 
     def transport(self) -> asyncio.Transport | None:
-        """The socket, until it is closed or about to be."""
+        """Return the transport, or None if it is closed or closing."""
         transport = self._transport
         return None if transport is None or transport.is_closing() else transport
 
     def abort(self) -> None:
-        """Close the socket at once, whatever it has not sent."""
+        """Close the socket immediately, discarding unsent data."""
         if self._transport is not None:
             self._transport.abort()
 
 
 def writelines_of(transport: asyncio.Transport) -> Callable[[list[Piece]], None]:
-    """The transport's `writelines`, or one that works where asyncio's own is faulty.
+    """Return the transport's `writelines`, or a substitute where asyncio's version is faulty.
 
     In Python 3.12, 3.13.0 to 3.13.9 and 3.14.0 it fails on a connection that was just lost
-    (python/cpython#136234), and the older ones never call `pause_writing` (CVE-2024-12254).
+    (python/cpython#136234), and the older of these never call `pause_writing` (CVE-2024-12254).
     """
     version = sys.version_info[:3]
     is_faulty = (3, 12, 0) <= version < (3, 13, 10) or version == (3, 14, 0)
@@ -249,7 +257,7 @@ def writelines_of(transport: asyncio.Transport) -> Callable[[list[Piece]], None]
 
 
 def address_of(name: object) -> tuple[str, int]:
-    """Host and port of one end; a socket without them (a Unix socket) has an empty host."""
+    """Return the host and port of a socket address, or ("", 0) for a Unix socket."""
     if isinstance(name, tuple) and len(name) >= 2:
         return str(name[0]), int(name[1])
     return "", 0

@@ -15,50 +15,51 @@ from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.node import Node
 from amqbroker.store.journal import Journal
 
-# Of many mistakes or notes, how many are lines of an error or of the log.
+# The maximum number of errors or warnings to list; the rest are only counted.
 LINES_MAX: Final = 100
 
 
 class DefinitionsError(Exception):
-    """A file of definitions cannot be used; every reason is a line."""
+    """The definitions file cannot be used. The message has one line per problem."""
 
 
 def import_file(broker: Broker, file: str) -> None:
-    """Import a file before the broker serves. Raises DefinitionsError."""
-    work = DefinitionsImport(broker, read_definitions(file))
-    for _ in work.check():
+    """Import a definitions file before clients are accepted. Raises DefinitionsError."""
+    importer = DefinitionsImport(broker, read_definitions(file))
+    for _ in importer.check():
         pass
-    if not work.problems:
-        for _ in work.apply():
+    if not importer.problems:
+        for _ in importer.apply():
             pass
-    wrong = work.problems + work.failures
-    if wrong:
-        raise DefinitionsError("\n".join(f"{file}: {line}" for line in shortened(wrong)))
-    report(broker, work)
+    errors = importer.problems + importer.failures
+    if errors:
+        raise DefinitionsError("\n".join(f"{file}: {line}" for line in shortened(errors)))
+    report(broker, importer)
     warn_of_nobody(broker)
 
 
 def check_file(config: Config) -> tuple[list[str], list[str]]:
-    """Check the file of definitions that a configuration names. The first list has its mistakes,
-    the second one has the settings that would not be honoured. The check is that of a folder's
-    first start."""
+    """Check the configured definitions file as if it were imported into an empty broker.
+
+    Return the errors, and warnings about settings that would be ignored.
+    """
     file = config.definitions.file
     try:
         document = read_definitions(file)
     except DefinitionsError as error:
         return [str(error)], []
     node = Node(config, Journal(), None, Random(0), 0.0)
-    work = DefinitionsImport(node.broker, document)
-    for _ in work.check():
+    importer = DefinitionsImport(node.broker, document)
+    for _ in importer.check():
         pass
     return (
-        [f"{file}: {line}" for line in shortened(work.problems)],
-        [f"{file}: {line}" for line in shortened(work.notes) + shortened(work.losses)],
+        [f"{file}: {line}" for line in shortened(importer.problems)],
+        [f"{file}: {line}" for line in shortened(importer.notes) + shortened(importer.losses)],
     )
 
 
 def read_definitions(file: str) -> dict[str, object]:
-    """The document in a file. Raises DefinitionsError."""
+    """Read and parse a definitions file. Raises DefinitionsError."""
     try:
         return read_document(Path(file).read_bytes())
     except OSError as error:
@@ -67,15 +68,15 @@ def read_definitions(file: str) -> dict[str, object]:
         raise DefinitionsError(f"{file}: {error}") from None
 
 
-def report(broker: Broker, work: DefinitionsImport) -> None:
-    """Log the definitions that were imported, and those that were not honoured."""
-    broker.log(log.INFO, f"definitions imported: {counted(work.counts) or 'nothing new'}")
-    for note in shortened(work.notes) + shortened(work.losses):
+def report(broker: Broker, importer: DefinitionsImport) -> None:
+    """Log what was imported, and warn about ignored settings."""
+    broker.log(log.INFO, f"definitions imported: {counted(importer.counts) or 'nothing new'}")
+    for note in shortened(importer.notes) + shortened(importer.losses):
         broker.log(log.WARNING, f"definitions: {note}")
 
 
 def shortened(lines: list[str]) -> list[str]:
-    """The first of many lines, and how many more there are."""
+    """Truncate the list to LINES_MAX lines, followed by a count of the omitted lines."""
     if len(lines) <= LINES_MAX:
         return lines
     return [*lines[:LINES_MAX], f"and {len(lines) - LINES_MAX} more"]

@@ -1,8 +1,7 @@
-"""Connections leave files to the rest of the broker: a journal that cannot open its next file is
-broken.
+"""Refuses connections before they use up the file descriptors that the journal needs.
 
-Who is refused for that comes back at once, with a thousand others: it is a line of the log once a
-second, with their number.
+The journal fails if it cannot open its next file. Refused clients tend to retry immediately and in
+large numbers, so refusals are logged at most once per second, with a count.
 """
 
 from __future__ import annotations
@@ -12,9 +11,9 @@ import resource
 from collections.abc import Callable
 from typing import Final, final
 
-# Files that connections leave to the journal, to segments and to reads.
+# File descriptors reserved for the journal and for writing and reading segments.
 FILES_LEFT_MIN: Final = 64
-# The shortest time between two lines about refused connections.
+# The minimum interval between log lines about refused connections.
 SILENCE_S: Final = 1.0
 
 logger = logging.getLogger("amqbroker")
@@ -22,47 +21,46 @@ logger = logging.getLogger("amqbroker")
 
 @final
 class FileLimit:
-    """Refuses connections when the process is short of file descriptors. `call_later` is the event
-    loop's."""
+    """Refuses connections when the process is short of file descriptors."""
 
     def __init__(self, call_later: Callable[[float, Callable[[], None]], object]) -> None:
         self._call_later = call_later
-        self._is_silent = False
-        # Refused since the last line.
-        self._unsaid = 0
+        self._is_log_suppressed = False
+        # The number of connections refused since the last log line.
+        self._unlogged_count = 0
 
     def leaves_files(self, descriptor: int, name: str) -> bool:
-        """Whether a connection with this descriptor leaves enough files; if not, the log says so.
+        """Return whether accepting this connection leaves enough descriptors, and log it if not.
 
-        The system gives the smallest number that is free.
+        The kernel assigns the lowest free number, so `descriptor` shows how many are in use.
         """
         limit = _files_max()
         if limit < 0 or descriptor < limit - min(FILES_LEFT_MIN, limit // 4):
             return True
-        if self._is_silent:
-            self._unsaid += 1
+        if self._is_log_suppressed:
+            self._unlogged_count += 1
         else:
-            self._say(f"connection {name}")
+            self._log_refusal(f"connection {name}")
         return False
 
-    def _say(self, who: str) -> None:
+    def _log_refusal(self, subject: str) -> None:
         logger.warning(
-            "%s refused: the broker may open only %d files, and keeps some for the journal. Raise "
-            "this number (ulimit -n, LimitNOFILE=), or set limits.connections_max",
-            who,
+            "%s refused: the broker may open only %d files, and reserves some for the journal. "
+            "Raise the limit (ulimit -n, LimitNOFILE=) or set limits.connections_max",
+            subject,
             _files_max(),
         )
-        self._is_silent = True
-        self._call_later(SILENCE_S, self._end_silence)
+        self._is_log_suppressed = True
+        self._call_later(SILENCE_S, self._resume_logging)
 
-    def _end_silence(self) -> None:
-        self._is_silent = False
-        count = self._unsaid
-        self._unsaid = 0
+    def _resume_logging(self) -> None:
+        self._is_log_suppressed = False
+        count = self._unlogged_count
+        self._unlogged_count = 0
         if count > 0:
-            self._say(f"{count} more connection{'s' if count > 1 else ''}")
+            self._log_refusal(f"{count} more connection{'s' if count > 1 else ''}")
 
 
 def _files_max() -> int:
-    """The number of files that the process may open; negative for any number."""
+    """Return the soft limit on open files, or a negative number if there is no limit."""
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]

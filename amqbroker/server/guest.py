@@ -1,4 +1,4 @@
-"""The user that everybody knows, where everybody can reach the broker."""
+"""Warns about the default `guest` account on a broker that is reachable over the network."""
 
 from __future__ import annotations
 
@@ -12,29 +12,26 @@ logger = logging.getLogger("amqbroker")
 
 
 def warn_of_guest(broker: Broker) -> None:
-    """Others can reach the broker, and `guest` has the password that everybody knows."""
+    """Warn if a listener is not on loopback and `guest` still has its default password."""
     config = broker.config
-    opened = [
+    exposed = [
         str(item)
         for item in (*config.listeners, *config.tls_listeners)
         if item.host != "localhost" and not is_loopback(item.host)
     ]
-    if not opened or not guest_is_known(broker):
+    if not exposed or not guest_is_known(broker):
         return
-    reach = (
-        "may log in from this host only (loopback_users), but so may everybody who has an account "
-        "here"
-    )
+    risk = "may log in from this host only (loopback_users), but any local user can do so"
     if GUEST not in config.loopback_users:
-        reach = "may log in from anywhere: whoever can reach the broker may do everything with it"
+        risk = "may log in from anywhere: anyone who can reach the broker has full control of it"
     logger.warning(
-        "the broker listens on %s, and user '%s' still has the password '%s': it %s. Give it "
-        "another one (amqbroker ctl change_password %s), or delete it (amqbroker ctl delete_user "
-        "%s)",
-        ", ".join(opened),
+        "the broker listens on %s, and user '%s' still has the password '%s': it %s. Change the "
+        "password (amqbroker ctl change_password %s) or delete the user (amqbroker ctl "
+        "delete_user %s)",
+        ", ".join(exposed),
         GUEST,
         GUEST,
-        reach,
+        risk,
         GUEST,
         GUEST,
     )

@@ -1,7 +1,7 @@
-"""The end of a connection: what the client still sends is read and dropped until it closes, too.
+"""Lingering close: reads and discards a client's input until the client closes its side too.
 
-A socket that is closed with unread input is reset, and a reset takes from the client what it has
-not read yet: close-ok, or the reason why the broker closes the connection.
+Closing a socket with unread input resets the connection. The client would then lose the data it has
+not read yet, such as close-ok or the broker's reason for closing.
 """
 
 from __future__ import annotations
@@ -14,22 +14,22 @@ from typing import TYPE_CHECKING, Final, final
 if TYPE_CHECKING:
     from amqbroker.server.connection import Connection
 
-# A client that keeps its side open is waited for while it sends, but no longer than this.
+# The longest wait for a client that keeps sending.
 SENDING_S_MAX: Final = 30.0
-# It is waited for so long when it sends nothing.
+# The wait for a client that sends nothing.
 QUIET_S: Final = 5.0
-# asyncio cannot end one side of a TLS connection, so the client may wait for the broker to close.
+# asyncio cannot half-close a TLS connection, so the client may be waiting for the broker to close.
 TLS_QUIET_S: Final = 0.25
-# How long the last bytes may take to leave after that.
+# The time allowed for flushing the last bytes before the socket is aborted.
 CLOSE_TIMEOUT_S: Final = 1.0
 
-# SO_LINGER: on, for no time at all.
+# SO_LINGER enabled with a zero timeout, which makes close() send a reset.
 RESETS: Final = struct.pack("ii", 1, 0)
 
 
 @final
 class Linger(asyncio.BufferedProtocol):
-    """Takes over the socket of a connection that has ended."""
+    """The protocol that takes over a socket after its AMQP connection has ended."""
 
     def __init__(
         self,
@@ -42,59 +42,59 @@ class Linger(asyncio.BufferedProtocol):
         self._transport = transport
         self._buffer = buffer
         self._loop = loop
-        self._is_heard = False
-        self._until = loop.time() + SENDING_S_MAX
-        self._timer = self._look_later()
+        self._is_client_active = False
+        self._deadline = loop.time() + SENDING_S_MAX
+        self._timer = self._schedule_check()
         transport.set_protocol(self)
-        # The broker may have held this client back.
+        # Reading may have been paused for backpressure.
         transport.resume_reading()
 
     def all_is_said(self) -> None:
-        """The broker has written its last byte."""
+        """Half-close the socket, if the transport supports it, after the broker's last write."""
         if self._transport.can_write_eof():
             self._transport.write_eof()
 
-    def _look_later(self) -> asyncio.TimerHandle:
+    def _schedule_check(self) -> asyncio.TimerHandle:
         quiet_s = QUIET_S if self._transport.can_write_eof() else TLS_QUIET_S
-        return self._loop.call_later(quiet_s, self._look)
+        return self._loop.call_later(quiet_s, self._close_if_idle)
 
-    def _look(self) -> None:
-        if self._is_heard and self._loop.time() < self._until:
-            self._is_heard = False
-            self._timer = self._look_later()
+    def _close_if_idle(self) -> None:
+        if self._is_client_active and self._loop.time() < self._deadline:
+            self._is_client_active = False
+            self._timer = self._schedule_check()
             return
-        # A TLS transport of asyncio cannot be aborted once it was closed twice.
+        # asyncio cannot abort a TLS transport that has been closed twice.
         if not self._transport.is_closing():
             self._transport.close()
         self._timer = self._loop.call_later(CLOSE_TIMEOUT_S, self._transport.abort)
 
-    # What the event loop calls.
+    # Callbacks from the event loop.
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """The buffer to read the socket into."""
+        """Return the shared read buffer."""
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        """The client still sends."""
-        self._is_heard = True
+        """Discard the input and note that the client is still active."""
+        self._is_client_active = True
 
     def pause_writing(self) -> None:
-        """The socket does not keep up."""
         self._connection.pause_writing()
 
     def resume_writing(self) -> None:
-        """The socket takes the rest of what the broker has to say."""
-        self._is_heard = True
+        """Note that the client is still reading, and write the remaining output."""
+        self._is_client_active = True
         self._connection.resume_writing()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The socket is closed."""
         self._timer.cancel()
         self._connection.connection_lost(exc)
 
 
 def reset(transport: asyncio.Transport) -> None:
-    """Close the socket so that whatever the client sends next fails. After an ordinary close, its
-    first bytes would seem to arrive."""
+    """Close the socket with a TCP reset, so that the client's next write fails.
+
+    After a normal close, that write would appear to succeed.
+    """
     transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESETS)
     transport.abort()

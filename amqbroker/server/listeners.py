@@ -1,4 +1,4 @@
-"""The addresses that the broker listens on."""
+"""The listening sockets for AMQP clients, with and without TLS."""
 
 from __future__ import annotations
 
@@ -17,19 +17,18 @@ from amqbroker.server.runner import Runner
 from amqbroker.server.tls import Certificates, TlsError
 from amqbroker.server.tls_handshakes import TlsHandshakes
 
-# Connections that may wait to be accepted: a thousand clients that reconnect at once must not be
-# refused.
+# The listen backlog: large enough for a thousand clients that reconnect at once.
 BACKLOG: Final = 4096
 
 Address = tuple[str, int]
 
 
 class StartError(Exception):
-    """The broker cannot start; the text says why and what would help."""
+    """The broker cannot start. The message gives the reason and a remedy."""
 
 
 class ConfiguredError(StartError):
-    """The broker cannot start with this configuration, however often it is tried."""
+    """The broker cannot start with this configuration, so retrying will not help."""
 
 
 class Listeners:
@@ -37,35 +36,34 @@ class Listeners:
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
-        # What the names of the configuration stand for.
-        self._wanted: list[tuple[Listener, Listener]] = []
-        # Each with its socket.
+        # Pairs of a configured listener and an address that it resolved to.
+        self._resolved: list[tuple[Listener, Listener]] = []
         self._servers: list[tuple[asyncio.Server, socket.socket]] = []
-        # Each with the mechanisms that it offers.
+        # The TLS sockets and the SASL mechanisms that each offers.
         self._tls_sockets: list[tuple[socket.socket, tuple[Mechanism, ...]]] = []
         self._certificates: Certificates | None = None
         self._handshakes: TlsHandshakes | None = None
-        # Where clients connect, with the mechanisms; they stay known while nobody can.
+        # The bound addresses. They are kept while suspended, so that `resume` can bind them again.
         self._plain: list[Listener] = []
         self._tls: list[Listener] = []
         self.are_suspended = False
-        # Those of the HTTP API and of metrics, as `shown`.
+        # The listeners of the HTTP API and the metrics endpoint, as rows for status reports.
         self.http: list[dict[str, object]] = []
 
     @property
     def addresses(self) -> list[Address]:
-        """The addresses for clients."""
+        """The addresses of the listeners without TLS."""
         return [(each.host, each.port) for each in self._plain]
 
     @property
     def tls_addresses(self) -> list[Address]:
-        """The addresses for clients with TLS."""
+        """The addresses of the TLS listeners."""
         return [(each.host, each.port) for each in self._tls]
 
     async def open(self, config: Config) -> None:
-        """Bind every address, without accepting yet.
+        """Bind every address, but do not accept connections yet.
 
-        Raises StartError if one cannot be had, or if the certificates are no good.
+        Raises StartError if an address is unavailable or the certificates are invalid.
         """
         for listener in config.listeners:
             for bound in await self._bind(listener):
@@ -87,13 +85,13 @@ class Listeners:
                 self._tls.append(_listener_of(bound, mechanisms))
 
     async def _bind(self, listener: Listener) -> list[socket.socket]:
-        """A socket for each address of a listener. Raises StartError."""
+        """Bind one socket for each address that the listener resolves to. Raises StartError."""
         sockets: list[socket.socket] = []
         try:
             found = await asyncio.get_running_loop().getaddrinfo(
                 listener.host, listener.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
             )
-            self._refuse_overlap(listener, [Listener(*address_of(each[4])) for each in found])
+            self._check_overlap(listener, [Listener(*address_of(each[4])) for each in found])
             for family, kind, protocol, _, address in dict.fromkeys(found):
                 bound = socket.socket(family, kind, protocol)
                 sockets.append(bound)
@@ -108,30 +106,30 @@ class Listeners:
             raise StartError(f"cannot listen on {listener}: {reason_of(error)}") from error
         return sockets
 
-    def _refuse_overlap(self, listener: Listener, addresses: list[Listener]) -> None:
-        """The system would let several sockets have an address until they listen."""
-        for other, taken in self._wanted:
+    def _check_overlap(self, listener: Listener, addresses: list[Listener]) -> None:
+        """Raise ConfiguredError if two listeners overlap, which bind() alone would not detect."""
+        for other, taken in self._resolved:
             if any(overlap(address, taken) for address in addresses):
                 raise ConfiguredError(
-                    f"the listeners {other} and {listener} overlap: leave one of them out"
+                    f"the listeners {other} and {listener} overlap: remove one of them"
                 )
-        self._wanted += [(listener, address) for address in addresses]
+        self._resolved += [(listener, address) for address in addresses]
 
     async def _add_server(self, bound: socket.socket, mechanisms: tuple[str, ...]) -> None:
         server = await asyncio.get_running_loop().create_server(
             lambda: ClientProtocol(self._runner, mechanisms),
             sock=bound,
-            # asyncio accepts so many at a time, whether there are files for them or not.
+            # asyncio accepts `backlog` connections in a row, even if file descriptors run out.
             backlog=1,
             start_serving=False,
         )
         self._servers.append((server, bound))
 
     async def accept(self) -> None:
-        """Accept connections from now on. Raises StartError if another process was quicker."""
+        """Start accepting connections. Raises StartError if another process took an address."""
         for server, bound in self._servers:
             _listen(bound)
-            # This makes the backlog that of the server.
+            # start_serving() resets the backlog to 1, so listen() is called again afterwards.
             await server.start_serving()
             _listen(bound)
         for bound, mechanisms in self._tls_sockets:
@@ -140,7 +138,7 @@ class Listeners:
             self._handshakes.accept(bound, mechanisms)
 
     def shown(self) -> list[dict[str, object]]:
-        """Every address, with its protocol in RabbitMQ's words."""
+        """Return the host, port and protocol of every listener, using RabbitMQ's protocol names."""
         return [
             {"host": host, "port": port, "protocol": protocol}
             for protocol, addresses in (
@@ -151,7 +149,7 @@ class Listeners:
         ] + self.http
 
     def close(self) -> None:
-        """Accept no more; connections that are open go on."""
+        """Stop accepting connections. Existing connections stay open."""
         for server, _ in self._servers:
             server.close()
         if self._handshakes is not None:
@@ -160,16 +158,18 @@ class Listeners:
             bound.close()
 
     def suspend(self) -> None:
-        """Refuse clients until `resume`; connections that are open go on."""
+        """Refuse new connections until `resume` is called. Existing connections stay open."""
         self.close()
         self._servers.clear()
         self._tls_sockets.clear()
-        self._wanted.clear()
+        self._resolved.clear()
         self.are_suspended = True
 
     async def resume(self) -> None:
-        """Accept connections on the same addresses again. Raises StartError if another process has
-        one of them; then clients are refused as before."""
+        """Listen on the same addresses again.
+
+        Raises StartError, and stays suspended, if another process has taken one of them.
+        """
         try:
             for listener in self._plain:
                 for bound in await self._bind(listener):
@@ -184,16 +184,18 @@ class Listeners:
         self.are_suspended = False
 
     def reload_certificates(self, tls: Tls | None = None) -> str:
-        """Read the certificates again, or those of other settings, for new connections. What is
-        wrong with them, or nothing."""
+        """Reload the certificates for new connections, from new settings if `tls` is given.
+
+        Return an error message, or "" on success.
+        """
         return "" if self._certificates is None else self._certificates.reload(tls)
 
     def renewed_certificates(self) -> list[str]:
-        """The settings whose files had something else in them when they were last read again."""
+        """Return the names of the TLS settings whose files had changed at the last reload."""
         return [] if self._certificates is None else self._certificates.renewed
 
     def change_handshake_timeout(self, timeout_s: float) -> None:
-        """Change the time that later TLS handshakes may take."""
+        """Set the timeout for future TLS handshakes."""
         if self._handshakes is not None:
             self._handshakes.timeout_s = timeout_s
 
@@ -211,14 +213,14 @@ def _listen(bound: socket.socket) -> None:
 
 
 def reason_of(error: OSError) -> str:
-    """The reason of a system error, and a way to help."""
+    """Describe a socket error, with a hint on how to fix it."""
     if isinstance(error, socket.gaierror):
-        return f"{error.strerror}: the name is not known here"
+        return f"{error.strerror}: the host name cannot be resolved"
     reason = os.strerror(error.errno) if error.errno else str(error)
     if error.errno == errno.EADDRINUSE:
         return f"{reason}: is another broker running? Choose another port with --bind HOST:PORT"
     if error.errno == errno.EACCES:
-        return f"{reason}: ports below 1024 are for root. Choose another port with --bind HOST:PORT"
+        return f"{reason}: ports below 1024 require root. Choose another port with --bind HOST:PORT"
     if error.errno == errno.EADDRNOTAVAIL:
-        return f"{reason}: this machine has no such address. Choose one of its own with --bind"
+        return f"{reason}: this machine has no such address. Choose a local address with --bind"
     return reason

@@ -1,11 +1,11 @@
-"""Logging: one line an event on standard error, as text or as JSON.
+"""Logging to standard error, one line per event, as text or JSON.
 
-Everything is logged below the logger `amqbroker`; facts travel in `extra`, not in the message:
+All loggers are children of `amqbroker`. Structured fields go in `extra`, not in the message:
 
     logger.info("client connected", extra={"peer": "10.0.0.1:40000", "user": "ann"})
 
-Text that clients choose (names, reasons) reaches the log, so control characters are escaped: one
-event is one line, whatever a client calls itself.
+Client-supplied strings such as names and close reasons end up in the log. Control characters are
+therefore escaped, so that a client cannot split or forge a line.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from typing import Final, TextIO
 
 ROOT_LOGGER: Final = "amqbroker"
 
-# What a LogRecord has of its own; anything else came in `extra`.
-_OWN_ATTRIBUTES: Final = frozenset(
+# The standard attributes of a LogRecord. Any other attribute was passed in `extra`.
+_STANDARD_ATTRIBUTES: Final = frozenset(
     logging.LogRecord("", 0, "", 0, "", (), None).__dict__.keys()
     | {"asctime", "message", "taskName"}
 )
@@ -32,15 +32,14 @@ _ESCAPES: Final = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 1
     0x2029: "\\u2029",
 }
 
-# Values with one of these stand in quotes.
-_QUOTED: Final = re.compile(r'[ ="\\\t\n\r]')
+# Values that contain one of these characters are quoted.
+_NEEDS_QUOTES: Final = re.compile(r'[ ="\\\t\n\r]')
 
 
 def configure(level: str, log_format: str, stream: TextIO | None = None) -> None:
-    """Send the broker's log to `stream` (standard error), replacing what was configured before.
+    """Send the broker's log to `stream` (default: standard error), replacing any earlier handler.
 
-    `level` and `log_format` are those of the configuration: debug, info, warning, error; text,
-    json.
+    `level` is debug, info, warning or error; `log_format` is text or json.
     """
     handler = logging.StreamHandler(sys.stderr if stream is None else stream)
     handler.setFormatter(_json_formatter() if log_format == "json" else TextFormatter())
@@ -51,23 +50,26 @@ def configure(level: str, log_format: str, stream: TextIO | None = None) -> None
 
 
 def set_level(level: str) -> None:
-    """Log this and what is worse from now on."""
+    """Set the minimum level of logged events."""
     logging.getLogger(ROOT_LOGGER).setLevel(level.upper())
 
 
 def name_no_callers() -> None:
-    """Spare the whole process looking for the function and the thread that log a line."""
+    """Speed up logging in the whole process by not collecting caller, thread or process details."""
     logging._srcfile = None
     logging.logThreads = logging.logProcesses = logging.logMultiprocessing = False
 
 
 class TextFormatter(logging.Formatter):
-    """`2026-01-31T12:00:00.000Z INFO amqbroker.server client connected peer=10.0.0.1:40000`.
+    """The formatter for the text log format.
 
-    Facts that the message names are not repeated."""
+    Extra fields are appended as key=value, unless the message already contains them:
+
+        2026-01-31T12:00:00.000Z INFO amqbroker.server client connected peer=10.0.0.1:40000
+    """
 
     def format(self, record: logging.LogRecord) -> str:
-        """One event as one line; a traceback stands on it too, with its line ends escaped."""
+        """Format a record as a single line, escaping the newlines in any traceback."""
         message = record.getMessage()
         words = [
             _timestamp(record.created),
@@ -78,15 +80,15 @@ class TextFormatter(logging.Formatter):
         words += [
             f"{key}={_quoted(value)}"
             for key, value in record.__dict__.items()
-            if key not in _OWN_ATTRIBUTES and not _is_named(key, str(value), message)
+            if key not in _STANDARD_ATTRIBUTES and not _is_in_message(key, str(value), message)
         ]
         if record.exc_info:
             words.append(f"error={_quoted(self.formatException(record.exc_info))}")
         return " ".join(words)
 
 
-def _is_named(key: str, value: str, message: str) -> bool:
-    """Whether the message says `user 'ann'`, or `channel 3`."""
+def _is_in_message(key: str, value: str, message: str) -> bool:
+    """Return whether the message already contains the field, as in `user 'ann'` or `channel 3`."""
     if f"{key} '{value}'" in message:
         return True
     _, found, rest = message.partition(f"{key} {value}")
@@ -95,34 +97,34 @@ def _is_named(key: str, value: str, message: str) -> bool:
 
 def _timestamp(created: float) -> str:
     seconds, milliseconds = divmod(int(created * 1000), 1000)
-    return f"{_second(seconds)}.{milliseconds:03d}Z"
+    return f"{_format_seconds(seconds)}.{milliseconds:03d}Z"
 
 
 @lru_cache(maxsize=1)
-def _second(seconds: int) -> str:
-    """Many lines have the same second."""
+def _format_seconds(seconds: int) -> str:
+    """Format a timestamp in whole seconds. Cached, because consecutive lines often share it."""
     return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
 
 
 def _escaped(text: str) -> str:
-    # Whatever has an escape is not printable.
+    # Fast path: a printable string contains nothing to escape.
     return text if text.isprintable() else text.translate(_ESCAPES)
 
 
 def _quoted(value: object) -> str:
     text = str(value)
-    if text and _QUOTED.search(text) is None:
+    if text and _NEEDS_QUOTES.search(text) is None:
         return _escaped(text)
     text = _escaped(text.replace("\\", "\\\\").replace('"', '\\"'))
     return f'"{text}"'
 
 
 def _json_formatter() -> logging.Formatter:
-    # Only here, so that nobody pays for what is not asked for.
+    # Imported lazily, so that the text format does not pay for the import.
     from pythonjsonlogger.json import JsonFormatter
 
     class Formatter(JsonFormatter):
-        """The same events as JSON objects: time, level, logger, message, and the extra fields."""
+        """Formats an event as a JSON object with time, level, logger, message and extra fields."""
 
         def formatTime(self, record: logging.LogRecord, datefmt: str | None = None) -> str:
             return _timestamp(record.created)

@@ -1,10 +1,10 @@
-"""Measures memory and disk once a second, and the disk more often while it fills quickly. Looks at
-the clock as well.
+"""Measures memory use and free disk space, and has the node check the system clock.
 
-The node decides what follows from the figures (core/alarms.py).
+Measurements are taken once per second, and more often for a disk that is filling quickly. The node
+decides whether to raise an alarm (core/alarms.py).
 
-Where a cgroup allows less memory than the machine has, that is the machine's memory. Source:
-RabbitMQ's `vm_memory_monitor`, `rabbit_disk_monitor`; cgroups(7).
+If a cgroup limit is lower than the physical memory, it counts as the total memory. Sources:
+RabbitMQ's `vm_memory_monitor` and `rabbit_disk_monitor`; cgroups(7).
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from amqbroker.server.runner import Runner
 from amqbroker.store.files import DataFolder
 
 INTERVAL_S: Final = 1.0
-# How often memory is asked back at most, in measurements, and from how much on: so much more than
-# the broker accounts for and than was left the last time, and this share of what it accounts for,
-# as a large heap takes long to look through.
+# The heap is trimmed at most once every TRIM_INTERVALS measurements. Unaccounted memory must also
+# have grown since the last trim by TRIM_BYTES and by 1/TRIM_DIVISOR of the accounted memory,
+# because trimming a large heap is slow.
 TRIM_INTERVALS: Final = 10
 TRIM_BYTES: Final = 4 * 1024 * 1024
 TRIM_DIVISOR: Final = 16
-# Queues may take this share of the watermark before their messages go to disk, and so much at
-# least.
+# Queues may use at most 1/QUEUES_DIVISOR of the high watermark before they page out, but this cap
+# is never below QUEUES_BYTES_MIN.
 QUEUES_DIVISOR: Final = 2
 QUEUES_BYTES_MIN: Final = 1024 * 1024
 
@@ -45,7 +45,7 @@ logger = logging.getLogger("amqbroker")
 
 
 def resident_bytes() -> int | None:
-    """The resident memory of the process; None where the system does not tell."""
+    """Return the resident set size of the process, or None if it is unavailable."""
     try:
         pages = int(STATM.read_text(encoding="ascii").split()[1])
     except (OSError, ValueError, IndexError):
@@ -54,7 +54,7 @@ def resident_bytes() -> int | None:
 
 
 def _resident_bytes_without_proc() -> int | None:
-    """Ask psutil, which is a dependency only on macOS."""
+    """Return the resident set size from psutil, which is a dependency only on macOS."""
     try:
         import psutil
     except ImportError:
@@ -66,13 +66,13 @@ def _resident_bytes_without_proc() -> int | None:
 
 
 def machine_memory_bytes(cgroup: Path = CGROUP, root: Path = CGROUP_ROOT) -> int:
-    """How much memory there is for this process: the machine's, or what its cgroups allow."""
+    """Return the physical memory or the process's lowest cgroup limit, whichever is smaller."""
     machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     return min([machine, *cgroup_limits(cgroup, root)])
 
 
 def cgroup_limits(cgroup: Path, root: Path) -> Iterator[int]:
-    """The limits of all cgroups that the process is in, of either version."""
+    """Yield the memory limits of all cgroups (v1 and v2) that contain the process."""
     try:
         lines = cgroup.read_text(encoding="utf-8").splitlines()
     except OSError:
@@ -86,31 +86,33 @@ def cgroup_limits(cgroup: Path, root: Path) -> Iterator[int]:
 
 
 def _limits(root: Path, path: str, name: str) -> Iterator[int]:
-    """The limits of a cgroup and of all cgroups around it. In a container its own may be the root
-    of all that can be seen."""
-    folder = root / path.lstrip("/")
+    """Yield the limits of a cgroup and its ancestors.
+
+    In a container, the process's own cgroup may be mounted as the root.
+    """
+    directory = root / path.lstrip("/")
     while True:
         try:
-            text = (folder / name).read_text(encoding="ascii").strip()
+            text = (directory / name).read_text(encoding="ascii").strip()
         except OSError:
             text = ""
         if text.isdigit():
             yield int(text)
-        if folder == root:
+        if directory == root:
             return
-        folder = folder.parent
+        directory = directory.parent
 
 
 @final
 class Limits:
-    """The limits of the configuration in bytes, on this machine."""
+    """The configured memory and disk limits, converted to bytes for this machine."""
 
     def __init__(self, config: Config, machine_bytes: int) -> None:
         self.memory = config.memory.high_watermark.of(machine_bytes)
         if self.memory > machine_bytes:
             logger.warning(
-                "memory.high_watermark is %d bytes, but the machine has only %d: the broker uses "
-                "these as the limit",
+                "memory.high_watermark is %d bytes, but the machine has only %d: using that as "
+                "the limit",
                 self.memory,
                 machine_bytes,
             )
@@ -120,8 +122,8 @@ class Limits:
         if self.queues > self.memory // QUEUES_DIVISOR:
             self.queues = max(self.memory // QUEUES_DIVISOR, QUEUES_BYTES_MIN)
             logger.warning(
-                "memory.queue_bytes_max is %d bytes, too near to memory.high_watermark with %d: "
-                "queues go to disk at %d bytes",
+                "memory.queue_bytes_max is %d bytes, too close to memory.high_watermark (%d): "
+                "queues will page out at %d bytes",
                 config.memory.queue_bytes_max,
                 self.memory,
                 self.queues,
@@ -129,7 +131,7 @@ class Limits:
 
 
 def set_limits(node: Node, config: Config) -> None:
-    """Before a node serves: the limits of its alarms on this machine."""
+    """Set the node's memory and disk limits from the configuration."""
     limits = Limits(config, machine_memory_bytes())
     node.limit_memory(limits.memory, limits.queues)
     node.limit_disk(limits.disk_free)
@@ -137,27 +139,27 @@ def set_limits(node: Node, config: Config) -> None:
 
 @final
 class Trimming:
-    """When memory is to be asked back."""
+    """Decides when to return free heap memory to the operating system."""
 
     def __init__(self) -> None:
-        # What could not be given back, and how many measurements are waited for.
-        self._kept = 0
-        self._wait = 0
+        # The unaccounted bytes left by the last trim, and the measurements until the next is
+        # allowed.
+        self._retained_bytes = 0
+        self._cooldown = 0
 
-    def is_due(self, unknown_bytes: int, accounted_bytes: int) -> bool:
-        """Whether to return free memory to the system now, with so many resident bytes that are not
-        accounted for."""
-        self._kept = min(self._kept, max(0, unknown_bytes))
-        self._wait -= 1
-        worth = max(TRIM_BYTES, accounted_bytes // TRIM_DIVISOR)
-        if self._wait > 0 or unknown_bytes < self._kept + worth:
+    def is_due(self, unaccounted_bytes: int, accounted_bytes: int) -> bool:
+        """Return whether to trim now. Call this once per measurement."""
+        self._retained_bytes = min(self._retained_bytes, max(0, unaccounted_bytes))
+        self._cooldown -= 1
+        threshold = max(TRIM_BYTES, accounted_bytes // TRIM_DIVISOR)
+        if self._cooldown > 0 or unaccounted_bytes < self._retained_bytes + threshold:
             return False
-        self._wait = TRIM_INTERVALS
+        self._cooldown = TRIM_INTERVALS
         return True
 
-    def trimmed(self, unknown_bytes: int) -> None:
-        """Remember how many bytes were not accounted for after free memory was returned."""
-        self._kept = max(0, unknown_bytes)
+    def trimmed(self, unaccounted_bytes: int) -> None:
+        """Record how many resident bytes remain unaccounted for after a trim."""
+        self._retained_bytes = max(0, unaccounted_bytes)
 
 
 def apply_limits(runner: Runner, config: Config) -> None:
@@ -176,25 +178,25 @@ def check_alarms(runner: Runner) -> None:
 
 @final
 class ResourceMonitor:
-    """Measures, and tells the node, until it is cancelled."""
+    """The background task that reports memory use and free disk space to the node."""
 
-    def __init__(self, runner: Runner, folder: DataFolder) -> None:
+    def __init__(self, runner: Runner, directory: DataFolder) -> None:
         self._runner = runner
-        self._folder = folder
-        self._disk_trouble = ""
+        self._directory = directory
+        self._disk_error = ""
         self._trim = trimmer()
-        self._trimming = Trimming()
+        self._trim_policy = Trimming()
 
     async def run(self) -> None:
-        """Measure once a second, and the disk whenever the node asks for it."""
+        """Measure once per second, and also measure the disk whenever the node requests it."""
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._follow_disk)
+            tasks.start_soon(self._measure_disk_on_request)
             while True:
                 await self.measure()
                 await anyio.sleep(INTERVAL_S)
 
-    async def _follow_disk(self) -> None:
-        """The disk fills quickly. This does not wait until free memory was given back."""
+    async def _measure_disk_on_request(self) -> None:
+        """Measure the disk on request, in a separate task so that a heap trim cannot delay it."""
         runner = self._runner
         while True:
             await runner.disk_fills.wait()
@@ -202,47 +204,52 @@ class ResourceMonitor:
             runner.disk_fills = anyio.Event()
             runner.end_turn()
 
-    async def _give_back(self, resident: int) -> None:
-        """Memory that is free, but kept by the C library, goes back to the system: at times, and
-        only if it is much, since the library looks through all of it, at some 0.2 ms a MiB."""
+    async def _trim_heap(self, resident: int) -> None:
+        """Return the C library's free memory to the operating system, if a trim is due.
+
+        A trim scans the whole heap, at about 0.2 ms per MiB.
+        """
         node = self._runner.node
         accounted = node.memory_account().used()
-        if self._trim is None or not self._trimming.is_due(resident - accounted, accounted):
+        if self._trim is None or not self._trim_policy.is_due(resident - accounted, accounted):
             return
         await anyio.to_thread.run_sync(self._trim, 0)
-        left = resident_bytes()
-        if left is not None:
-            self._trimming.trimmed(left - node.memory_account().used())
+        remaining = resident_bytes()
+        if remaining is not None:
+            self._trim_policy.trimmed(remaining - node.memory_account().used())
 
     async def measure(self) -> None:
-        """Measure once."""
+        """Measure memory and disk space once, and have the node check the clock."""
         runner = self._runner
         resident = resident_bytes()
         if resident is not None:
             runner.node.memory_measured(resident, runner.now)
-            await self._give_back(resident)
+            await self._trim_heap(resident)
         runner.node.look_at_clock(runner.now)
         await self.measure_disk()
         runner.end_turn()
 
     async def measure_disk(self) -> None:
-        """Tell the node how much the disk takes. Also before its first turn: that may have messages
-        to move, and only as many as there is room for."""
+        """Report the free disk space to the node.
+
+        This is also called before the first turn, which may have messages to move and must know how
+        many will fit.
+        """
         try:
-            free = await self._folder.free_bytes()
+            free = await self._directory.free_bytes()
         except DiskError as error:
-            if str(error) != self._disk_trouble:
+            if str(error) != self._disk_error:
                 logger.error(
-                    "the free space of the data folder's disk is unknown, so there is no alarm: %s",
+                    "cannot measure free disk space, so the disk alarm will not work: %s",
                     error,
                 )
-            self._disk_trouble = str(error)
+            self._disk_error = str(error)
         else:
-            self._disk_trouble = ""
+            self._disk_error = ""
             self._runner.node.disk_measured(free, self._runner.now)
 
 
 def trimmer() -> Callable[[int], int] | None:
-    """glibc's malloc_trim, where there is one."""
+    """Return glibc's malloc_trim, or None with another C library."""
     function: Callable[[int], int] | None = getattr(ctypes.CDLL(None), "malloc_trim", None)
     return function

@@ -1,7 +1,7 @@
-"""A client's connection as asyncio knows it.
+"""The asyncio protocol class for client connections.
 
-asyncio reads into a protocol's own buffer only if that is a `BufferedProtocol`, and a compiled
-class cannot be one.
+asyncio reads into a protocol's own buffer only if the protocol inherits from `BufferedProtocol`,
+which a class compiled by mypyc cannot do.
 """
 
 from __future__ import annotations
@@ -14,6 +14,6 @@ from amqbroker.server.connection import Connection
 
 @final
 class ClientProtocol(Connection, asyncio.BufferedProtocol):
-    """A connection, as the protocol of its socket."""
+    """A `Connection` that asyncio recognizes as a buffered protocol."""
 
     __slots__ = ()

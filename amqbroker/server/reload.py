@@ -1,8 +1,8 @@
-"""The configuration read again while the broker runs: on SIGHUP, and by `amqbroker ctl reload`.
+"""Reloads the configuration of a running broker, on SIGHUP or `amqbroker ctl reload`.
 
-All or nothing: with a mistake in it, or a certificate that is no good, everything stays as it was.
-What can change does: the log, limits, alarms, certificates, users and virtual hosts. What is made
-once at the start is named, if it differs.
+A reload is atomic: an error in the file or an invalid certificate leaves everything unchanged.
+Logging, limits, alarms, certificates, users and virtual hosts are updated. Changed settings that
+take effect only at start-up are reported as needing a restart.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from amqbroker.server.runner import Runner
 
 logger = logging.getLogger("amqbroker")
 
-# Reads the configuration again. Raises ConfigError.
+# A function that reads the configuration file again. It raises ConfigError.
 Reread = Callable[[], Config]
 
 
 @final
 class ConfigReloader:
-    """The configuration of one broker. Without `reread` only certificates are read again."""
+    """Reloads a broker's configuration, or only its certificates if `reread` is None."""
 
     def __init__(self, runner: Runner, listeners: Listeners, reread: Reread | None) -> None:
         self._runner = runner
@@ -42,13 +42,16 @@ class ConfigReloader:
         self._reread = reread
 
     def hang_up(self) -> None:
-        """SIGHUP: what was done is in the log."""
+        """Handle SIGHUP. The outcome is reported only in the log."""
         with suppress(ManagementError):
             self.reload()
 
     def reload(self) -> tuple[list[str], list[str], int]:
-        """The settings that were changed, those that need a restart, and the journal position to
-        wait for. Raises ManagementError if nothing was done; the log says why as well."""
+        """Reload, and return the applied settings, those needing a restart, and a journal position.
+
+        The changes are durable once the journal reaches that position. If the reload is rejected,
+        the reason is logged and ManagementError is raised.
+        """
         try:
             return self._reload()
         except ManagementError as error:
@@ -59,7 +62,7 @@ class ConfigReloader:
     def _reload(self) -> tuple[list[str], list[str], int]:
         if self._reread is None:
             logger.info(
-                "the configuration was not read from a file: only certificates are read again"
+                "the configuration was not read from a file: reloading only the certificates"
             )
             self._reload_certificates(None)
             return self._listeners.renewed_certificates(), [], 0
@@ -75,7 +78,7 @@ class ConfigReloader:
         renewed = self._listeners.renewed_certificates()
         changed = [path for path in {*differing, *renewed} if path not in NEEDS_RESTART]
         changed.sort()
-        position = self._take_over(before, taken_over(before, after))
+        position = self._apply(before, taken_over(before, after))
         if "loopback_users" in changed or "users" in changed:
             warn_of_guest(self._runner.node.broker)
         logger.info("configuration reloaded: %s", ", ".join(changed) or "nothing has changed")
@@ -84,13 +87,13 @@ class ConfigReloader:
         return changed, restart, position
 
     def _reload_certificates(self, config: Config | None) -> None:
-        # A file that has no TLS listeners any more may have no certificates either.
+        # If the new file has no TLS listeners, it may have no certificate settings either.
         tls = config.tls if config is not None and config.tls_listeners else None
         problem = self._listeners.reload_certificates(tls)
         if problem:
             raise ManagementError(REFUSED, problem)
 
-    def _take_over(self, before: Config, config: Config) -> int:
+    def _apply(self, before: Config, config: Config) -> int:
         runner = self._runner
         if config.log != before.log:
             logs.configure(config.log.level, config.log.format)

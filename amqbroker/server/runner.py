@@ -1,12 +1,14 @@
-"""Runs a node: turns inputs into turns, writes the journal, keeps the clock.
+"""Drives a node: feeds it input, ends its turns, writes its journal and runs its timers.
 
-A turn ends once for all sockets that were read in one round of the event loop: the node settles,
-the journal's next batch is started, outputs are written, password checks begin, the log is written.
-The journal is written a batch at a time: what arrives while one syncs is the next one.
+One turn covers all sockets read in one iteration of the event loop. At its end the node finishes
+its deferred work, and the runner starts the next journal batch, writes the output, starts password
+checks and emits log lines. Only one batch is written at a time; records that arrive during its
+fsync form the next batch.
 
-The only place that catches any exception of the broker's own work. One that a peer's bytes raised
-is a bug of ours that costs that connection (541, as RabbitMQ does when a channel crashes); one in
-the rest of a turn stops the node, for a wrong node must not go on confirming.
+This is the only place that catches arbitrary exceptions from the core. An exception while handling
+a client's input is a bug that closes only that connection (with 541, as RabbitMQ does when a
+channel crashes). An exception elsewhere in a turn stops the node, because a node in an unknown
+state must not keep confirming messages.
 """
 
 from __future__ import annotations
@@ -41,12 +43,12 @@ from amqbroker.wire.outbox import Piece
 if TYPE_CHECKING:
     from amqbroker.server.connection import Connection
 
-# Password hashes are slow by intent: at most this many threads work on them, so that half of the
-# processors is left to those who are logged in.
+# Password hashing is deliberately slow. Limit it to half of the CPUs, so that logins cannot starve
+# established connections.
 PASSWORD_THREADS: Final = max(1, (os.cpu_count() or 1) // 2)
-# Reads of segments at a time: enough to keep a disk busy.
+# The number of concurrent segment reads: enough to keep a disk busy.
 READ_THREADS: Final = 4
-# So many pieces of segments are read without a thread in one turn.
+# The most segment reads per turn that are tried from the page cache, without a thread.
 READS_AT_ONCE: Final = 8
 
 T = TypeVar("T")
@@ -58,11 +60,11 @@ logger = logging.getLogger("amqbroker")
 async def until_durable(
     node: Node, wait_turn: Callable[[], Awaitable[None]], position: int
 ) -> None:
-    """`Runner.wait_durable` of a node, whoever runs it."""
+    """Implement `Runner.wait_durable` for any driver of a node, given its `wait_turn`."""
     while not node.broker.is_durable(position):
         failure = node.journal_failure()
         if failure:
-            raise DiskError(f"the change was made, but will not outlive a restart: {failure}")
+            raise DiskError(f"the change was made, but will not survive a restart: {failure}")
         await wait_turn()
     others = node.broker.others
     if others is not None and others.has_given_up(position):
@@ -71,7 +73,7 @@ async def until_durable(
 
 @final
 class Runner:
-    """The turns of a node: its input, its timers, its journal and its outputs."""
+    """Connects a node to the event loop: its input, timers, journal and output."""
 
     def __init__(
         self,
@@ -86,57 +88,57 @@ class Runner:
         self._write = write
         self._read_at = read_at
         self._read_cached = read_cached
-        self._reads = anyio.CapacityLimiter(READ_THREADS)
+        self._read_limiter = anyio.CapacityLimiter(READ_THREADS)
         self.loop = asyncio.get_running_loop()
-        # Turns start tasks, and anyio tells by the context whether it may. The one of whatever asks
-        # for a turn can be a thread's.
+        # Turns start tasks, which anyio allows only in an async context. A turn may be requested
+        # from a worker thread's context, so every turn runs in this one instead.
         self._context = copy_context()
         self.file_limit = FileLimit(self.loop.call_later)
         self.connections: dict[int, Connection] = {}
-        # Where sockets are read. What is in it is copied out before this loop reads another one;
-        # a loop that reads lets other threads run, which may have a node, too.
+        # The read buffer shared by this node's sockets; its contents are copied before the next
+        # read. It cannot be global: reading releases the GIL, and other threads may run nodes too.
         self.read_buffer = memoryview(bytearray(READ_BYTES))
-        # Connections that are not read for now.
+        # Connections whose reading is paused.
         self.waiting: dict[int, Connection] = {}
         self._next_id = 1
-        # In a cluster: what is to be done at the end of each turn, and whether clients are refused.
+        # Cluster only: a callback for the end of each turn, and whether to refuse new clients.
         self.after_turn: Callable[[], None] | None = None
         self.turns_away = False
-        # Set when the disk must be measured before its time.
+        # Set to request a disk measurement ahead of schedule.
         self.disk_fills = anyio.Event()
         # Set when the journal is about to write its last batch.
         self.is_stopping = False
         self._turn_due = False
         self._yield_timer: asyncio.TimerHandle | None = None
-        self._clock: asyncio.TimerHandle | None = None
-        self._clock_at = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_deadline = 0.0
         self._batch: Batch | None = None
-        self._passwords = anyio.CapacityLimiter(PASSWORD_THREADS)
+        self._password_limiter = anyio.CapacityLimiter(PASSWORD_THREADS)
         self._password_checks = 0
         self._tasks: TaskGroup | None = None
-        self._lost = anyio.Event()
+        self._connection_lost = anyio.Event()
         self._failed = anyio.Event()
         self._failure: Exception | None = None
-        # Who waits for the end of a turn.
+        # Events to set at the end of the next turn.
         self._turn_waiters: list[anyio.Event] = []
 
     @property
     def now(self) -> float:
-        """The clock of everything that the node does."""
+        """The current time on the node's monotonic clock."""
         return self._read_clock()
 
     def halt(self) -> None:
-        """There is no turn any more: nothing is written or sent."""
+        """Stop running turns, so that nothing more is written or sent."""
         self._failure = self._failure or RuntimeError("halted")
 
     def abandon(self) -> None:
-        """The end; clients that are still there lose their connections."""
+        """Halt the node and abort all remaining client connections."""
         self.halt()
         for connection in list(self.connections.values()):
             connection.abort()
 
     async def run(self) -> None:
-        """Serve until cancelled. Raises what stopped the node, if anything did."""
+        """Serve until cancelled. If an exception stops the node, raise it."""
         async with anyio.create_task_group() as tasks:
             self._tasks = tasks
             self.end_turn()
@@ -145,13 +147,13 @@ class Runner:
             raise self._failure
 
     def number_connections(self, first: int) -> None:
-        """Other nodes have other numbers."""
+        """Set the next connection id, so that each cluster node uses its own range."""
         self._next_id = first
 
-    # What connections call.
+    # Methods for connections.
 
     def connected(self, connection: Connection, peer: PeerInfo) -> int:
-        """A socket was accepted; its number."""
+        """Register an accepted socket and return its connection id."""
         connection_id = self._next_id
         self._next_id += 1
         self.connections[connection_id] = connection
@@ -160,41 +162,44 @@ class Runner:
         return connection_id
 
     def received(self, connection_id: int, data: bytes) -> None:
-        """Hand bytes to the node."""
+        """Pass a client's input to the node."""
         try:
             self.node.client_received(connection_id, data, self.now)
         except Exception:
-            logger.exception("a bug in the broker ended a connection: please report this line")
+            logger.exception("an internal error closed a connection: please report this as a bug")
             self.node.client_broke(connection_id, self.now)
         self.end_turn()
 
     def ended(self, connection_id: int) -> bool:
-        """The peer will send no more; True if it must still be told something."""
+        """Report the peer's EOF, and return whether the node still has output for it."""
         self.end_turn()
         return self.node.client_ended(connection_id, self.now)
 
     def lost(self, connection_id: int, reason: str) -> None:
-        """A socket is closed."""
+        """Unregister a connection whose socket has closed."""
         del self.connections[connection_id]
         self.waiting.pop(connection_id, None)
         self.node.client_lost(connection_id, reason, self.now)
-        self._lost.set()
-        self._lost = anyio.Event()
+        self._connection_lost.set()
+        self._connection_lost = anyio.Event()
         self.end_turn()
 
     def stalled(self, connection_id: int, seconds: float) -> None:
-        """A client has accepted nothing for so long."""
+        """Report that a client has not read anything for `seconds`."""
         self.node.client_stalled(connection_id, seconds, self.now)
         self.end_turn()
 
     async def wait_all_lost(self) -> None:
-        """Return when there is no connection."""
+        """Wait until all connections have closed."""
         while self.connections:
-            await self._lost.wait()
+            await self._connection_lost.wait()
 
     def must_wait(self, connection: Connection, is_fast: bool) -> bool:
-        """Whether a connection is not to be read for now: the node says so, or it sends a slice at
-        a time, and others are to get ahead."""
+        """Return whether to pause reading from a connection.
+
+        Reading pauses if the node requests it, or if the connection sends full slices (`is_fast`)
+        and its consumers need to catch up.
+        """
         if self.node.must_pause(connection.id):
             return True
         if not is_fast or not self.node.must_yield(connection.id):
@@ -205,23 +210,23 @@ class Runner:
 
     def _set_yield_timer(self) -> None:
         if self._yield_timer is None:
-            self._yield_timer = self.loop.call_later(YIELD_S, self._yield_over)
+            self._yield_timer = self.loop.call_later(YIELD_S, self._on_yield_timeout)
 
-    def _yield_over(self) -> None:
+    def _on_yield_timeout(self) -> None:
         self._yield_timer = None
         self.end_turn()
 
     def take_output(self, connection_id: int) -> list[Piece]:
-        """The node's output for a connection; consumers that waited for room go on."""
+        """Take a connection's output from the node, which unblocks its waiting consumers."""
         pieces = self.node.take_output(connection_id)
         if self.node.has_work() or self.waiting:
             self.end_turn()
         return pieces
 
-    # What administrators call.
+    # Methods for administrative commands.
 
     def administer(self, action: Callable[[Broker], T]) -> T:
-        """Do this between two turns; the next one looks at what it changed."""
+        """Run an action on the broker between turns, and schedule a turn to process its effects."""
         self.node.broker.now = self.now
         try:
             return action(self.node.broker)
@@ -229,8 +234,9 @@ class Runner:
             self.end_turn()
 
     async def carry_out(self, action: Callable[[Broker], T]) -> T:
-        """Run an action as `administer` does, in as many turns as it takes. The action may raise
-        TurnOver."""
+        """Run an action between turns, calling it again after each turn while it raises
+        TurnOver.
+        """
         while True:
             try:
                 return self.administer(action)
@@ -238,33 +244,35 @@ class Runner:
                 await self.wait_turn()
 
     def start(self, work: Callable[[Work], Coroutine[object, object, None]], subject: Work) -> None:
-        """Let a task do this, which ends with the node. It must catch what can go wrong."""
+        """Run `work(subject)` in a task that ends with the node. It must handle its own errors."""
         assert self._tasks is not None
         start(self._tasks, work, subject)
 
     async def wait_turn(self) -> None:
-        """Return when the next turn is over, whatever it is for."""
+        """Wait for the end of the next turn, without scheduling one."""
         event = anyio.Event()
         self._turn_waiters.append(event)
         await event.wait()
 
     async def wait_durable(self, position: int) -> None:
-        """Return when the journal has reached this position, and all nodes of a cluster. Raises
-        DiskError or GivenUpError if that may never be."""
+        """Wait until this journal position is durable, on all nodes in the case of a cluster.
+
+        Raises DiskError or GivenUpError if it may never become durable.
+        """
         await until_durable(self.node, self.wait_turn, position)
 
     async def read_at(self, name: str, offset: int, length: int) -> bytes:
-        """A piece of a segment. Raises DiskError."""
+        """Read a byte range of a segment. Raises DiskError."""
         data = self.node.broker.memory.outbox.read_refused(name, offset, length)
         if data is not None:
             return data
-        async with self._reads:
+        async with self._read_limiter:
             return await self._read_at(name, offset, length)
 
-    # The turn.
+    # Turns.
 
     def end_turn(self) -> None:
-        """Settle when all sockets that can be read now were read."""
+        """Schedule the end of the turn for after all currently readable sockets have been read."""
         if not self._turn_due:
             self._turn_due = True
             self.loop.call_soon(self._run_turn, context=self._context)
@@ -295,8 +303,8 @@ class Runner:
                 connection.flush()
         if self.after_turn is not None:
             self.after_turn()
-        for place, request in enumerate(node.take_reads()):
-            if place >= READS_AT_ONCE or not self._read_at_once(request):
+        for index, request in enumerate(node.take_reads()):
+            if index >= READS_AT_ONCE or not self._try_cached_read(request):
                 assert self._tasks is not None
                 start(self._tasks, self._read, request)
         for check in node.take_password_checks(PASSWORD_THREADS - self._password_checks):
@@ -314,8 +322,8 @@ class Runner:
             for waiter in waiters:
                 waiter.set()
         deadline = node.next_deadline()
-        if deadline is not None and (self._clock is None or deadline < self._clock_at):
-            self._set_clock(deadline)
+        if deadline is not None and (self._timer is None or deadline < self._timer_deadline):
+            self._set_timer(deadline)
 
     def _resume_readers(self, now: float) -> None:
         node = self.node
@@ -341,7 +349,7 @@ class Runner:
         assert batch is not None
         self._batch = None
         if self._failure is not None:
-            # The node is gone: other nodes had something for it until the end.
+            # The node has been halted; input from peers can keep batches in flight until then.
             return
         if error is None:
             self.node.journal_synced(batch.position)
@@ -354,9 +362,9 @@ class Runner:
         self.end_turn()
 
     async def stop(self) -> None:
-        """Write what is left, and the mark of a clean stop.
+        """Write the remaining records and the clean-shutdown marker.
 
-        Returns when it is on disk, or the disk refused.
+        Return when they are on disk or the write has failed.
         """
         self.is_stopping = True
         await self._wait_written()
@@ -369,18 +377,20 @@ class Runner:
         while self._batch is not None:
             await self.wait_turn()
 
-    # The clock, and passwords.
+    # Timers, segment reads and password checks.
 
-    def _set_clock(self, deadline: float) -> None:
-        """An earlier deadline replaces the one that is set; a later one is found out at the old
-        time."""
-        if self._clock is not None:
-            self._clock.cancel()
-        self._clock_at = deadline
-        self._clock = self.loop.call_later(max(0.0, deadline - self.now), self._on_time)
+    def _set_timer(self, deadline: float) -> None:
+        """Set the timer for the node's next deadline.
+
+        Only an earlier deadline replaces a running timer. A later one is picked up when it fires.
+        """
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_deadline = deadline
+        self._timer = self.loop.call_later(max(0.0, deadline - self.now), self._on_time)
 
     def _on_time(self) -> None:
-        self._clock = None
+        self._timer = None
         self.node.on_time(self.now)
         for connection_id in self.node.take_unheard():
             transport = self.connections[connection_id].transport()
@@ -388,21 +398,23 @@ class Runner:
                 self.node.client_last_heard(connection_id, last_heard_s(transport), self.now)
         self.end_turn()
 
-    def _read_at_once(self, request: ReadRequest) -> bool:
-        """Mostly the system has what is read in memory: then a thread would only cost time."""
+    def _try_cached_read(self, request: ReadRequest) -> bool:
+        """Try to serve a read from the page cache, avoiding a thread. Return whether that
+        worked.
+        """
         data = self._read_cached(request.name, request.offset, request.length)
         if data is None:
             return False
         self.node.messages_read(request, data, "", self.now)
-        # It may want more.
+        # The node may request further reads.
         self.end_turn()
         return True
 
     async def _read(self, request: ReadRequest) -> None:
-        """Messages of a queue that is longer than memory."""
+        """Read paged-out messages from a segment and pass them to the node."""
         data: bytes | None = None
         reason = ""
-        async with self._reads:
+        async with self._read_limiter:
             try:
                 data = await self._read_at(request.name, request.offset, request.length)
             except DiskError as error:
@@ -411,7 +423,7 @@ class Runner:
         self._run_turn()
 
     async def _check_password(self, check: PasswordCheck) -> None:
-        right = await run_check(check, self._passwords)
+        is_valid = await run_check(check, self._password_limiter)
         self._password_checks -= 1
-        self.node.password_checked(check, right, self.now)
+        self.node.password_checked(check, is_valid, self.now)
         self.end_turn()

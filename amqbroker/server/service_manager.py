@@ -1,4 +1,4 @@
-"""Tells systemd that the broker is ready, for units of `Type=notify`. Source: sd_notify(3)."""
+"""Notifies systemd that the broker is ready, for `Type=notify` units. See sd_notify(3)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def notify_ready() -> None:
     name = os.environ.get("NOTIFY_SOCKET")
     if not name:
         return
-    # `@` stands for the abstract namespace.
+    # A leading `@` denotes the abstract socket namespace.
     address = "\0" + name[1:] if name.startswith("@") else name
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:

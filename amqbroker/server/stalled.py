@@ -1,5 +1,7 @@
-"""Clients that read nothing while bytes wait for them: after some time they are dropped, even if
-they send heartbeats. What they hold goes to others.
+"""Detects clients that have stopped reading their pending output.
+
+After `limits.send_timeout_s` such a client is disconnected, even if it still sends heartbeats, and
+its unacknowledged messages are requeued.
 """
 
 from __future__ import annotations
@@ -11,38 +13,39 @@ import anyio
 from amqbroker.server.runner import Runner
 from amqbroker.server.tcp_info import bytes_taken, has_unsent
 
-# How often clients are looked at within `limits.send_timeout_s`.
+# The number of checks per `limits.send_timeout_s`.
 LOOKS: Final = 6
 
 
 @final
 class Stalled:
-    """Looks at all connections of a broker from time to time: sending a message costs nothing."""
+    """Polls all connections for stalled output, so that sending a message needs no timer."""
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
-        # For whom bytes wait: how many it has taken, and since when it is no more.
-        self._waiting: dict[int, tuple[int, float]] = {}
+        # By id of a connection with unsent output: the bytes its peer has acknowledged, and the
+        # time at which that count last changed.
+        self._progress: dict[int, tuple[int, float]] = {}
 
     async def run(self) -> None:
-        """Look until cancelled."""
+        """Check periodically until cancelled."""
         while True:
             timeout_s = self._runner.node.broker.config.limits.send_timeout_s
             await anyio.sleep((timeout_s or 30) / LOOKS)
             if timeout_s:
-                self._look(timeout_s)
+                self._check(timeout_s)
 
-    def _look(self, timeout_s: int) -> None:
+    def _check(self, timeout_s: int) -> None:
         now = self._runner.now
-        waiting: dict[int, tuple[int, float]] = {}
+        progress: dict[int, tuple[int, float]] = {}
         for connection_id, connection in self._runner.connections.items():
             transport = connection.transport()
             if transport is None or not has_unsent(transport):
                 continue
-            taken = bytes_taken(transport)
-            before = self._waiting.get(connection_id)
-            since = before[1] if before is not None and before[0] == taken > 0 else now
-            waiting[connection_id] = (taken, since)
+            acknowledged = bytes_taken(transport)
+            before = self._progress.get(connection_id)
+            since = before[1] if before is not None and before[0] == acknowledged > 0 else now
+            progress[connection_id] = (acknowledged, since)
             if now - since >= timeout_s:
                 self._runner.stalled(connection_id, now - since)
-        self._waiting = waiting
+        self._progress = progress

@@ -1,8 +1,10 @@
-"""Starts a broker from its configuration, and stops it cleanly.
+"""Starts a broker from its configuration and shuts it down cleanly.
 
-Order of a start: data folder (locked, recovered), listeners, ready. Order of a stop: no new
-connections, 320 to every client, what they sent is on disk, the folder is marked clean. A start
-fails as a whole: nothing serves half.
+Start-up locks and recovers the data directory, opens the listeners and reports readiness. If any
+step fails, the broker does not serve at all.
+
+Shutdown closes the listeners, closes every connection with code 320, flushes the journal and marks
+the data directory as clean.
 """
 
 from __future__ import annotations
@@ -62,15 +64,14 @@ from amqbroker.store.files import DataFolder, open_data_folder
 
 __all__ = ["ConfiguredError", "StartError", "run", "serve"]
 
-# A queue full of messages is millions of objects that are no garbage: collections are rare and
-# start late.
+# A long queue consists of millions of live objects, so garbage collections should be rare.
 GC_THRESHOLDS: Final = (50_000, 20, 50)
-# How long clients have to answer connection.close when the broker stops.
+# The time that clients have to reply to connection.close at shutdown.
 CLOSE_TIMEOUT_S: Final = 3.0
 DRAIN_TIMEOUT_S: Final = 10.0
-# What a broker has open before anybody connects, and some more.
+# The file descriptors that a broker needs without any connections, plus a margin.
 FILES_MIN: Final = 32
-# OPEN_MAX of macOS, which accepts this soft limit even if it refuses the hard one.
+# OPEN_MAX on macOS, which accepts this as the soft limit even when it rejects the hard limit.
 FILES_PORTABLE: Final = 10_240
 
 OUTSIDE: Final = Environment()
@@ -80,16 +81,16 @@ logger = logging.getLogger("amqbroker")
 # From malloc.h.
 M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3
-# Without it every 64 KiB body is a system call and sixteen page faults: a third of the processor
-# time of such messages, and half of that of bodies of 16 MiB. What stays free is given back within
-# seconds (monitor.py).
+# The amount of free heap that glibc may keep. Without it, every 64 KiB body costs a system call and
+# sixteen page faults: a third of the CPU time for such messages, and half for 16 MiB bodies.
+# monitor.py returns unused memory within seconds.
 KEPT_FREE_BYTES: Final = 64 * 1024 * 1024
-# The most that glibc takes.
+# The largest mmap threshold that glibc accepts.
 MAPPED_FROM_BYTES: Final = 32 * 1024 * 1024
 
 
 def run(config: Config, reread: Reread | None = None) -> int:
-    """Serve until SIGTERM or Ctrl-C; the exit code. Raises StartError.
+    """Serve until SIGTERM or Ctrl-C, and return the exit code. Raises StartError.
 
     `reread` reads the configuration again, for SIGHUP and `amqbroker ctl reload`.
     """
@@ -104,7 +105,7 @@ def run(config: Config, reread: Reread | None = None) -> int:
             backend_options={"use_uvloop": find_spec("uvloop") is not None},
         )
     except* (StartError, DiskError) as group:
-        # Raised in here it would be in a group itself, before Python 3.11.4.
+        # Before Python 3.11.4, an exception raised inside `except*` is wrapped in a group.
         error = first_of(group)
         failure = error if isinstance(error, StartError) else StartError(str(error))
     if failure is not None:
@@ -113,13 +114,13 @@ def run(config: Config, reread: Reread | None = None) -> int:
 
 
 def first_of(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """The first exception that is not a group."""
+    """Return the first leaf exception of a possibly nested group."""
     error = group.exceptions[0]
     return first_of(error) if isinstance(error, BaseExceptionGroup) else error
 
 
 async def _serve_until_signal(config: Config, reread: Reread | None) -> None:
-    """Serve in a process of its own, which gets signals. Brokers in tests do without this."""
+    """Serve with process-wide tuning and signal handling. In-process test brokers skip this."""
     gc.set_threshold(*GC_THRESHOLDS)
     keep_freed_memory()
     logs.name_no_callers()
@@ -128,16 +129,16 @@ async def _serve_until_signal(config: Config, reread: Reread | None) -> None:
     def ready(_listeners: Listeners) -> None:
         application.serves()
         notify_ready()
-        # Nor need any collection look through it later.
+        # Exclude the recovered objects from all future collections.
         gc.freeze()
         gc.enable()
         if reason := slowness():
             logger.warning("this broker is %s", reason)
 
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(_obey_signals, application)
+        tasks.start_soon(_handle_signals, application)
         while await application.must_start():
-            # What is recovered are objects by the million that stay.
+            # Recovery creates millions of long-lived objects, so collecting would only waste time.
             gc.disable()
             try:
                 await serve(
@@ -152,13 +153,13 @@ async def _serve_until_signal(config: Config, reread: Reread | None) -> None:
         tasks.cancel_scope.cancel()
 
 
-async def _obey_signals(application: Application) -> None:
+async def _handle_signals(application: Application) -> None:
     with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
         async for number in signals:
             if number == signal.SIGHUP:
                 application.hang_up()
             else:
-                logger.info("the broker stops on %s", signal.Signals(number).name)
+                logger.info("shutting down on %s", signal.Signals(number).name)
                 application.end()
 
 
@@ -169,51 +170,57 @@ async def serve(
     stop: anyio.Event,
     application: Application | None = None,
     close_timeout_s: float = CLOSE_TIMEOUT_S,
-    outside: Environment = OUTSIDE,
+    environment: Environment = OUTSIDE,
 ) -> None:
-    """Serve until `stop` is set. `on_ready` gets the listeners once clients can connect. A stop
-    waits `close_timeout_s` for clients to answer connection.close. `application` is for a broker
-    with a process of its own, `outside` for brokers in tests.
+    """Serve until `stop` is set.
+
+    `on_ready` is called with the listeners once clients can connect. At shutdown, clients have
+    `close_timeout_s` to reply to connection.close. `application` is given if the broker has its own
+    process. Tests pass `environment` to replace the clocks and the coordinator.
 
     Raises StartError or DiskError if the broker cannot start.
     """
     started_at = time.monotonic()
     data_dir = Path(config.data_dir)
-    folder = open_data_folder(data_dir, config.store.journal_file_size_bytes)
-    folder.writer.is_direct = config.store.small_writes == "direct"
+    directory = open_data_folder(data_dir, config.store.journal_file_size_bytes)
+    directory.writer.is_direct = config.store.small_writes == "direct"
     try:
-        place = Place(config, data_dir, folder) if config.cluster.name else None
-        clock = outside.clock if place is None else cluster_clock
-        node = make_node(config, folder, clock(), outside.wall, place)
-        runner = Runner(node, folder.writer.write, folder.read_at, folder.read_cached, clock)
+        local_node = Place(config, data_dir, directory) if config.cluster.name else None
+        clock = environment.clock if local_node is None else cluster_clock
+        node = make_node(config, directory, clock(), environment.wall, local_node)
+        runner = Runner(
+            node, directory.writer.write, directory.read_at, directory.read_cached, clock
+        )
         listeners = Listeners(runner)
-        admin = NodeCommands(node, folder, data_dir, listeners.shown, stop.set)
+        admin = NodeCommands(node, directory, data_dir, listeners.shown, stop.set)
         add_commands(runner, listeners, admin, application)
-        outside.began(runner, admin.commands)
+        environment.began(runner, admin.commands)
         statistics = Statistics(runner, admin)
-        measuring = ResourceMonitor(runner, folder)
+        monitor = ResourceMonitor(runner, directory)
         http = HttpListeners(runner, admin.commands)
-        await measuring.measure_disk()
+        await monitor.measure_disk()
         control = ControlServer(data_dir, admin.commands)
-        clustering = place and ClusterService(runner, admin.commands, config, place, outside)
+        cluster_service = local_node and ClusterService(
+            runner, admin.commands, config, local_node, environment
+        )
         try:
             await listeners.open(config)
             async with anyio.create_task_group() as tasks:
                 start(tasks, runner.run)
-                tasks.start_soon(measuring.run)
+                tasks.start_soon(monitor.run)
                 tasks.start_soon(Stalled(runner).run)
                 listeners.http = await http.open(config)
-                if clustering is not None:
-                    tasks.start_soon(clustering.run)
+                if cluster_service is not None:
+                    tasks.start_soon(cluster_service.run)
                     await control.open()
-                    await clustering.join(stop)
+                    await cluster_service.join(stop)
                 if not stop.is_set():
                     warn_of_guest(node.broker)
                     await listeners.accept()
                     await control.open()
                     if listeners.http:
                         tasks.start_soon(statistics.run)
-                    # Once the broker says that it is ready, signals are obeyed.
+                    # Let the signal handler task start before readiness is reported.
                     await anyio.lowlevel.checkpoint()
                     report_ready(listeners, time.monotonic() - started_at, config.data_dir)
                     http.report()
@@ -230,15 +237,14 @@ async def serve(
                 await take_no_commands(http, control)
             node.let_go()
     finally:
-        folder.close()
+        directory.close()
     logger.info("amqbroker stopped")
 
 
 def add_commands(
     runner: Runner, listeners: Listeners, admin: NodeCommands, application: Application | None
 ) -> None:
-    """Add all commands that the command line and the HTTP API may use, beside those of `admin`
-    itself."""
+    """Register the remaining commands for the CLI and the HTTP API in `admin.commands`."""
     Maintenance(runner, listeners, admin)
     Health(runner.node, listeners, admin)
     AlarmLimits(runner, admin.commands)
@@ -250,14 +256,14 @@ def add_commands(
     DiagnosticCommands(runner, admin.commands)
     LeaseCommands(runner, admin.commands)
     reread = None if application is None else application.reread
-    reloading = ConfigReloader(runner, listeners, reread)
-    ConfigCommands(runner, admin.commands, reloading)
+    reloader = ConfigReloader(runner, listeners, reread)
+    ConfigCommands(runner, admin.commands, reloader)
     if application is not None:
-        application.begins(reloading)
+        application.begins(reloader)
         add_application_commands(admin.commands, application)
 
 
-# A monotonic clock that goes on while the machine sleeps: the other nodes do.
+# A monotonic clock that keeps running while this machine is suspended, as the other nodes do.
 cluster_clock: Callable[[], float] = (
     partial(time.clock_gettime, time.CLOCK_BOOTTIME)
     if hasattr(time, "CLOCK_BOOTTIME")
@@ -267,16 +273,16 @@ cluster_clock: Callable[[], float] = (
 
 def make_node(
     config: Config,
-    folder: DataFolder,
+    directory: DataFolder,
     now: float,
     wall: Callable[[], float],
-    place: Place | None,
+    local_node: Place | None,
 ) -> Node:
-    """Make the node from the data folder and the configuration. Raises ConfiguredError."""
-    identity = None if place is None else place.identity
-    node = Node(config, folder.journal, folder.recovered, Random(), now, wall, identity)
-    report_recovery(folder)
-    # As `amqbroker rabbitmqctl` calls a node without a cluster.
+    """Create the node from the data directory and the configuration. Raises ConfiguredError."""
+    identity = None if local_node is None else local_node.identity
+    node = Node(config, directory.journal, directory.recovered, Random(), now, wall, identity)
+    report_recovery(directory)
+    # The default matches the name that `amqbroker rabbitmqctl` uses for a standalone node.
     node.broker.name = config.cluster.node or f"rabbit@{gethostname().partition('.')[0]}"
     set_limits(node, config)
     if identity is None:
@@ -285,7 +291,7 @@ def make_node(
 
 
 def import_definitions(node: Node, config: Config) -> None:
-    """The definitions that the configuration names. Raises ConfiguredError."""
+    """Import the configured definitions file, if any. Raises ConfiguredError."""
     if config.definitions.file:
         try:
             import_file(node.broker, config.definitions.file)
@@ -294,13 +300,13 @@ def import_definitions(node: Node, config: Config) -> None:
 
 
 async def take_no_commands(http: HttpListeners, control: ControlServer) -> None:
-    """Close the HTTP API and the control socket, so that administrators get no answer any more."""
+    """Close the HTTP API and the control socket."""
     await http.close()
     await control.close()
 
 
 async def stop_serving(runner: Runner, listeners: Listeners, close_timeout_s: float) -> None:
-    """No new connections, 320 to those that are there, and the rest to disk."""
+    """Close the listeners, close all connections with code 320, and flush the journal."""
     listeners.close()
     runner.node.shut_down("shutdown", runner.now)
     runner.end_turn()
@@ -313,37 +319,36 @@ async def stop_serving(runner: Runner, listeners: Listeners, close_timeout_s: fl
 
 
 def report_ready(listeners: Listeners, seconds: float, data_dir: str) -> None:
-    """The line that people and programs wait for."""
-    shown = ", ".join(
-        [_shown(address) for address in listeners.addresses]
-        + [f"{_shown(address)} (TLS)" for address in listeners.tls_addresses]
+    """Log the "ready" line that operators and scripts wait for."""
+    addresses = ", ".join(
+        [_format_address(address) for address in listeners.addresses]
+        + [f"{_format_address(address)} (TLS)" for address in listeners.tls_addresses]
     )
-    if not shown:
+    if not addresses:
         logger.warning("no client can connect: listeners and tls_listeners are empty")
-        shown = "no address"
+        addresses = "no address"
     version = __version__ if build() == "compiled" else f"{__version__} (interpreted)"
     logger.info(
-        "amqbroker %s ready on %s after %.2f s, data in %s", version, shown, seconds, data_dir
+        "amqbroker %s ready on %s after %.2f s, data in %s", version, addresses, seconds, data_dir
     )
 
 
-def _shown(address: tuple[str, int]) -> str:
+def _format_address(address: tuple[str, int]) -> str:
     host, port = address
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def report_recovery(folder: DataFolder) -> None:
-    """Log the damage that the restart found on disk."""
-    for problem in folder.recovered.problems:
+def report_recovery(directory: DataFolder) -> None:
+    """Log any damage that recovery found on disk."""
+    for problem in directory.recovered.problems:
         logger.error("%s", problem)
-    recovered = folder.recovered
+    recovered = directory.recovered
     if recovered.torn_tail is not None and not recovered.tail_is_room:
         logger.warning("%s", recovered.torn_tail)
 
 
 def keep_freed_memory() -> None:
-    """Let glibc keep what large bodies leave behind, instead of giving it back and asking again for
-    each of them."""
+    """Make glibc reuse the memory of large bodies instead of mapping and unmapping each one."""
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:
         mallopt(M_TRIM_THRESHOLD, KEPT_FREE_BYTES)
@@ -351,13 +356,15 @@ def keep_freed_memory() -> None:
 
 
 def raise_file_limit() -> None:
-    """Every connection is a file: take as many as the system lets us have. Raises StartError if
-    they are not enough for a broker without any."""
+    """Raise the soft limit on open files as far as possible, since each connection needs one.
+
+    Raises StartError if the hard limit is too low even for an idle broker.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if 0 <= hard < FILES_MIN:
         raise StartError(
-            f"the broker may open {hard} files only, and needs {FILES_MIN} and one more for each "
-            "connection: let it have more (ulimit -n, LimitNOFILE=)"
+            f"the broker may open only {hard} files, but needs {FILES_MIN} plus one per "
+            "connection: raise the limit (ulimit -n, LimitNOFILE=)"
         )
     is_finite = 0 <= hard < sys.maxsize
     for wanted in (hard, min(hard, FILES_PORTABLE)) if is_finite else (FILES_PORTABLE,):

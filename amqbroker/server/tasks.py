@@ -1,7 +1,7 @@
-"""Tasks of compiled functions.
+"""Starts compiled coroutine functions as tasks.
 
-Before 4.14, anyio starts only functions that return a coroutine of Python itself, and those of
-mypyc do not. So this module stays interpreted.
+Before version 4.14, anyio accepts only functions that return a native coroutine, which functions
+compiled by mypyc do not. This module wraps them, and must itself stay interpreted.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ def start(
     work: Callable[[*Arguments], Awaitable[None]],
     *arguments: *Arguments,
 ) -> None:
-    """Let a task of the group do this."""
-    tasks.start_soon(_do, work, *arguments)
+    """Run `work(*arguments)` as a task in the group."""
+    tasks.start_soon(_run, work, *arguments)
 
 
-async def _do(work: Callable[[*Arguments], Awaitable[None]], *arguments: *Arguments) -> None:
+async def _run(work: Callable[[*Arguments], Awaitable[None]], *arguments: *Arguments) -> None:
     await work(*arguments)

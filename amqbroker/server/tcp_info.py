@@ -1,6 +1,6 @@
-"""Asks the system about the sockets of clients that are not read, or that do not read.
+"""Queries the kernel about client sockets that the broker has paused or whose peer is not reading.
 
-Only Linux tells. Elsewhere the answers are those of a client that is well. Source: tcp(7), and
+TCP_INFO is used only on Linux; on other systems every client appears healthy. Sources: tcp(7) and
 `struct tcp_info` in linux/tcp.h.
 """
 
@@ -16,53 +16,55 @@ import termios
 from typing import Final
 
 INFO_SIZE: Final = 128
-# Two numbers: milliseconds since the last bytes came, and since the last acknowledgement.
+# The offset of tcpi_last_data_recv and tcpi_last_ack_recv, both in milliseconds.
 LAST_AT: Final = 52
-# How many bytes the client's system has taken.
+# The offset of tcpi_bytes_acked.
 TAKEN_AT: Final = 120
-# With so many bytes unread, the socket of a client may be too full for its heartbeats.
+# With this many bytes unread, the receive buffer may be too full for the client's heartbeats.
 UNREAD_MAX: Final = 4096
 
 
 def last_heard_s(transport: asyncio.Transport) -> float:
-    """How long ago the last bytes of a client came, whether they were read or not. If it may be
-    unable to send more, its system's word counts as well."""
-    info = _info(transport)
+    """Return the seconds since data last arrived from the client, whether or not it was read.
+
+    If the receive buffer may be full, TCP acknowledgements also count as activity.
+    """
+    info = _tcp_info(transport)
     if not info:
         return 0.0
     received_ms, acknowledged_ms = struct.unpack_from("=II", info, LAST_AT)
-    if _unread(transport) >= UNREAD_MAX:
+    if _unread_bytes(transport) >= UNREAD_MAX:
         received_ms = min(received_ms, acknowledged_ms)
     return float(received_ms) / 1000
 
 
 def bytes_taken(transport: asyncio.Transport) -> int:
-    """How many bytes the client's socket has accepted; 0 if the system does not tell."""
-    info = _info(transport)
+    """Return the number of bytes that the peer's TCP stack has acknowledged, or 0 if unknown."""
+    info = _tcp_info(transport)
     return int(struct.unpack_from("=Q", info, TAKEN_AT)[0]) if info else 0
 
 
 def has_unsent(transport: asyncio.Transport) -> bool:
-    """Whether bytes wait for room in the client's socket."""
+    """Return whether output is waiting for space in the socket's send buffer."""
     if transport.get_write_buffer_size() > 0:
         return True
     if transport.get_extra_info("ssl_object") is None:
         return False
-    # Beneath TLS is a buffer that nobody shows. It has something if the socket takes no more.
+    # The buffer below the TLS layer is not exposed. It has data if the socket is not writable.
     poll = select.poll()
     poll.register(transport.get_extra_info("socket").fileno(), select.POLLOUT)
     return not poll.poll(0)
 
 
-def _info(transport: asyncio.Transport) -> bytes:
-    known = b""
+def _tcp_info(transport: asyncio.Transport) -> bytes:
+    info = b""
     if sys.platform == "linux":
-        known = transport.get_extra_info("socket").getsockopt(
+        info = transport.get_extra_info("socket").getsockopt(
             socket.IPPROTO_TCP, socket.TCP_INFO, INFO_SIZE
         )
-    return known if len(known) == INFO_SIZE else b""
+    return info if len(info) == INFO_SIZE else b""
 
 
-def _unread(transport: asyncio.Transport) -> int:
+def _unread_bytes(transport: asyncio.Transport) -> int:
     count = fcntl.ioctl(transport.get_extra_info("socket").fileno(), termios.FIONREAD, bytes(4))
     return int.from_bytes(count, sys.byteorder)

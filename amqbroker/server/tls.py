@@ -1,8 +1,8 @@
-"""The broker's certificates: read, judged, and read again while the broker runs.
+"""Loads, validates and reloads the broker's TLS certificates.
 
-Everything that can be wrong with the files is found before the first handshake, and named by the
-setting to blame. A certificate that is out of date is no mistake of the configuration: the broker
-starts and warns, for some clients do not mind and the others say so themselves.
+Problems with the files are detected before the first handshake and reported with the name of the
+setting. An expired certificate is not a configuration error: the broker starts with a warning,
+because some clients accept it and the others report the problem themselves.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ VERIFY_MODES: Final = {
     "optional": ssl.CERT_OPTIONAL,
     "required": ssl.CERT_REQUIRED,
 }
-# The same with every Python. From 3.13 on the default is also VERIFY_X509_STRICT, which refuses the
-# certificates of many private authorities, for example those without key identifiers.
+# Use the same flags on every Python version. Since 3.13 the default includes VERIFY_X509_STRICT,
+# which rejects the certificates of many private CAs, such as those without key identifiers.
 VERIFY_FLAGS: Final = (
     ssl.VerifyFlags.VERIFY_X509_TRUSTED_FIRST | ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
 )
@@ -40,33 +40,35 @@ logger = logging.getLogger("amqbroker")
 
 
 class TlsError(Exception):
-    """Settings of the section `tls` that cannot be used: for each the key, and what is wrong."""
+    """The `tls` section is invalid. `problems` lists pairs of a setting and its error."""
 
     def __init__(self, problems: list[tuple[str, str]]) -> None:
         super().__init__("; ".join(f"tls.{key}: {text}" for key, text in problems))
         self.problems = problems
 
 
-class _NoPassword(Exception):
-    """The key is encrypted, and nobody says with what."""
+class _MissingPasswordError(Exception):
+    """The private key is encrypted, but no password is configured."""
 
 
 @final
 class Certificates:
-    """The certificates for new connections."""
+    """The reloadable TLS context for new client connections."""
 
     def __init__(self, tls: Tls) -> None:
-        """Read the files. Raises TlsError."""
+        """Load the certificate files. Raises TlsError."""
         self.tls = tls
         self.context = make_context(tls)
         self._digests = _digests(tls)
-        # The settings whose files had something else in them at the last `reload`.
+        # The settings whose files had changed at the last `reload`.
         self.renewed: list[str] = []
         report_validity(tls)
 
     def reload(self, tls: Tls | None = None) -> str:
-        """Read the files again, or those of other settings; if they are no good, all stays as it
-        was. What is wrong with them, or nothing."""
+        """Reload the files, from new settings if `tls` is given.
+
+        Return "" on success. On failure, keep the old certificates and return the error message.
+        """
         tls = self.tls if tls is None else tls
         try:
             self.context = make_context(tls)
@@ -82,24 +84,23 @@ class Certificates:
 
 
 def _digests(tls: Tls) -> dict[str, str]:
-    """The digests of the files that these settings name, by setting."""
+    """Return the SHA-256 digest of each certificate or key file, by setting name."""
     files = {"tls.certificate": tls.certificate, "tls.key": tls.key}
     if tls.client_certificates != "none":
         files["tls.ca_certificates"] = tls.ca_certificates
     found = {}
     for path, file in files.items():
-        # One that has just gone was read before: it will be missed at the next reload.
+        # The file was loaded a moment ago. If it has since vanished, the next reload reports it.
         with suppress(OSError):
             found[path] = sha256(Path(file).read_bytes()).hexdigest() if file else ""
     return found
 
 
 def make_context(tls: Tls) -> ssl.SSLContext:
-    """Make the TLS context for clients. Raises TlsError with all that is wrong in these
-    settings."""
+    """Create the server-side TLS context. Raises TlsError listing all problems found."""
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.minimum_version = VERSIONS[tls.version_min]
-    # Java's NIO clients take a session ticket for the end of the connection. RabbitMQ sends none.
+    # Java's NIO clients mistake a session ticket for the end of the stream. RabbitMQ sends none.
     context.num_tickets = 0
     context.verify_flags = VERIFY_FLAGS
     problems = _load_certificate(context, tls)
@@ -111,7 +112,7 @@ def make_context(tls: Tls) -> ssl.SSLContext:
             context.set_ciphers(tls.ciphers)
         except ssl.SSLError:
             problems.append(
-                ("ciphers", f"OpenSSL knows no cipher in {tls.ciphers!r}; ECDHE+AESGCM is a list")
+                ("ciphers", f"no known cipher in {tls.ciphers!r}; a valid example is ECDHE+AESGCM")
             )
     if problems:
         raise TlsError(problems)
@@ -119,15 +120,16 @@ def make_context(tls: Tls) -> ssl.SSLContext:
 
 
 def make_node_contexts(tls: Tls) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """The contexts of a node that accepts connections and of one that connects. Both sides show a
-    certificate. Raises TlsError."""
+    """Return the server and client contexts for mutual TLS between nodes. Raises TlsError."""
     return make_context(tls), make_client_context(tls)
 
 
 def make_client_context(tls: Tls) -> ssl.SSLContext:
-    """The context of a node that connects, with a certificate if there is one. It trusts the
-    authorities in the file and no others. They are the cluster's own, so names in certificates do
-    not matter. Raises TlsError."""
+    """Create a node's client-side context, with a certificate if one is configured.
+
+    Only the configured CAs are trusted. They belong to the cluster, so host names are not checked.
+    Raises TlsError.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_flags = VERIFY_FLAGS
@@ -141,27 +143,29 @@ def make_client_context(tls: Tls) -> ssl.SSLContext:
 def _load_certificate(context: ssl.SSLContext, tls: Tls) -> list[tuple[str, str]]:
     def password() -> str:
         if not tls.key_password:
-            raise _NoPassword
+            raise _MissingPasswordError
         return tls.key_password
 
     key_setting, key_file = ("key", tls.key) if tls.key else ("certificate", tls.certificate)
     problems = [
-        *_unlike("certificate", tls.certificate, "-----BEGIN CERTIFICATE-----", "a certificate"),
-        *_unlike(key_setting, key_file, PRIVATE_KEY, "a private key"),
+        *_check_pem_file(
+            "certificate", tls.certificate, "-----BEGIN CERTIFICATE-----", "a certificate"
+        ),
+        *_check_pem_file(key_setting, key_file, PRIVATE_KEY, "a private key"),
     ]
     if problems:
-        return list(dict.fromkeys(problems))  # both may be one file
+        return list(dict.fromkeys(problems))  # The certificate and key may share a file.
     try:
         context.load_cert_chain(tls.certificate, key_file, password)
-    except _NoPassword:
-        return [("key_password", f"the key in {key_file} is encrypted: its password is needed")]
+    except _MissingPasswordError:
+        return [("key_password", f"the key in {key_file} is encrypted: a password is required")]
     except (ssl.SSLError, ValueError) as error:
         reason = getattr(error, "reason", None)
         if reason in OTHER_KEY:
             text = f"{key_file} is not the key of the certificate in {tls.certificate}"
             return [(key_setting, text)]
         if tls.key_password and "ENCRYPTED" in _read(key_file):
-            return [("key_password", f"not the password of the key in {key_file}")]
+            return [("key_password", f"wrong password for the key in {key_file}")]
         text = f"OpenSSL cannot use {tls.certificate} with the key in {key_file}: {error}"
         return [("certificate", text)]
     return []
@@ -169,7 +173,7 @@ def _load_certificate(context: ssl.SSLContext, tls: Tls) -> list[tuple[str, str]
 
 def _load_authorities(context: ssl.SSLContext, file: str) -> list[tuple[str, str]]:
     key = "ca_certificates"
-    problems = _unlike(key, file, "-----BEGIN CERTIFICATE-----", "a certificate")
+    problems = _check_pem_file(key, file, "-----BEGIN CERTIFICATE-----", "a certificate")
     if not problems:
         try:
             context.load_verify_locations(file)
@@ -178,14 +182,14 @@ def _load_authorities(context: ssl.SSLContext, file: str) -> list[tuple[str, str
     return problems
 
 
-def _unlike(key: str, file: str, mark: str, what: str) -> list[tuple[str, str]]:
-    """The reason why a file cannot be what its setting needs, found before OpenSSL reads it."""
+def _check_pem_file(key: str, file: str, marker: str, expected: str) -> list[tuple[str, str]]:
+    """Return a problem if the file is unreadable or lacks the PEM marker, else an empty list."""
     try:
         text = _read(file)
     except OSError as error:
         return [(key, f"{file} cannot be read: {error.strerror}")]
-    if mark not in text:
-        return [(key, f"there is not {what} in {file}: a PEM file is needed, with {mark}")]
+    if marker not in text:
+        return [(key, f"{file} does not contain {expected}: expected a PEM file with {marker}")]
     return []
 
 
@@ -194,26 +198,26 @@ def _read(file: str) -> str:
 
 
 def report_validity(tls: Tls) -> None:
-    """One line on how long the certificate holds, and warnings of those that do not."""
+    """Log when the certificate expires, and warn about any that are expired or not yet valid."""
     now = datetime.now(UTC)
     files = [tls.certificate]
     if tls.client_certificates != "none":
         files.append(tls.ca_certificates)
     for file in files:
         for number, (since, until) in enumerate(validities(_read(file)), 1):
-            which = f"TLS certificate {number} in {file}"
+            label = f"TLS certificate {number} in {file}"
             if until < now:
-                logger.warning("%s expired on %s: renew it", which, shown(until))
+                logger.warning("%s expired on %s: renew it", label, shown(until))
             elif since > now:
                 logger.warning(
-                    "%s is not valid before %s: is the clock right?", which, shown(since)
+                    "%s is not valid before %s: is the clock right?", label, shown(since)
                 )
             elif file == tls.certificate and number == 1:
-                logger.info("%s is valid until %s", which, shown(until))
+                logger.info("%s is valid until %s", label, shown(until))
 
 
 def validities(text: str) -> list[tuple[datetime, datetime]]:
-    """The start and the end of the validity of each certificate in a PEM file that can be read."""
+    """Return the validity period of each parsable certificate in a PEM string."""
     found = []
     for pem in PEM_CERTIFICATE.findall(text):
         with suppress(ValueError):
@@ -222,5 +226,5 @@ def validities(text: str) -> list[tuple[datetime, datetime]]:
 
 
 def shown(moment: datetime) -> str:
-    """A date as the log has it."""
+    """Format a UTC time for the log."""
     return moment.strftime("%Y-%m-%dT%H:%M:%SZ")

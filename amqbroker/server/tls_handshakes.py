@@ -1,8 +1,8 @@
-"""Accepted sockets of TLS listeners, until their TLS handshake is over.
+"""Accepts connections on TLS listeners and performs their handshakes.
 
-The sockets are accepted here, for asyncio's own TLS servers tell nobody why a handshake failed, and
-keep their certificates for ever. A handshake ends with a `ClientProtocol`, or with a line in the
-log that says what the client did wrong, as far as OpenSSL knows.
+asyncio's own TLS servers neither report why a handshake failed nor allow replacing the context, so
+the sockets are accepted here. A successful handshake creates a `ClientProtocol`. A failed one is
+logged with OpenSSL's reason.
 """
 
 from __future__ import annotations
@@ -23,21 +23,21 @@ from amqbroker.server.protocol import ClientProtocol
 from amqbroker.server.runner import Runner
 from amqbroker.server.tls import Certificates
 
-# OpenSSL's reasons, in words. Alerts are what the client said.
+# Explanations of OpenSSL's reason codes. The ALERT codes are sent by the client.
 REASONS: Final = {
     "HTTP_REQUEST": "an HTTP request on a TLS port",
     "NO_SHARED_CIPHER": "the client and the broker have no cipher in common",
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the client showed no certificate, and one is required",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the client sent no certificate, but one is required",
     "SSLV3_ALERT_BAD_CERTIFICATE": "the client did not accept the broker's certificate",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "the client says that the broker's certificate has expired",
     "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "the client did not accept the broker's certificate",
-    "TLSV1_ALERT_UNKNOWN_CA": "the client does not know the authority of the broker's certificate",
-    "UNSUPPORTED_PROTOCOL": "the client speaks only old versions of TLS",
-    "VERSION_TOO_LOW": "the client speaks only old versions of TLS",
+    "TLSV1_ALERT_UNKNOWN_CA": "the client does not trust the issuer of the broker's certificate",
+    "UNSUPPORTED_PROTOCOL": "the client supports only outdated TLS versions",
+    "VERSION_TOO_LOW": "the client supports only outdated TLS versions",
 }
-# What OpenSSL says of bytes that are no TLS at all depends on its version and on the bytes.
+# OpenSSL's reason codes for non-TLS input, which vary with its version and with the input.
 NOT_TLS: Final = ("WRONG_VERSION_NUMBER", "UNKNOWN_PROTOCOL", "UNEXPECTED_MESSAGE", "HTTP_REQUEST")
-# How long to wait when there is no file descriptor left.
+# The delay before accepting again after an error, such as running out of file descriptors.
 ACCEPT_RETRY_S: Final = 1.0
 
 logger = logging.getLogger("amqbroker")
@@ -45,7 +45,7 @@ logger = logging.getLogger("amqbroker")
 
 @final
 class TlsHandshakes:
-    """The clients of TLS listeners until their handshake is done."""
+    """The accept loops and pending handshakes of all TLS listeners."""
 
     def __init__(self, runner: Runner, certificates: Certificates, timeout_s: float) -> None:
         self._runner = runner
@@ -54,11 +54,11 @@ class TlsHandshakes:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def accept(self, listening: socket.socket, mechanisms: tuple[str, ...]) -> None:
-        """Accept on this socket from now on."""
+        """Start accepting connections on this socket."""
         self._start(self._accept(listening, mechanisms))
 
     def close(self) -> None:
-        """Accept no more, and give up the handshakes that are under way."""
+        """Stop accepting connections and cancel the handshakes in progress."""
         for task in self._tasks:
             task.cancel()
 
@@ -79,15 +79,15 @@ class TlsHandshakes:
                 if not limit.leaves_files(accepted.fileno(), name_of(accepted)):
                     accepted.close()
                     continue
-                self._start(self._shake_hands(accepted, mechanisms))
+                self._start(self._handshake(accepted, mechanisms))
 
-    async def _shake_hands(self, accepted: socket.socket, mechanisms: tuple[str, ...]) -> None:
-        began_at = self._runner.now
+    async def _handshake(self, accepted: socket.socket, mechanisms: tuple[str, ...]) -> None:
+        started_at = self._runner.now
         name = name_of(accepted)
         try:
             await self._runner.loop.connect_accepted_socket(
                 lambda: ClientProtocol(
-                    self._runner, mechanisms, lambda transport: self._peer(transport, began_at)
+                    self._runner, mechanisms, lambda transport: self._peer(transport, started_at)
                 ),
                 accepted,
                 ssl=self._certificates.context,
@@ -95,9 +95,9 @@ class TlsHandshakes:
                 ssl_shutdown_timeout=CLOSE_TIMEOUT_S,
             )
         except OSError as error:
-            self._report(name, error)
+            self._log_failure(name, error)
 
-    def _peer(self, transport: asyncio.BaseTransport, began_at: float) -> TlsPeer:
+    def _peer(self, transport: asyncio.BaseTransport, started_at: float) -> TlsPeer:
         tls = cast("ssl.SSLObject", transport.get_extra_info("ssl_object"))
         cipher = tls.cipher()
         # Empty for a certificate that was not verified.
@@ -106,59 +106,59 @@ class TlsHandshakes:
             tls.version() or "",
             cipher[0] if cipher else "",
             bool(certificate),
-            self._user(tls, certificate),
-            self._runner.now - began_at,
+            self._user_name(tls, certificate),
+            self._runner.now - started_at,
             remaining_s(certificate),
         )
 
-    def _user(self, tls: ssl.SSLObject, certificate: Mapping[str, object]) -> str:
-        """The name in a verified certificate that logs in."""
+    def _user_name(self, tls: ssl.SSLObject, certificate: Mapping[str, object]) -> str:
+        """Return the user name from a verified client certificate, or "" if there is none."""
         kind = self._certificates.tls.certificate_name
         if kind != DISTINGUISHED_NAME:
             return name_in(certificate, kind)
         encoded = tls.getpeercert(binary_form=True) if certificate else None
         return distinguished_name(encoded) if encoded else ""
 
-    def _report(self, name: str, error: OSError) -> None:
+    def _log_failure(self, name: str, error: OSError) -> None:
         if isinstance(error, ConnectionAbortedError):
-            why = f"no TLS handshake within {self.timeout_s:g} s"
+            explanation = f"no TLS handshake within {self.timeout_s:g} s"
         elif isinstance(error, ssl.SSLError):
-            why = self._reason(error)
+            explanation = self._describe_error(error)
         else:
-            # Load balancers look whether the port is open, and go.
+            # Load balancers probe the port by connecting and closing immediately.
             logger.debug(
-                "connection %s closed before the TLS handshake was over",
+                "connection %s closed before the TLS handshake completed",
                 name,
                 extra={"connection": name},
             )
             return
-        logger.warning("connection %s refused: %s", name, why, extra={"connection": name})
+        logger.warning("connection %s refused: %s", name, explanation, extra={"connection": name})
 
-    def _reason(self, error: ssl.SSLError) -> str:
+    def _describe_error(self, error: ssl.SSLError) -> str:
         if isinstance(error, ssl.SSLCertVerificationError):
             file = self._certificates.tls.ca_certificates
             return (
                 f"the client's certificate is not accepted: {error.verify_message} "
-                f"(the authorities are those in {file})"
+                f"(the trusted CAs are in {file})"
             )
         reason = error.reason or ""
         if reason in REASONS:
             return f"{REASONS[reason]} ({reason})"
         if reason in NOT_TLS:
-            return f"no TLS on a TLS port, perhaps a client that is set up without ({reason})"
+            return f"non-TLS data on a TLS port; is the client configured for TLS? ({reason})"
         return f"the TLS handshake failed ({reason or error})"
 
 
 def name_of(accepted: socket.socket) -> str:
-    """The name of a connection, as the log has it later too."""
+    """Return the connection's name, in the form that later log lines use."""
     try:
         host, port = address_of(accepted.getpeername())
     except OSError:
-        host, port = "unknown", 0  # it is gone already
+        host, port = "unknown", 0  # The peer has already disconnected.
     return str(PeerInfo(host, port, *address_of(accepted.getsockname())))
 
 
 def remaining_s(certificate: Mapping[str, object]) -> float:
-    """How long a verified certificate still holds; 0 for none."""
+    """Return the seconds until a verified certificate expires, or 0 without a certificate."""
     until = certificate.get("notAfter")
     return ssl.cert_time_to_seconds(until) - time.time() if isinstance(until, str) else 0.0

@@ -85,7 +85,7 @@ class BrokerThread:
                 on_ready=self._ready.set_result,
                 stop=self._stop,
                 close_timeout_s=CLOSE_TIMEOUT_S,
-                outside=self.outside,
+                environment=self.outside,
             )
         except BaseException as error:
             if not self._ready.done():

@@ -302,8 +302,8 @@ def test_tls_files_are_checked_with_the_configuration(server: FakeServer, tmp_pa
         assert result.stderr.splitlines() == [
             f"amqbroker: {file}:3: tls.certificate: /none cannot be read:"
             " No such file or directory",
-            f"amqbroker: {file}:4: tls.ciphers: OpenSSL knows no cipher in 'none-such';"
-            " ECDHE+AESGCM is a list",
+            f"amqbroker: {file}:4: tls.ciphers: no known cipher in 'none-such';"
+            " a valid example is ECDHE+AESGCM",
         ]
 
 

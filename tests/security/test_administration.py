@@ -100,7 +100,7 @@ def test_bombs_on_the_control_socket(tmp_path: Path) -> None:
                 client.sendall(b'{"version": 1, ' + fields.encode() + b"}\n")
                 answer = json.loads(client.makefile("rb").readline())
             assert error_of(answer)[0] in ("bad-request", "bad-argument", "bad-data"), name
-        assert not process.find_log("a bug in the broker")
+        assert not process.find_log("a bug in the broker|an internal error")
         vhosts_left = ask(process, "list_vhosts")
         assert vhosts_left["result"] == {"columns": ["name"], "rows": 1}
         process.channel().declare_queue("q")

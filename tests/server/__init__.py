@@ -1,1 +1,1 @@
-"""Tests of the edges, with real sockets, files, processes and signals."""
+"""Tests of the I/O layer, with real sockets, files, processes and signals."""

@@ -1,7 +1,7 @@
-"""Certificates made for a test, and brokers that use them, on both event loops.
+"""Test certificates, and TLS brokers on both event loops.
 
-In this process the broker runs on asyncio's loop, in a process of its own on uvloop's, if that is
-installed: the two have different code for TLS.
+asyncio and uvloop have separate TLS implementations. An in-process broker runs on asyncio, and a
+broker in a subprocess runs on uvloop if it is installed.
 """
 
 from __future__ import annotations
@@ -30,61 +30,65 @@ AFTER = datetime(2200, 1, 1, tzinfo=UTC)
 
 
 class Authority:
-    """An authority, and files of what it issues. One `above` makes it an intermediate one."""
+    """A test CA that writes its certificates to files. With `above`, it is an intermediate CA."""
 
     def __init__(
-        self, folder: Path, name: str = "authority", above: Authority | None = None
+        self, directory: Path, name: str = "authority", above: Authority | None = None
     ) -> None:
-        self._folder = folder
+        self._directory = directory
         self._ca = trustme.CA() if above is None else above._ca.create_child_ca()
-        self.file = str(folder / f"{name}.pem")
+        self.file = str(directory / f"{name}.pem")
         self._ca.cert_pem.write_to_path(self.file)
 
     def issue(
         self, name: str, *identities: str, expired: bool = False, file_name: str | None = None
     ) -> tuple[str, str]:
-        """The files of a certificate and its key. `identities` default to this machine."""
+        """Issue a certificate and return its file and key file. The default identity is
+        localhost.
+        """
         leaf = self._ca.issue_cert(
             *(identities or ("localhost", "127.0.0.1")),
             common_name=name,
             not_before=BEFORE,
             not_after=PAST if expired else None,
         )
-        certificate = self._folder / f"{file_name or name}.pem"
-        key = self._folder / f"{file_name or name}.key"
+        certificate = self._directory / f"{file_name or name}.pem"
+        key = self._directory / f"{file_name or name}.key"
         certificate.write_bytes(b"".join(blob.bytes() for blob in leaf.cert_chain_pems))
         leaf.private_key_pem.write_to_path(str(key))
         return str(certificate), str(key)
 
     def client(self, certificate: tuple[str, str] | None = None) -> ssl.SSLContext:
-        """What a client needs to trust this authority, and to show a certificate."""
+        """Return a client context that trusts this CA and optionally presents a certificate."""
         context = ssl.create_default_context(cafile=self.file)
         if certificate is not None:
             context.load_cert_chain(*certificate)
         return context
 
     def tls(self, **settings: object) -> dict[str, object]:
-        """The section `tls` of a broker with a certificate of this authority."""
+        """Return the `tls` configuration section for a broker with a certificate from this CA."""
         certificate, key = self.issue("broker")
         return {"certificate": certificate, "key": key, **settings}
 
 
 class PlainAuthority:
-    """One as a few lines of `openssl` make it, without key identifiers and usages: fit for the
-    certificates of clients. Subjects are written as RFC 4514 has them, `CN=ann,O=Firm`."""
+    """A minimal CA for client certificates, without key identifiers or key usage extensions.
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    Simple `openssl` recipes produce such CAs. Subjects use RFC 4514 syntax: `CN=ann,O=Firm`.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name.from_rfc4514_string("CN=plain authority")
-        self.file = str(folder / "plain.pem")
+        self.file = str(directory / "plain.pem")
         Path(self.file).write_bytes(self._signed(self._name, self._key, is_authority=True))
 
     def issue(self, subject: str | x509.Name) -> tuple[str, str]:
-        """The files of a certificate and its key."""
+        """Issue a certificate and return its file and key file."""
         name = x509.Name.from_rfc4514_string(subject) if isinstance(subject, str) else subject
         key = ec.generate_private_key(ec.SECP256R1())
-        certificate_file, key_file = self._folder / "client.pem", self._folder / "client.key"
+        certificate_file, key_file = self._directory / "client.pem", self._directory / "client.key"
         certificate_file.write_bytes(self._signed(name, key, is_authority=False))
         key_file.write_bytes(
             key.private_bytes(
@@ -108,7 +112,7 @@ class PlainAuthority:
 
 
 class Running:
-    """A broker with a TLS listener, and its log."""
+    """The ports and the log of a running broker with a TLS listener."""
 
     def __init__(self, port: int, tls_port: int, lines: Callable[[], list[str]]) -> None:
         self.port = port
@@ -116,7 +120,7 @@ class Running:
         self._lines = lines
 
     def expect_log(self, text: str) -> str:
-        """Wait for a line with this text."""
+        """Wait for a log line that contains this text, and return it."""
         wait_until(lambda: bool(self._find(text)), f"a line with {text!r}")
         return self._find(text)
 
@@ -129,7 +133,7 @@ class Running:
         credentials: object = None,
         port: int | None = None,
     ) -> pika.BlockingConnection:
-        """A connection with TLS if there is a context."""
+        """Open a pika connection, using TLS if a context is given."""
         options = None if context is None else pika.SSLOptions(context, "localhost")
         usual = self.port if context is None else self.tls_port
         return pika.BlockingConnection(
@@ -145,8 +149,8 @@ class Running:
         )
 
 
-class _Lines(logging.Handler):
-    """Keeps the log of a broker in this process."""
+class _LogCollector(logging.Handler):
+    """Collects the log lines of an in-process broker."""
 
     def __init__(self) -> None:
         super().__init__(logging.DEBUG)
@@ -157,16 +161,16 @@ class _Lines(logging.Handler):
 
 
 @contextmanager
-def running(loop: str, folder: Path, **settings: object) -> Iterator[Running]:
-    """A broker on one of LOOPS, with a plain and a TLS listener."""
+def running(loop: str, directory: Path, **settings: object) -> Iterator[Running]:
+    """Run a broker with a plain and a TLS listener on the named event loop."""
     settings = {"tls_listeners": ["127.0.0.1:0"], **settings}
     if loop == "uvloop":
-        with broker_process(folder / "data", **settings) as process:
+        with broker_process(directory / "data", **settings) as process:
             assert not process.failed, process.lines
             yield Running(process.port, process.tls_port, lambda: process.lines)
         return
     logger = logging.getLogger("amqbroker")
-    kept, level = _Lines(), logger.level
+    kept, level = _LogCollector(), logger.level
     logger.addHandler(kept)
     logger.setLevel(logging.DEBUG)
     try:

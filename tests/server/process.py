@@ -1,7 +1,7 @@
-"""A broker as its users run it: a process of its own, which tests may limit, signal and kill.
+"""Runs a broker in a subprocess that tests can limit, signal and kill.
 
-The settings are those of the configuration file. The log is kept as lines, to be waited for: what a
-broker does about a client is over when its line is there.
+Settings use the configuration file's keys. The log is collected line by line, so that a test can
+wait for a line to know that the broker has finished an action.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ from tests.semantics.transports import SocketTransport
 from tests.server.starter import starter
 
 WAIT_S = 10.0
-# The first start waits for the imports of the starter, which may have to share the machine.
+# The first start includes the fork server's imports, which are slow on a busy machine.
 START_S = 60.0
 
 
-def wait_until(what: Callable[[], bool], description: str, timeout_s: float = WAIT_S) -> None:
-    """Look again and again until it is true."""
+def wait_until(condition: Callable[[], bool], description: str, timeout_s: float = WAIT_S) -> None:
+    """Poll until the condition is true, and fail the test on timeout."""
     deadline = time.monotonic() + timeout_s
-    while not what():
+    while not condition():
         assert time.monotonic() < deadline, f"still not after {timeout_s} s: {description}"
         time.sleep(0.005)
 
 
 class BrokerProcess:
-    """One run of `amqbroker serve` on a free port. `failed`: it ended before it was ready."""
+    """One run of `amqbroker serve` on a free port. `failed` is set if it never became ready."""
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class BrokerProcess:
         self.lines: list[str] = []
         self.started_at = time.monotonic()
         self.start_s = 0.0
-        self._news = threading.Condition()
+        self._log_changed = threading.Condition()
         self._transports: list[SocketTransport] = []
 
         settings.setdefault("listeners", ["127.0.0.1:0"])
@@ -72,7 +72,7 @@ class BrokerProcess:
             self.await_ready()
 
     def await_ready(self) -> None:
-        """Return when it serves, or has failed to."""
+        """Wait until the broker is ready or has failed to start."""
         ready = self._wait(lambda: self.find_log(r" ready on \S+"), START_S)
         self.failed = not ready
         if ready:
@@ -89,27 +89,27 @@ class BrokerProcess:
     def _read_log(self, log: int) -> None:
         with open(log, "rb") as lines:
             for line in lines:
-                with self._news:
+                with self._log_changed:
                     self.lines.append(line.decode().rstrip("\n"))
-                    self._news.notify_all()
-        with self._news:
+                    self._log_changed.notify_all()
+        with self._log_changed:
             self.lines.append("")
-            self._news.notify_all()
+            self._log_changed.notify_all()
 
     def _wait(self, find: Callable[[], str], timeout_s: float) -> str:
-        """What `find` finds in the log; empty if it is not there in time, or never will be."""
-        with self._news:
-            self._news.wait_for(
+        """Wait until `find` returns a line. Return "" on timeout or if the log ends first."""
+        with self._log_changed:
+            self._log_changed.wait_for(
                 lambda: bool(find()) or (bool(self.lines) and not self.lines[-1]), timeout_s
             )
         return find()
 
     def find_log(self, pattern: str, start: int = 0) -> str:
-        """The first line from `start` on that has this regular expression, or an empty one."""
+        """Return the first log line from index `start` that matches the pattern, or ""."""
         return next((line for line in self.lines[start:] if re.search(pattern, line)), "")
 
     def expect_log(self, pattern: str, start: int = 0, timeout_s: float = WAIT_S) -> str:
-        """Wait for this line."""
+        """Wait for a log line that matches the pattern, and return it."""
         line = self._wait(lambda: self.find_log(pattern, start), timeout_s)
         assert line, f"no log line like {pattern!r} in:\n" + "\n".join(self.lines[start:])
         return line
@@ -117,42 +117,42 @@ class BrokerProcess:
     # Clients.
 
     def transport(self) -> SocketTransport:
-        """A connected socket."""
+        """Open a socket to the broker."""
         transport = SocketTransport(self.host.strip("[]"), self.port)
         self._transports.append(transport)
         return transport
 
     def drop_clients(self) -> None:
-        """Close the sockets of all clients that were made here."""
+        """Close all client sockets that this object has opened."""
         for transport in self._transports:
             transport.close()
         self._transports.clear()
 
     def raw(self) -> Peer:
-        """A connected peer that has not sent a byte."""
+        """Return a connected peer that has not sent anything yet."""
         return Peer(self.transport())
 
     def connect(self, *, heartbeat: int = 0) -> Peer:
-        """A peer with an open connection."""
+        """Return a peer that has completed the AMQP handshake."""
         peer = self.raw()
         peer.handshake(heartbeat=heartbeat)
         return peer
 
     def channel(self) -> Channel:
-        """An open channel on a connection of its own."""
+        """Open a channel on a new connection."""
         return self.connect().open_channel()
 
     # The process.
 
     def resident_bytes(self) -> int:
-        """How much memory the process holds."""
+        """Return the resident set size of the process."""
         status = Path(f"/proc/{self.pid}/status").read_text()
         match = re.search(r"VmRSS:\s+(\d+) kB", status)
         assert match is not None
         return int(match[1]) * 1024
 
     def open_sockets(self) -> int:
-        """How many sockets the process has, its listeners among them."""
+        """Return the number of open sockets of the process, including its listeners."""
         count = 0
         for name in os.listdir(f"/proc/{self.pid}/fd"):
             try:
@@ -162,12 +162,12 @@ class BrokerProcess:
         return count
 
     def send_signal(self, number: int) -> None:
-        """Send a signal, if it may still run."""
+        """Send a signal, unless the process has already been reaped."""
         if self._code is None:
             os.kill(self.pid, number)
 
     def wait(self, timeout_s: float = WAIT_S) -> int:
-        """The exit code, negative for a signal; the log is whole then."""
+        """Wait for the process and its log to end. Return the exit code, negative for a signal."""
         if self._code is None:
             self._reader.join(timeout_s)
             assert not self._reader.is_alive(), f"process {self.pid} has not ended"
@@ -175,12 +175,12 @@ class BrokerProcess:
         return self._code
 
     def stop(self, number: int = signal.SIGTERM) -> int:
-        """Ask it to stop, and wait."""
+        """Send the signal, wait for the process to exit, and return its exit code."""
         self.send_signal(number)
         return self.wait()
 
     def end(self) -> None:
-        """Make sure that it is gone."""
+        """Close the clients and kill the process if it is still running."""
         self.drop_clients()
         self.send_signal(signal.SIGKILL)
         self.wait()
@@ -188,7 +188,7 @@ class BrokerProcess:
 
 @contextmanager
 def broker_process(data_dir: Path, **settings: object) -> Iterator[BrokerProcess]:
-    """A broker that serves, or at least tried to; killed at the end if nobody stopped it."""
+    """Start a broker process, which may fail to start, and kill it on exit if necessary."""
     process = BrokerProcess(data_dir, **settings)  # type: ignore[arg-type]
     try:
         yield process

@@ -1,8 +1,8 @@
-"""Starts brokers for tests without the imports that take most of the command's start.
+"""A fork server that starts test brokers quickly by avoiding repeated imports.
 
-Each test process has a starter: a process that imports the broker once, forks for each start, and
-ends with the test process. The brokers share only the imported modules and the seed of hashes.
-Tests of the command itself start `python -m amqbroker`.
+Each test process has one fork server, which imports the broker once, forks for every start, and
+exits with the test process. The brokers share only the imported modules and the hash seed. Tests of
+the command itself run `python -m amqbroker` instead.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from multiprocessing.reduction import recv_handle, send_handle
 from pathlib import Path
 from typing import NoReturn
 
-# All that a broker imports, some of it later than at its start.
+# The modules to preload, including those that a broker imports lazily.
 IMPORTED = (
     "amqbroker.cli",
     "amqbroker.server.startup",
@@ -36,7 +36,7 @@ IMPORTED = (
 
 
 class Starter:
-    """The starter, as its test process sees it."""
+    """The test process's handle to its fork server."""
 
     def __init__(self) -> None:
         self._connection, other = Pipe()
@@ -58,7 +58,7 @@ class Starter:
     def start(
         self, arguments: list[str], environment: dict[str, str], file_size_bytes_max: int | None
     ) -> tuple[int, int, int]:
-        """Start the command: its process, and pipes to its standard input and from its log."""
+        """Start a broker. Return its pid, a pipe to its stdin and a pipe from its stderr."""
         stdin, to_stdin = os.pipe()
         log, stderr = os.pipe()
         with self._lock:
@@ -69,7 +69,7 @@ class Starter:
             return self._connection.recv(), to_stdin, log
 
     def wait(self, pid: int) -> int:
-        """The exit code of a broker that has ended, negative for a signal."""
+        """Reap a broker that has exited and return its exit code, negative for a signal."""
         with self._lock:
             self._connection.send(pid)
             return self._connection.recv()
@@ -79,13 +79,13 @@ starter = cache(Starter)
 
 
 def main(connection: Connection) -> None:
-    """Start brokers and wait for them, until the test process ends."""
+    """Serve requests to fork and reap brokers until the test process exits."""
     for name in IMPORTED:
         import_module(name)
     with suppress(ModuleNotFoundError):
-        # It is optional.
+        # uvloop is optional.
         import_module("uvloop")
-    # A collection of garbage would copy all this memory into each broker.
+    # Otherwise a garbage collection would trigger copy-on-write for all this memory in each broker.
     gc.freeze()
     while True:
         try:
@@ -111,19 +111,19 @@ def run(
     stderr: int,
     arguments: list[str],
     environment: dict[str, str],
-    folder: str,
+    directory: str,
     file_size_bytes_max: int | None,
 ) -> NoReturn:
-    """Be the command, in a process that was forked for it."""
+    """Run the `amqbroker` command in the forked child."""
     os.setsid()
     for each, number in ((stdin, 0), (stderr, 2)):
         os.dup2(each, number)
         os.close(each)
-    os.chdir(folder)
+    os.chdir(directory)
     os.environ.clear()
     os.environ.update(environment)
     if file_size_bytes_max is not None:
-        # Python ignores SIGXFSZ, so that a write beyond this fails with EFBIG.
+        # Python ignores SIGXFSZ, so a write beyond the limit fails with EFBIG.
         resource.setrlimit(resource.RLIMIT_FSIZE, (file_size_bytes_max,) * 2)
     sys.exit(import_module("amqbroker.cli").main(arguments, prog_name="amqbroker"))
 

@@ -1,4 +1,4 @@
-"""A back end from outside the package serves AMQP, the HTTP API and `authenticate_user`."""
+"""An external authentication back end works for AMQP, the HTTP API and `authenticate_user`."""
 
 from base64 import b64encode
 

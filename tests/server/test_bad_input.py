@@ -1,7 +1,7 @@
-"""Peers that speak nonsense, too slowly, not at all, or that never listen.
+"""Peers that send garbage, send too slowly, send nothing or never read.
 
-Every test ends with a normal client that is served by the same process, and the log says what
-happened: one line for a connection that was opened, closed or refused.
+Every test ends by checking that the same process still serves a normal client, and that the log has
+one line for each connection that was opened, closed or refused.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One client's socket: what is read, what is written, and how it ends."""
+"""Reading from, writing to and closing a client's socket."""
 
 from __future__ import annotations
 

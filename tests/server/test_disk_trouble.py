@@ -1,4 +1,4 @@
-"""Disks that are full, slow, in use or not to be written: real ones."""
+"""Real data directories that are full, slow, locked or read-only."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Log lines about connections that are refused for want of files."""
+"""Logging of connections that are refused for lack of file descriptors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The warning of the password that everybody knows."""
+"""The warning about the default password of the `guest` user."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ from amqbroker.store.journal import Journal
         (
             {"listeners": ["127.0.0.1:0", "0.0.0.0:5672"]},
             "the broker listens on 0.0.0.0:5672, and user 'guest' still has the password 'guest': "
-            "it may log in from this host only (loopback_users), but so may everybody who has an "
-            "account here. Give it another one (amqbroker ctl change_password guest), or delete it "
+            "it may log in from this host only (loopback_users), but any local user can do "
+            "so. Change the password (amqbroker ctl change_password guest) or delete the user "
             "(amqbroker ctl delete_user guest)",
         ),
         (
             {"listeners": ["[::]:5672"], "loopback_users": []},
             "the broker listens on [::]:5672, and user 'guest' still has the password 'guest': it "
-            "may log in from anywhere: whoever can reach the broker may do everything with it. "
-            "Give it another one (amqbroker ctl change_password guest), or delete it (amqbroker "
-            "ctl delete_user guest)",
+            "may log in from anywhere: anyone who can reach the broker has full control of it. "
+            "Change the password (amqbroker ctl change_password guest) or delete the user "
+            "(amqbroker ctl delete_user guest)",
         ),
         ({"listeners": ["0.0.0.0:5672"], "users": [{"name": "guest", "password": "other"}]}, ""),
         ({"listeners": ["0.0.0.0:5672"], "users": [{"name": "ann", "password": "guest"}]}, ""),

@@ -1,4 +1,4 @@
-"""Real clients hand work over while their broker is killed: each piece is done exactly once."""
+"""Real clients pass jobs along while the broker is killed, and each job is done exactly once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How connections end: what the broker said last arrives, and no socket stays."""
+"""Lingering close: the broker's last frames reach the client, and no socket is leaked."""
 
 from __future__ import annotations
 

@@ -50,7 +50,7 @@ def test_clients_come_by_every_address(tmp_path: Path) -> None:
     ("listener", "reason"),
     [
         ("203.0.113.1:0", r"Cannot assign requested address: .* --bind"),
-        ("no-such-host.invalid:5672", r".*: the name is not known here"),
+        ("no-such-host.invalid:5672", r".*: the host name cannot be resolved"),
     ],
 )
 def test_an_address_that_cannot_be_had_is_named(tmp_path: Path, listener: str, reason: str) -> None:
@@ -74,7 +74,7 @@ def test_names_that_stand_for_one_address_are_one_mistake(tmp_path: Path) -> Non
     with broker_process(tmp_path, listeners=listeners) as process:
         assert process.failed
         assert process.wait() == 2
-        text = f"the listeners {listeners[0]} and {listeners[1]} overlap: leave one of them out"
+        text = f"the listeners {listeners[0]} and {listeners[1]} overlap: remove one of them"
         assert process.lines[-2] == f"amqbroker: {text}"
 
 

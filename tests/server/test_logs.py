@@ -1,4 +1,4 @@
-"""One event, one line: as text and as JSON, whatever is in it."""
+"""Every event is logged as exactly one line of text or JSON, whatever it contains."""
 
 from __future__ import annotations
 

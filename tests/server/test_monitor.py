@@ -1,4 +1,4 @@
-"""The memory of the machine and its cgroups, and alarms of a broker that measures itself."""
+"""Detecting physical memory and cgroup limits, and the alarms raised by real measurements."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ def test_queues_go_to_disk_long_before_the_watermark(caplog: pytest.LogCaptureFi
     config = Config(memory=Memory(high_watermark=Amount(100 * 1024**2)))
     with caplog.at_level(logging.WARNING):
         assert Limits(config, GIB).queues == 50 * 1024**2
-    assert "memory.queue_bytes_max is 134217728 bytes, too near" in caplog.text
+    assert "memory.queue_bytes_max is 134217728 bytes, too close" in caplog.text
 
 
 def test_a_watermark_beyond_the_machine_is_the_machine(caplog: pytest.LogCaptureFixture) -> None:

@@ -1,4 +1,4 @@
-"""The tasks that serve a node: the journal, the clock, the password checks."""
+"""The runner's handling of the journal, timers and password checks."""
 
 from __future__ import annotations
 
@@ -234,7 +234,7 @@ def test_a_bug_in_the_broker_ends_one_connection_and_no_other(
     other.declare_queue("q")
     other.publish(b"m", key="q")
     assert other.must_get("q").body == b"m"
-    assert "a bug in the broker ended a connection" in caplog.text
+    assert "an internal error closed a connection" in caplog.text
 
 
 def test_who_waits_for_a_broken_journal_is_told(
@@ -249,6 +249,6 @@ def test_who_waits_for_a_broken_journal_is_told(
     with ControlClient(Path(amqp_broker.config.data_dir), 15) as client:
         answer = client.ask("delete_queue", {"vhost": "/", "name": "q"})
         again = client.ask("delete_queue", {"vhost": "/", "name": "q"})
-    text = "the change was made, but will not outlive a restart: the disk is full"
+    text = "the change was made, but will not survive a restart: the disk is full"
     assert answer["error"] == {"code": "failed", "text": text}
     assert again["error"] == {"code": "not-found", "text": "there is no queue 'q' in vhost '/'"}

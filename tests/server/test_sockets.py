@@ -1,4 +1,6 @@
-"""Sockets as clients treat them: bytes in any pieces, ends of every kind, and no reading."""
+"""Client socket behaviour: fragmented input, all kinds of disconnect, and clients that never
+read.
+"""
 
 from __future__ import annotations
 

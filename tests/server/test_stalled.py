@@ -1,4 +1,4 @@
-"""Clients that hang: what they hold goes to others, and their sockets go, full as they are."""
+"""Stalled clients are disconnected despite full sockets, and their messages are requeued."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Brokers that were forked for a test are like those that users start."""
+"""Brokers forked by the test fork server behave like those started from the command line."""
 
 from __future__ import annotations
 

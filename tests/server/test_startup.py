@@ -1,4 +1,4 @@
-"""Starts and stops of a broker, with real sockets and signals."""
+"""Broker start-up and shutdown, with real sockets and signals."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ def test_a_start_with_too_few_files_is_one_line(tmp_path: Path) -> None:
     )
     assert (ended.returncode, ended.stderr) == (
         1,
-        "amqbroker: the broker may open 12 files only, and needs 32 and one more for each "
-        "connection: let it have more (ulimit -n, LimitNOFILE=)\n",
+        "amqbroker: the broker may open only 12 files, but needs 32 plus one per "
+        "connection: raise the limit (ulimit -n, LimitNOFILE=)\n",
     )
 
 

@@ -1,4 +1,4 @@
-"""SIGTERM and Ctrl-C: clients are told, what was confirmed is on disk, and it is quick."""
+"""On SIGTERM or Ctrl-C, the broker notifies clients, keeps confirmed messages and exits quickly."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_clients_are_told_and_what_was_confirmed_is_kept(
             close = ch.peer.expect_connection_close(320, STOPPED)
             assert (close.class_id, close.method_id) == (0, 0)
         assert process.wait() == 0
-        process.expect_log(f"INFO .* the broker stops on {number.name}")
+        process.expect_log(f"INFO .* shutting down on {number.name}")
         process.expect_log("INFO .* amqbroker stopped$")
         assert not process.find_log("ERROR|Traceback")
     with broker_process(tmp_path) as process:

@@ -1,4 +1,4 @@
-"""Tasks of functions that do not return a coroutine of Python itself, as compiled ones do."""
+"""Starting tasks from functions that, like compiled ones, return no native coroutine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The system's answers about clients that are not read, or do not read."""
+"""The kernel's TCP statistics for clients that are paused or have stopped reading."""
 
 from __future__ import annotations
 

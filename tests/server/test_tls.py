@@ -1,4 +1,4 @@
-"""The broker's certificates: mistakes in files, how long they hold, and new ones on SIGHUP."""
+"""The broker's certificates: invalid files, expiry, and reloading on SIGHUP."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_the_key_may_be_in_the_certificates_file(authority: Authority, tmp_path:
     assert problems(certificate=certificate) == [
         (
             "certificate",
-            f"there is not a private key in {certificate}: a PEM file is needed, with"
+            f"{certificate} does not contain a private key: expected a PEM file with"
             " PRIVATE KEY-----",
         )
     ]
@@ -89,10 +89,10 @@ def test_files_that_are_not_there_are_told_at_once(authority: Authority, tmp_pat
         ("key", f"{tmp_path} cannot be read: Is a directory"),
         (
             "ca_certificates",
-            f"there is not a certificate in {tmp_path}/broker.key: a PEM file is needed, with"
+            f"{tmp_path}/broker.key does not contain a certificate: expected a PEM file with"
             " -----BEGIN CERTIFICATE-----",
         ),
-        ("ciphers", "OpenSSL knows no cipher in 'no-such'; ECDHE+AESGCM is a list"),
+        ("ciphers", "no known cipher in 'no-such'; a valid example is ECDHE+AESGCM"),
     ]
 
 
@@ -115,10 +115,10 @@ def test_an_encrypted_key_needs_its_password(authority: Authority) -> None:
     )
     make_context(Tls(certificate, key, "secret"))
     assert problems(certificate=certificate, key=key) == [
-        ("key_password", f"the key in {key} is encrypted: its password is needed")
+        ("key_password", f"the key in {key} is encrypted: a password is required")
     ]
     assert problems(certificate=certificate, key=key, key_password="wrong") == [
-        ("key_password", f"not the password of the key in {key}")
+        ("key_password", f"wrong password for the key in {key}")
     ]
 
 
@@ -233,7 +233,7 @@ def test_new_certificates_on_sighup(authority: Authority, tmp_path: Path) -> Non
         shutil.copy(key, tmp_path / "good.key")
         os.truncate(key, 0)
         line = hang_up(process, "ERROR .* TLS certificates not reloaded, the old ones stay in use")
-        assert f"tls.key: there is not a private key in {key}" in line
+        assert f"tls.key: {key} does not contain a private key" in line
         assert serial_of(process.tls_port, authority) == second
 
         shutil.copy(authority.issue("other")[1], key)
@@ -272,5 +272,5 @@ def test_a_new_authority_on_sighup(authority: Authority, tmp_path: Path) -> None
 
 def test_sighup_without_tls_does_no_harm(tmp_path: Path) -> None:
     with broker_process(tmp_path) as process:
-        hang_up(process, "not read from a file: only certificates are read again")
+        hang_up(process, "not read from a file: reloading only the certificates")
         process.connect().close()

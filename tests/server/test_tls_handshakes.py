@@ -1,4 +1,4 @@
-"""Clients that come with TLS, as they should and as they should not."""
+"""Successful and failed TLS handshakes with clients."""
 
 from __future__ import annotations
 
@@ -271,7 +271,7 @@ def test_client_certificates_that_are_not_accepted(
         refused(broker, authority.client(authority.issue("old", expired=True)))
         broker.expect_log("the client's certificate is not accepted: certificate has expired")
         refused(broker, authority.client())
-        line = broker.expect_log("the client showed no certificate, and one is required")
+        line = broker.expect_log("the client sent no certificate, but one is required")
         assert "WARNING" in line
         broker.connect(authority.client(authority.issue("ann"))).close()
         broker.connect(None).close()
@@ -300,7 +300,7 @@ def test_what_is_no_tls_on_a_tls_port(
             with suppress(ConnectionResetError):
                 while raw.recv(100):
                     pass
-        what = "an HTTP request" if first.startswith(b"GET") else "no TLS"
+        what = "an HTTP request" if first.startswith(b"GET") else "non-TLS data"
         line = broker.expect_log(f" refused: {what} on a TLS port")
         assert "127.0.0.1:" in line
         still_serves(broker, authority)
@@ -319,7 +319,7 @@ def test_a_client_that_does_not_trust_the_broker(
 ) -> None:
     with running(loop, tmp_path, tls=authority.tls()) as broker:
         refused(broker, Authority(tmp_path, "other").client())
-        broker.expect_log(" refused: the client does not know the authority of the broker's")
+        broker.expect_log(" refused: the client does not trust the issuer of the broker's")
         still_serves(broker, authority)
 
 
@@ -328,7 +328,7 @@ def test_a_client_of_an_old_version(loop: str, authority: Authority, tmp_path: P
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     with running(loop, tmp_path, tls=authority.tls(version_min="1.3")) as broker:
         refused(broker, context)
-        broker.expect_log(" refused: the client speaks only old versions of TLS")
+        broker.expect_log(" refused: the client supports only outdated TLS versions")
         still_serves(broker, authority)
 
 
@@ -372,7 +372,7 @@ def test_the_time_of_the_tls_handshake_counts(authority: Authority, tmp_path: Pa
 def test_a_look_at_the_port_is_no_warning(loop: str, authority: Authority, tmp_path: Path) -> None:
     with running(loop, tmp_path, tls=authority.tls()) as broker:
         socket.create_connection(("127.0.0.1", broker.tls_port)).close()
-        assert "DEBUG" in broker.expect_log("closed before the TLS handshake was over")
+        assert "DEBUG" in broker.expect_log("closed before the TLS handshake completed")
         still_serves(broker, authority)
 
 

@@ -1,11 +1,11 @@
-"""Keeps a node's view of the register in step with the coordinator.
+"""Keeps a node's copy of the register (the cluster's membership record) in sync with ZooKeeper.
 
-The node says when it wants to read the register, and which one it wants to have written; nobody
-waits for the answers. A register that this node must not believe is not handed to it: that of
-another cluster, or one older than the node has seen, as after a ZooKeeper that was emptied. Then
-all goes on as if there were no answer, and a person decides (`renew`).
+The core signals when it needs a read or has a register to write, and never waits for the result. An
+untrustworthy register is not passed to the core: one from another cluster, or one older than the
+node has already seen, as after ZooKeeper has lost data. The node then behaves as if ZooKeeper were
+unreachable until an operator runs `renew_cluster`.
 
-A trouble has one line in the log, and so has its end.
+Each failure is logged once, and so is the recovery from it.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from amqbroker.server.runner import Runner
 logger = logging.getLogger("amqbroker.cluster")
 
 RETRY_S: Final = 0.25
-# Answers may be missing for so long before anybody hears of it: ZooKeeper may have chosen a leader.
+# Failures shorter than this are not logged, as ZooKeeper may only be electing a leader.
 PATIENCE_S: Final = 3.0
 CLOSE_S: Final = 2.0
 
 
 @final
 class Coordination:
-    """One node's register, and what is wrong with it."""
+    """Reads and writes the register on behalf of one node, and tracks coordinator errors."""
 
     def __init__(
         self,
@@ -42,138 +42,145 @@ class Coordination:
         name: str,
         on_read: Callable[[Register, float], None],
     ) -> None:
-        """`name` is the cluster's, for the log. `on_read` gets each register that was read, and the
-        time at which it was so."""
+        """`name` is the cluster name, for log messages. `on_read` is called with each register and
+        a time at which it was known to be current.
+        """
         self._runner = runner
         self._cluster = cluster
         self._coordinator = coordinator
         self._name = name
         self._on_read = on_read
-        self._cause = anyio.Event()
-        self._answered_at = runner.now
-        self._trouble = ""
-        # Why this data folder has no place in the cluster that the coordinator knows.
+        self._wakeup = anyio.Event()
+        self._last_response_at = runner.now
+        self._error = ""
+        # The reason why this data directory cannot join the cluster, or "".
         self.objection = ""
-        # Set while there is none, or one that this node does not believe; the version found.
-        self._lost: int | None = None
-        # A person has said that this node is to write it anew.
+        # The version found in ZooKeeper while the register is missing or untrusted, else None.
+        self._lost_version: int | None = None
+        # True after an operator has told this node to rewrite the register.
         self._is_renewing = False
 
     async def run(self) -> None:
-        """Read and write until cancelled."""
+        """Read and write the register as needed, until cancelled."""
         await self._coordinator.open()
         try:
             while True:
-                if not self._has_cause():
-                    self._cause = anyio.Event()
-                    await self._cause.wait()
-                if not await self._ask():
+                if not self._has_work():
+                    self._wakeup = anyio.Event()
+                    await self._wakeup.wait()
+                if not await self._try_sync():
                     await anyio.sleep(RETRY_S)
         finally:
             with anyio.move_on_after(CLOSE_S, shield=True):
                 await self._coordinator.close()
 
     def look(self) -> None:
-        """A turn is over: the node may want something."""
-        if self._has_cause():
-            self._cause.set()
+        """Wake the task if the core needs a read or a write. Called at the end of each turn."""
+        if self._has_work():
+            self._wakeup.set()
 
     def answers(self) -> bool:
-        """Whether the coordinator answers, with something that this node believes."""
-        return self._trouble == ""
+        """Return whether the coordinator is reachable and has a trustworthy register."""
+        return self._error == ""
 
     def error(self) -> str:
         """Return why the coordinator cannot be used, or "" if it can."""
-        return self._trouble
+        return self._error
 
     def renew(self) -> bool:
-        """Have the register made anew by this node, which becomes the controller; False if there is
-        one to go on with."""
-        if self._lost is None:
+        """Rewrite a lost register with this node as the controller.
+
+        Return False, and do nothing, if the existing register is usable.
+        """
+        if self._lost_version is None:
             return False
         election = self._cluster.election
         election.restore(self._runner.now)
         assert election.wish is not None
-        election.wish.version = self._lost + 1
+        election.wish.version = self._lost_version + 1
         self._is_renewing = True
         return True
 
-    def _has_cause(self) -> bool:
+    def _has_work(self) -> bool:
         election = self._cluster.election
         return election.wish is not None or election.wants_read(self._runner.now)
 
-    async def _ask(self) -> bool:
-        """Read, and write what is still to be written then; whether that was of use."""
+    async def _try_sync(self) -> bool:
+        """Read the register, write any pending update, and return whether both went well."""
         try:
-            is_useful = await self._exchange()
+            is_usable = await self._sync()
         except CoordinatorError as error:
-            if self._runner.now - self._answered_at > PATIENCE_S:
-                self._tell(str(error))
+            if self._runner.now - self._last_response_at > PATIENCE_S:
+                self._report_error(str(error))
             return False
-        self._answered_at = self._runner.now
-        if is_useful and self._trouble:
-            logger.info("ZooKeeper answers again")
-            self._trouble = ""
-        return is_useful
+        self._last_response_at = self._runner.now
+        if is_usable and self._error:
+            logger.info("ZooKeeper is available again")
+            self._error = ""
+        return is_usable
 
-    async def _exchange(self) -> bool:
-        # What the answer says was so at this time, or later.
-        asked_at = self._runner.now
+    async def _sync(self) -> bool:
+        # The response reflects the state at this time or later.
+        requested_at = self._runner.now
         election = self._cluster.election
-        # Other nodes may tell of a newer one before the answer is here.
+        # Peers may report a newer register while the read is in flight.
         seen = election.register or election.remembered
-        if not self._take(await self._coordinator.read(), asked_at, seen):
+        if not self._process_read(await self._coordinator.read(), requested_at, seen):
             return False
-        wish, asked_at = election.wish, self._runner.now
-        if wish is not None:
-            data = wish.encode()
-            if await self._coordinator.write(data, wish.version):
+        proposal, requested_at = election.wish, self._runner.now
+        if proposal is not None:
+            data = proposal.encode()
+            if await self._coordinator.write(data, proposal.version):
                 self._is_renewing = False
-                return self._take(Found(data, wish.version), asked_at, seen)
+                return self._process_read(Found(data, proposal.version), requested_at, seen)
             election.doubt()
         return True
 
-    def _take(self, found: Found | None, asked_at: float, seen: Register | None) -> bool:
-        """Take the register that was read; whether it can be used. `seen` is the register that this
-        node knew when it asked."""
+    def _process_read(
+        self, found: Found | None, requested_at: float, seen: Register | None
+    ) -> bool:
+        """Process the result of a read, and return whether it is usable.
+
+        `seen` is the register that this node knew when it sent the request.
+        """
         election = self._cluster.election
         if found is None:
-            election.found_nothing(asked_at)
+            election.found_nothing(requested_at)
             if election.cluster_id:
-                return self._misses(
-                    0, f"there is nothing of the cluster '{self._name}' in ZooKeeper"
-                )
+                return self._mark_lost(0, f"the cluster '{self._name}' does not exist in ZooKeeper")
             if election.wish is None:
-                # The first node of all; if two are, one of them will find the other's register.
+                # Found the cluster. If two nodes race, the loser will read the winner's register.
                 election.make(uuid4().hex)
             return True
         try:
             register = decode(found.data, found.version)
         except RegisterError as error:
-            self._tell(
-                f"the register of the cluster '{self._name}' in ZooKeeper is of no use: {error}"
+            self._report_error(
+                f"the register of the cluster '{self._name}' in ZooKeeper is unusable: {error}"
             )
             return False
-        doubt = self._doubt(register, seen)
-        if doubt:
-            return self._misses(found.version, doubt)
+        problem = self._check_register(register, seen)
+        if problem:
+            return self._mark_lost(found.version, problem)
         if self.objection:
             return False
-        self._lost = None
-        self._runner.administer(lambda _: self._on_read(register, asked_at))
+        self._lost_version = None
+        self._runner.administer(lambda _: self._on_read(register, requested_at))
         return True
 
-    def _doubt(self, register: Register, seen: Register | None) -> str:
-        """Why the coordinator may have lost what it knew. What is wrong with this node is an
-        objection."""
+    def _check_register(self, register: Register, seen: Register | None) -> str:
+        """Return a reason to suspect that the coordinator has lost data, or "".
+
+        If the fault lies with this node's data directory, record it as the reason for not joining.
+        """
         election = self._cluster.election
         if election.cluster_id not in ("", register.cluster_id):
             if self._cluster.nodes.is_ready:
-                return f"the cluster '{self._name}' in ZooKeeper is another one than this node's"
+                return f"the cluster '{self._name}' in ZooKeeper is not this node's cluster"
             self.objection = (
-                f"the data folder is of another cluster than the one that is called '{self._name}' "
-                "now: is cluster.zookeeper.hosts right? A node that joins begins with an empty "
-                "data folder"
+                "the data directory belongs to a different cluster than the current "
+                f"'{self._name}': is cluster.zookeeper.hosts correct? A joining node must start "
+                "with an empty data directory"
             )
         elif (
             not election.cluster_id
@@ -181,9 +188,10 @@ class Coordination:
             and not self._cluster.is_empty()
         ):
             self.objection = (
-                f"the data folder has definitions of its own, and the cluster '{self._name}' has "
-                "others. A node that joins begins with an empty data folder; "
-                "`amqbroker ctl export_definitions` and import_definitions take definitions along"
+                "the data directory has its own definitions, so it cannot join the cluster "
+                f"'{self._name}'. A joining node must start with an empty data directory; use "
+                "`amqbroker ctl export_definitions` and import_definitions to transfer "
+                "definitions"
             )
         is_same = seen is not None and seen.cluster_id == register.cluster_id
         if seen is not None and is_same and register.count < seen.count:
@@ -192,19 +200,20 @@ class Coordination:
             )
         return ""
 
-    def _misses(self, version: int, what: str) -> bool:
-        """The coordinator has lost what it knew, or is another one. Whether this node is about to
-        mend that."""
-        self._lost = version
+    def _mark_lost(self, version: int, reason: str) -> bool:
+        """Record that the register is missing or untrusted, and return whether it is being
+        renewed.
+        """
+        self._lost_version = version
         if not self._is_renewing:
-            self._tell(
-                f"{what}. Was ZooKeeper emptied or restored, or is cluster.zookeeper.hosts wrong? "
-                "If it is the right ZooKeeper, run `amqbroker ctl renew_cluster` on the node that "
-                "stopped last: this writes the list of members again"
+            self._report_error(
+                f"{reason}. Was ZooKeeper emptied or restored, or is cluster.zookeeper.hosts "
+                "wrong? If it is the right ZooKeeper, run `amqbroker ctl renew_cluster` on the "
+                "node that stopped last: this rewrites the member list"
             )
         return self._is_renewing
 
-    def _tell(self, trouble: str) -> None:
-        if self._trouble != trouble:
-            logger.error("%s", trouble)
-            self._trouble = trouble
+    def _report_error(self, message: str) -> None:
+        if self._error != message:
+            logger.error("%s", message)
+            self._error = message

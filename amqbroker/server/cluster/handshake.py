@@ -1,8 +1,8 @@
-"""How two nodes of a cluster make sure of each other before anything else passes between them.
+"""The mutual authentication handshake that opens every connection between cluster nodes.
 
-The one that connects speaks first; each message is a line of JSON behind the word that names the
-protocol. Both prove that they know the cluster's secret, without saying it, for two numbers that
-were drawn for this connection; so nothing that somebody has overheard is of use.
+The connecting node sends first. Each message is the protocol prefix followed by one line of JSON.
+Both sides prove that they know the cluster secret with an HMAC over two fresh nonces, so the secret
+is never sent and a recorded handshake cannot be replayed.
 
     connects   amqbroker-cluster {"version", "cluster", "id", "nonce"}
     accepts    amqbroker-cluster {"version", "cluster", "id", "nonce", "proof"}
@@ -25,11 +25,11 @@ ACCEPTS: Final = "accepts"
 
 
 class PeerHandshakeError(ValueError):
-    """The other side is no node of this cluster; the text says why."""
+    """The peer could not be authenticated as a node of this cluster."""
 
 
 class PeerHandshake:
-    """One side of a greeting. `receive` returns True once the other side is known as `peer_id`."""
+    """One side of the handshake between two nodes, without any I/O."""
 
     def __init__(self, cluster: str, own_id: str, secret: bytes, *, connects: bool) -> None:
         self.peer_id = ""
@@ -41,38 +41,41 @@ class PeerHandshake:
         self._peer_nonce = ""
         self._buffer = b""
         self.output = b""
-        # What came behind the greeting.
+        # The bytes received after the end of the handshake.
         self.rest = b""
         if connects:
-            self._say(self._introduction())
+            self._send(self._introduction())
 
     def receive(self, data: bytes) -> bool:
-        """Bytes from the other side. Raises GreetingError."""
+        """Process input, and return True once the peer is authenticated as `peer_id`.
+
+        Raises PeerHandshakeError.
+        """
         self._buffer += data
-        word = self._buffer[: len(WORD)]
-        if not WORD.startswith(word):
-            raise PeerHandshakeError("what came is not from a node of a cluster")
+        prefix = self._buffer[: len(WORD)]
+        if not WORD.startswith(prefix):
+            raise PeerHandshakeError("the peer is not a cluster node")
         line, end, rest = self._buffer.partition(b"\n")
         if not end:
             if len(line) > LINE_BYTES_MAX:
-                raise PeerHandshakeError(f"the greeting has more than {LINE_BYTES_MAX} octets")
+                raise PeerHandshakeError(f"the handshake exceeds {LINE_BYTES_MAX} bytes")
             return False
         self._buffer = rest
-        said = _read(line[len(WORD) :])
+        message = _parse_message(line[len(WORD) :])
         if not self._peer_nonce:
-            self._meet(said)
+            self._accept_introduction(message)
             if not self._connects:
-                self._say({**self._introduction(), "proof": self._proof(ACCEPTS)})
+                self._send({**self._introduction(), "proof": self._proof(ACCEPTS)})
                 return self.receive(b"") if self._buffer else False
-            self._check(said, ACCEPTS)
-            self._say({"proof": self._proof(CONNECTS)})
+            self._verify_proof(message, ACCEPTS)
+            self._send({"proof": self._proof(CONNECTS)})
         else:
-            self._check(said, CONNECTS)
+            self._verify_proof(message, CONNECTS)
         self.rest, self._buffer = self._buffer, b""
         return True
 
     def take_output(self) -> bytes:
-        """Take the bytes that are to be sent."""
+        """Return and clear the pending output."""
         data, self.output = self.output, b""
         return data
 
@@ -84,47 +87,50 @@ class PeerHandshake:
             "nonce": self._nonce,
         }
 
-    def _say(self, words: dict[str, object]) -> None:
-        self.output += WORD + json.dumps(words).encode() + b"\n"
+    def _send(self, payload: dict[str, object]) -> None:
+        self.output += WORD + json.dumps(payload).encode() + b"\n"
 
-    def _meet(self, said: dict[str, object]) -> None:
-        if said.get("version") != VERSION:
+    def _accept_introduction(self, message: dict[str, object]) -> None:
+        if message.get("version") != VERSION:
             raise PeerHandshakeError(
-                f"it speaks version {said.get('version')!r} of the protocol between nodes, "
+                f"it speaks version {message.get('version')!r} of the protocol between nodes, "
                 f"this node {VERSION}"
             )
-        if said.get("cluster") != self._cluster:
+        if message.get("cluster") != self._cluster:
             raise PeerHandshakeError(
-                f"it belongs to the cluster {said.get('cluster')!r}, this node to {self._cluster!r}"
+                f"it belongs to the cluster {message.get('cluster')!r}, this node to "
+                f"{self._cluster!r}"
             )
-        peer_id, nonce = said.get("id"), said.get("nonce")
+        peer_id, nonce = message.get("id"), message.get("nonce")
         if not isinstance(peer_id, str) or not isinstance(nonce, str) or not peer_id or not nonce:
-            raise PeerHandshakeError("the greeting names no node")
+            raise PeerHandshakeError("the handshake has no node id or nonce")
         if peer_id == self._own_id:
-            raise PeerHandshakeError("it is this node itself, or has a copy of its data folder")
+            raise PeerHandshakeError("it is this node itself, or has a copy of its data directory")
         self.peer_id = peer_id
         self._peer_nonce = nonce
 
-    def _check(self, said: dict[str, object], role: str) -> None:
-        proof = said.get("proof")
+    def _verify_proof(self, message: dict[str, object], role: str) -> None:
+        proof = message.get("proof")
         if not isinstance(proof, str) or not hmac.compare_digest(
             proof.encode(), self._proof(role).encode()
         ):
-            raise PeerHandshakeError("its cluster.secret is not that of this node")
+            raise PeerHandshakeError("its cluster.secret differs from this node's")
 
     def _proof(self, role: str) -> str:
-        """The proof that only a node with the secret can make in this role on this connection."""
+        """Return the HMAC that proves knowledge of the secret, bound to this role and
+        connection.
+        """
         own, peer = (self._own_id, self._nonce), (self.peer_id, self._peer_nonce)
         first, second = (own, peer) if self._connects else (peer, own)
-        words = json.dumps([role, self._cluster, *first, *second]).encode()
-        return hmac.new(self._secret, words, hashlib.sha256).hexdigest()
+        payload = json.dumps([role, self._cluster, *first, *second]).encode()
+        return hmac.new(self._secret, payload, hashlib.sha256).hexdigest()
 
 
-def _read(line: bytes) -> dict[str, object]:
+def _parse_message(line: bytes) -> dict[str, object]:
     try:
-        said = json.loads(line)
+        message = json.loads(line)
     except (ValueError, RecursionError):
-        raise PeerHandshakeError("the greeting cannot be read") from None
-    if not isinstance(said, dict):
-        raise PeerHandshakeError("the greeting cannot be read")
-    return said
+        raise PeerHandshakeError("the handshake is malformed") from None
+    if not isinstance(message, dict):
+        raise PeerHandshakeError("the handshake is malformed")
+    return message

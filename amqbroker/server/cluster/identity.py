@@ -1,7 +1,7 @@
-"""The id of a node's disk, in a file of its own beside the data.
+"""The node id, which identifies a data directory and is stored in its own file there.
 
-A backup does not have it, so a folder that was restored is another node. Nor may a folder go on as
-the node that it was if a start found damage in it: others count on what that node had.
+Backups omit the file, so a restored directory becomes a new node. A directory in which recovery
+found damage also gets a new id, because the other nodes rely on the data that the old id had.
 """
 
 from __future__ import annotations
@@ -19,25 +19,27 @@ ID_NAME: Final = "node.id"
 NEW_SUFFIX: Final = ".new"
 
 
-def node_id(folder: Path, *, is_damaged: bool) -> str:
-    """The id of this data folder, a new one if it has none or must not keep it. Raises
-    DiskError."""
-    path = folder / ID_NAME
+def node_id(directory: Path, *, is_damaged: bool) -> str:
+    """Return the directory's node id, creating a new one if it is missing or the data is damaged.
+
+    Raises DiskError.
+    """
+    path = directory / ID_NAME
     if not is_damaged:
         with suppress(OSError):
             found = path.read_text(encoding="ascii", errors="replace").strip()
             if found.isalnum():
                 return found
-    made = uuid4().hex
+    new_id = uuid4().hex
     try:
-        _replace(path, f"{made}\n")
+        _write_atomically(path, f"{new_id}\n")
     except OSError as error:
         raise DiskError(f"cannot write {path}: {error.strerror}") from error
-    return made
+    return new_id
 
 
-def _replace(path: Path, text: str) -> None:
-    """Return once the file has this text, whatever happens next."""
+def _write_atomically(path: Path, text: str) -> None:
+    """Replace the file's contents atomically and durably."""
     new = path.with_name(path.name + NEW_SUFFIX)
     with new.open("w", encoding="ascii") as file:
         file.write(text)

@@ -1,11 +1,11 @@
-"""The sockets between the nodes of a cluster.
+"""The TCP connections between the nodes of a cluster.
 
-Every node connects to every other that it knows of and has no connection to. If two connect to each
-other at once, the connection of the one with the smaller id stays. A connection that breaks is
-tried again at once: whether the port refuses says whether the process is dead.
+Each node connects to every known node to which it has no connection. If two nodes connect to each
+other simultaneously, the connection opened by the node with the smaller id is kept. A lost
+connection is retried immediately, because a refused connection shows that the process is dead.
 
-What a turn has for another node leaves in one packet when it ends. A socket that does not keep up
-gets no more until it does: what is for it waits in the node, and nobody else waits.
+All output for a peer is sent as one packet at the end of the turn. While a socket's write buffer is
+full, that peer's output stays in the node, and other peers are unaffected.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ logger = logging.getLogger("amqbroker.cluster")
 GREETING_S: Final = 3.0
 CONNECT_S: Final = 1.0
 RETRY_S: Final = 0.25
-# How often it is looked who is missing.
+# The interval between checks for missing or silent peers.
 LOOK_S: Final = 0.05
-# What may wait in a socket before it counts as full.
+# The high-water mark of a socket's write buffer.
 SOCKET_BYTES: Final = 1 << 20
-# Of refusals that were logged.
+# The number of hosts whose last refusal is remembered, to avoid repeated log lines.
 REFUSED_MAX: Final = 1_000
 
 
@@ -59,7 +59,7 @@ class PeerConnection(asyncio.Protocol):
         access = peers.access
         self._peers = peers
         self.transport: asyncio.Transport | None = None
-        self._greeting: PeerHandshake | None = PeerHandshake(
+        self._handshake: PeerHandshake | None = PeerHandshake(
             access.cluster, peers.cluster.own_id, access.secret, connects=connects
         )
         self._timer: asyncio.TimerHandle | None = None
@@ -69,70 +69,67 @@ class PeerConnection(asyncio.Protocol):
         self.heard_at = peers.runner.now
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The greeting begins."""
+        """Start the handshake and its timeout."""
         self.transport = cast("asyncio.Transport", transport)
         self.transport.set_write_buffer_limits(SOCKET_BYTES)
         self._peers.open.add(self)
         name = transport.get_extra_info("peername")
         self.address = f"{name[0]}:{name[1]}" if isinstance(name, tuple) else ""
-        self._timer = self._peers.runner.loop.call_later(GREETING_S, self._too_late)
-        self._greet(b"")
+        self._timer = self._peers.runner.loop.call_later(GREETING_S, self._on_handshake_timeout)
+        self._advance_handshake(b"")
 
     def data_received(self, data: bytes) -> None:
-        """The greeting, or packets."""
+        """Pass input to the handshake or, once that is complete, to the cluster."""
         self.heard_at = self._peers.runner.now
-        if self._greeting is not None:
-            self._greet(data)
+        if self._handshake is not None:
+            self._advance_handshake(data)
         elif self.peer_id:
             self._peers.received(self, data)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The socket is closed."""
         self.transport = None
         if self._timer is not None:
             self._timer.cancel()
         self._peers.lost(self)
 
     def pause_writing(self) -> None:
-        """The socket does not keep up."""
         self._peers.clog(self, is_clogged=True)
 
     def resume_writing(self) -> None:
-        """Send again: the socket has taken enough."""
         self._peers.clog(self, is_clogged=False)
 
     def write(self, data: bytes) -> None:
-        """One packet."""
+        """Send data, unless the socket has closed."""
         if self.transport is not None:
             self.transport.write(data)
 
     def drop(self) -> None:
-        """End it at once."""
+        """Abort the connection."""
         if self.transport is not None:
             self.transport.abort()
 
-    def _greet(self, data: bytes) -> None:
-        greeting = self._greeting
-        assert greeting is not None
+    def _advance_handshake(self, data: bytes) -> None:
+        handshake = self._handshake
+        assert handshake is not None
         try:
-            is_done = greeting.receive(data) if data else False
+            is_done = handshake.receive(data) if data else False
         except PeerHandshakeError as error:
             self._refuse(str(error))
             return
-        self.write(greeting.take_output())
+        self.write(handshake.take_output())
         if is_done:
-            self._greeting = None
+            self._handshake = None
             assert self._timer is not None
             self._timer.cancel()
-            self._peers.greeted(self, greeting.peer_id)
-            if greeting.rest and self.peer_id:
-                self._peers.received(self, greeting.rest)
+            self._peers.greeted(self, handshake.peer_id)
+            if handshake.rest and self.peer_id:
+                self._peers.received(self, handshake.rest)
 
-    def _too_late(self) -> None:
-        self._refuse(f"no greeting within {GREETING_S:.0f} s")
+    def _on_handshake_timeout(self) -> None:
+        self._refuse(f"no handshake within {GREETING_S:.0f} s")
 
-    def _refuse(self, why: str) -> None:
-        self._peers.refuse(self, why)
+    def _refuse(self, reason: str) -> None:
+        self._peers.refuse(self, reason)
         self.drop()
 
 
@@ -144,23 +141,23 @@ class Peers:
         self.runner = runner
         self.cluster = runner.node.cluster
         self.access = access
-        # Those to nodes that are known, and all there are.
+        # The authenticated connections by peer id, and all open connections.
         self.connections: dict[str, PeerConnection] = {}
         self.open: set[PeerConnection] = set()
         self._server: asyncio.Server | None = None
         self._connecting: dict[str, asyncio.Task[None]] = {}
-        self._refused: dict[str, str] = {}
-        self._look_at = 0.0
+        self._last_refusals: dict[str, str] = {}
+        self._next_check_at = 0.0
         self._is_closed = False
 
     async def listen(self, bound: socket.socket) -> None:
-        """Let other nodes in."""
+        """Start accepting connections from other nodes."""
         self._server = await self.runner.loop.create_server(
             lambda: PeerConnection(self, connects=False), sock=bound, ssl=self.access.server_tls
         )
 
     def close(self) -> None:
-        """End all connections."""
+        """Stop listening and abort all connections."""
         self._is_closed = True
         if self._server is not None:
             self._server.close()
@@ -170,34 +167,36 @@ class Peers:
             connection.drop()
 
     def flush(self) -> None:
-        """The turn is over: give every node its packet."""
+        """Send each peer its packet at the end of a turn, and periodically check the
+        connections.
+        """
         now = self.runner.now
         for peer_id, packet in self.cluster.take_outputs(now):
             self.connections[peer_id].write(packet)
-        if now >= self._look_at and not self._is_closed:
-            self._look_at = now + LOOK_S
-            self._look(now)
+        if now >= self._next_check_at and not self._is_closed:
+            self._next_check_at = now + LOOK_S
+            self._check_connections(now)
 
-    def _look(self, now: float) -> None:
-        """Connect to nodes that are missing."""
+    def _check_connections(self, now: float) -> None:
+        """Drop silent connections and connect to missing peers."""
         for connection in list(self.connections.values()):
             if now - connection.heard_at > SILENT_S:
-                # Another connection may get through.
+                # A fresh connection may succeed where this one is stuck.
                 connection.drop()
         for peer_id, address in self.cluster.addresses().items():
             if peer_id not in self.connections and peer_id not in self._connecting:
-                task = self.runner.loop.create_task(self._try(peer_id, address))
+                task = self.runner.loop.create_task(self._try_connect(peer_id, address))
                 self._connecting[peer_id] = task
 
-    async def _try(self, peer_id: str, address: str) -> None:
-        """Try to connect once, and leave some time before the next try."""
+    async def _try_connect(self, peer_id: str, address: str) -> None:
+        """Make one connection attempt, then wait before allowing the next."""
         try:
             async with asyncio.timeout(CONNECT_S):
                 await self.connect(peer_id, address)
         except ConnectionRefusedError:
             self.runner.administer(lambda _: self.cluster.refused(peer_id, self.runner.now))
         except (OSError, ValueError):
-            # It is silent, or nobody knows its name: time tells.
+            # No response, or an unresolvable address. The failure detector's timeout handles this.
             pass
         await asyncio.sleep(RETRY_S)
         del self._connecting[peer_id]
@@ -212,68 +211,68 @@ class Peers:
             ssl=self.access.client_tls,
         )
 
-    # What connections call.
+    # Methods for connections.
 
     def greeted(self, connection: PeerConnection, peer_id: str) -> None:
-        """The other side is a node of this cluster."""
-        before = self.connections.get(peer_id)
-        if before is not None:
-            stays = (self.cluster.own_id < peer_id) == before.connects
-            if stays and before.connects != connection.connects:
+        """Register a connection whose handshake has succeeded, resolving any duplicate."""
+        existing = self.connections.get(peer_id)
+        if existing is not None:
+            is_preferred = (self.cluster.own_id < peer_id) == existing.connects
+            if is_preferred and existing.connects != connection.connects:
                 connection.drop()
                 return
-            before.peer_id = ""
-            before.drop()
+            existing.peer_id = ""
+            existing.drop()
             self.runner.administer(lambda _: self.cluster.unlinked(peer_id, self.runner.now))
         connection.peer_id = peer_id
         self.connections[peer_id] = connection
-        self._refused.pop(_host_of(connection), None)
+        self._last_refusals.pop(_host_of(connection), None)
         self.runner.administer(lambda _: self.cluster.linked(peer_id, self.runner.now))
 
     def received(self, connection: PeerConnection, data: bytes) -> None:
-        """Pieces of the other node's turns."""
+        """Pass a peer's input to the cluster."""
         now = self.runner.now
         self.runner.node.broker.now = now
         try:
             self.cluster.received(connection.peer_id, data, now)
         except PacketError as error:
-            self.refuse(connection, f"what it sent cannot be read: {error}")
+            self.refuse(connection, f"it sent a malformed packet: {error}")
             connection.drop()
         except Exception:
             logger.exception(
-                "a bug in the broker ended a connection between nodes: please report this line"
+                "an internal error closed a connection between nodes: please report this as a bug"
             )
             connection.drop()
         if connection.peer_id not in self.cluster.links:
-            # It was silent for too long: a new one is made at once.
+            # The core has timed out this link. Dropping it triggers an immediate reconnect.
             connection.drop()
         self.runner.end_turn()
 
     def clog(self, connection: PeerConnection, *, is_clogged: bool) -> None:
-        """The socket is full, or takes more again."""
+        """Report that a peer's write buffer has filled up or drained."""
         if connection.peer_id:
             self.cluster.clog(connection.peer_id, is_clogged)
             self.runner.end_turn()
 
     def lost(self, connection: PeerConnection) -> None:
-        """The connection is gone."""
+        """Unregister a closed connection."""
         self.open.discard(connection)
         peer_id = connection.peer_id
         if peer_id:
             del self.connections[peer_id]
-            # Its port says at once whether the node is dead.
-            self._look_at = 0.0
+            # Reconnect immediately: a refused connection shows that the node is dead.
+            self._next_check_at = 0.0
             self.runner.administer(lambda _: self.cluster.unlinked(peer_id, self.runner.now))
 
-    def refuse(self, connection: PeerConnection, why: str) -> None:
-        """Log that a connection is refused, one line for each address and reason."""
+    def refuse(self, connection: PeerConnection, reason: str) -> None:
+        """Log a refused connection, unless the host was last refused for the same reason."""
         host = _host_of(connection)
-        if self._refused.get(host) != why:
-            if len(self._refused) > REFUSED_MAX:
-                self._refused.clear()
-            self._refused[host] = why
+        if self._last_refusals.get(host) != reason:
+            if len(self._last_refusals) > REFUSED_MAX:
+                self._last_refusals.clear()
+            self._last_refusals[host] = reason
             logger.warning(
-                "refused a connection between nodes with %s: %s", connection.address, why
+                "refused a connection between nodes with %s: %s", connection.address, reason
             )
 
 

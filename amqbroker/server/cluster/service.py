@@ -1,8 +1,9 @@
-"""A broker as one node of a cluster: what is around it besides its clients and its disk.
+"""Runs a broker as a cluster node, tying together its peers, its coordinator and its commands.
 
-A start: the data folder says which node this is (identity.py) and the port for nodes is taken; then
-the node reads the register (coordination.py), meets the others (peers.py) and gets the definitions
-that hold. Clients come in when it has them. The first node of all brings its own.
+At start-up the node reads its id from the data directory (identity.py) and binds the cluster port.
+It then reads the register (coordination.py), connects to the other nodes (peers.py) and receives
+the cluster's definitions. Only then does it accept clients. The node that founds a cluster supplies
+the initial definitions.
 """
 
 from __future__ import annotations
@@ -43,28 +44,28 @@ logger = logging.getLogger("amqbroker.cluster")
 
 T = TypeVar("T")
 
-# Connection ids: the node's number, the last bits of its life, and a number of its own.
+# A connection id consists of the node number, the low 12 bits of its incarnation, and a counter.
 NUMBER_BITS: Final = 44
 LIFE_BITS: Final = 32
 LIFE_MASK: Final = 0xFFF
 
 
 class Environment:
-    """The clock and the coordinator of a node. Brokers in tests have others."""
+    """A node's clocks, coordinator and peer connections. Tests override them in a subclass."""
 
-    # Seconds that only go forward, for a broker without a cluster.
+    # The monotonic clock of a standalone broker, in seconds.
     clock: Callable[[], float] = staticmethod(time.monotonic)
 
     def began(self, runner: Runner, commands: Commands) -> None:
-        """The broker is there, and about to serve."""
+        """Do nothing. Tests override this hook to access the broker before it starts serving."""
 
     def wall(self) -> float:
-        """The time of day."""
+        """Return the wall-clock time in seconds since the epoch."""
         return time.time()
 
     def coordinator(self, cluster: Cluster) -> Coordinator:
-        """The coordinator that keeps the cluster's register."""
-        # Imported when it is needed: a single node has no use for it.
+        """Create the coordinator that stores the cluster's register."""
+        # Imported lazily, because a standalone node does not need it.
         from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperAccess
 
         zookeeper = cluster.zookeeper
@@ -74,55 +75,57 @@ class Environment:
                 f"/amqbroker/{cluster.name}",
                 zookeeper.user,
                 zookeeper.password,
-                partial(make_client_context, _tls(zookeeper.tls))
+                partial(make_client_context, _tls_settings(zookeeper.tls))
                 if zookeeper.tls.ca_certificates
                 else None,
             )
         )
 
     def peers(self, runner: Runner, access: PeerAccess) -> Peers:
-        """The sockets to other nodes."""
+        """Create the manager of the connections to other nodes."""
         return Peers(runner, access)
 
 
 @final
 class Place:
-    """The properties of a node before it has heard of others: its disk, its life and its port."""
+    """The identity, credentials and bound port with which a node joins its cluster."""
 
-    def __init__(self, config: Config, data_dir: Path, folder: DataFolder) -> None:
-        """Raises StartError or DiskError."""
+    def __init__(self, config: Config, data_dir: Path, directory: DataFolder) -> None:
+        """Check the cluster settings and bind the port. Raises StartError or DiskError."""
         cluster = config.cluster
-        self.access = _access(cluster)
+        self.access = _create_peer_access(cluster)
         if config.definitions.file:
             problems, _ = check_file(config)
             if problems:
                 raise ConfiguredError("\n".join(problems))
-        is_damaged = bool(folder.recovered.problems)
+        is_damaged = bool(directory.recovered.problems)
         own_id = node_id(data_dir, is_damaged=is_damaged)
         self.bound = _bind(cluster)
         address = address_of(cluster, self.bound.getsockname()[1])
-        self.identity = Identity(Member(own_id, cluster.node, address, 0), folder.began_file)
+        self.identity = Identity(Member(own_id, cluster.node, address, 0), directory.began_file)
 
 
-def _access(cluster: Cluster) -> PeerAccess:
+def _create_peer_access(cluster: Cluster) -> PeerAccess:
     secret, tls = cluster.secret.encode(), cluster.tls
     if cluster.zookeeper.tls.ca_certificates:
-        _checked("cluster.zookeeper.tls", make_client_context, cluster.zookeeper.tls)
+        _create_context("cluster.zookeeper.tls", make_client_context, cluster.zookeeper.tls)
     if not tls.certificate:
         return PeerAccess(cluster.name, secret)
-    return PeerAccess(cluster.name, secret, *_checked("cluster.tls", make_node_contexts, tls))
+    return PeerAccess(
+        cluster.name, secret, *_create_context("cluster.tls", make_node_contexts, tls)
+    )
 
 
-def _checked(key: str, make: Callable[[Tls], T], tls: NodeTls) -> T:
-    """Make a TLS context of these settings. Raises ConfiguredError."""
+def _create_context(key: str, make: Callable[[Tls], T], tls: NodeTls) -> T:
+    """Create a TLS context from the settings under `key`. Raises ConfiguredError."""
     try:
-        return make(_tls(tls))
+        return make(_tls_settings(tls))
     except TlsError as error:
-        text = "; ".join(f"{key}.{name}: {what}" for name, what in error.problems)
+        text = "; ".join(f"{key}.{name}: {problem}" for name, problem in error.problems)
         raise ConfiguredError(text) from None
 
 
-def _tls(tls: NodeTls) -> Tls:
+def _tls_settings(tls: NodeTls) -> Tls:
     return Tls(
         certificate=tls.certificate,
         key=tls.key,
@@ -133,7 +136,7 @@ def _tls(tls: NodeTls) -> Tls:
 
 
 def _bind(cluster: Cluster) -> socket.socket:
-    """The port for other nodes, where nobody listens yet."""
+    """Bind the cluster port without listening on it yet."""
     host, port = cluster.bind.host, cluster.bind.port
     try:
         family, kind, protocol, _, address = socket.getaddrinfo(
@@ -152,41 +155,48 @@ def _bind(cluster: Cluster) -> socket.socket:
 
 @final
 class ClusterService:
-    """One node's life among others."""
+    """Joins the cluster and keeps the node connected to its peers and the coordinator."""
 
     def __init__(
-        self, runner: Runner, commands: Commands, config: Config, place: Place, outside: Environment
+        self,
+        runner: Runner,
+        commands: Commands,
+        config: Config,
+        local_node: Place,
+        environment: Environment,
     ) -> None:
         cluster, others = runner.node.cluster, runner.node.broker.others
         assert cluster is not None
         assert isinstance(others, ClusterGateway)
         self._runner = runner
         self._config = config
-        self._place = place
+        self._local_node = local_node
         self._cluster = cluster
-        self._peers = outside.peers(runner, place.access)
+        self._peers = environment.peers(runner, local_node.access)
         self._coordination = Coordination(
-            runner, cluster, outside.coordinator(config.cluster), config.cluster.name, self.read
+            runner, cluster, environment.coordinator(config.cluster), config.cluster.name, self.read
         )
-        self._everywhere = CommandDispatcher(runner, commands, others)
+        self._dispatcher = CommandDispatcher(runner, commands, others)
         ClusterCommands(runner, commands, cluster, others, self._coordination)
         self._joined = anyio.Event()
         self._refusal = ""
-        self._shown = ""
+        self._logged_members = ""
         runner.after_turn = self._turn_ended
 
     async def run(self) -> None:
-        """Live among them until cancelled."""
+        """Accept peers and synchronize the register until cancelled."""
         try:
-            await self._peers.listen(self._place.bound)
+            await self._peers.listen(self._local_node.bound)
             await self._coordination.run()
         finally:
             self._runner.after_turn = None
             self._peers.close()
 
     async def join(self, stop: anyio.Event) -> bool:
-        """Return once clients can be served; False if the broker is to stop before that. Raises
-        StartError if this node cannot be in the cluster."""
+        """Wait until the node can serve clients. Return False if `stop` is set first.
+
+        Raises StartError if the node cannot join the cluster.
+        """
         async with anyio.create_task_group() as tasks:
 
             async def wait_for_stop() -> None:
@@ -201,52 +211,55 @@ class ClusterService:
         return not stop.is_set()
 
     def read(self, register: Register, now: float) -> None:
-        """The coordinator has this register."""
+        """Apply a register that was read from the coordinator, and log membership changes."""
         cluster = self._cluster
         cluster.register_read(register, now)
         if cluster.has_founded:
             cluster.has_founded = False
             if self._config.definitions.file:
-                # In the same batch of the journal: both are there after a crash, or neither.
+                # Import in the journal batch that founds the cluster, so that a crash keeps both or
+                # neither.
                 import_file(self._runner.node.broker, self._config.definitions.file)
         register = cluster.election.register or register
         others = sorted(member.name for member in register.members.values())
-        shown = (
+        summary = (
             f"{', '.join(others)}; the controller is {register.members[register.controller].name}"
         )
-        if shown != self._shown:
-            self._shown = shown
-            logger.info("nodes of the cluster: %s", shown)
+        if summary != self._logged_members:
+            self._logged_members = summary
+            logger.info("nodes of the cluster: %s", summary)
 
     def _turn_ended(self) -> None:
-        self._everywhere.flush()
+        self._dispatcher.flush()
         self._peers.flush()
         self._coordination.look()
         if self._joined.is_set():
-            self._look_after_clients()
+            self._check_isolation()
             return
         self._refusal = self._cluster.refusal or self._coordination.objection
         if self._refusal:
             self._joined.set()
         elif self._cluster.nodes.is_ready and self._cluster.election.is_member():
-            member, life = self._cluster.election.me, self._place.identity.life
-            first = (member.number << NUMBER_BITS) | ((life & LIFE_MASK) << LIFE_BITS)
+            member, incarnation = self._cluster.election.me, self._local_node.identity.life
+            first = (member.number << NUMBER_BITS) | ((incarnation & LIFE_MASK) << LIFE_BITS)
             self._runner.number_connections(first + 1)
             self._compare_configuration()
             self._joined.set()
 
     def _compare_configuration(self) -> None:
-        """The cluster's users and virtual hosts hold, whatever this node's file says."""
+        """Warn if the configured users and virtual hosts differ from the cluster's, which
+        prevail.
+        """
         found = [KeyReader(key).name() for key, _ in differences(self._runner.node.broker)]
         if found:
             logger.warning(
                 "the configuration file differs from the cluster in these users and virtual hosts: "
-                "%s. Those of the cluster are used. `amqbroker ctl reload` applies the file",
+                "%s. The cluster's settings are used. `amqbroker ctl reload` applies the file",
                 ", ".join(found),
             )
 
-    def _look_after_clients(self) -> None:
-        """A node that others had to leave behind sends its clients to them."""
+    def _check_isolation(self) -> None:
+        """Disconnect and refuse clients while the node is cut off, so that they use other nodes."""
         runner = self._runner
         if self._cluster.refusal and self._cluster.refusal != self._refusal:
             self._refusal = self._cluster.refusal
@@ -257,10 +270,10 @@ class ClusterService:
         runner.turns_away = must_close
         if must_close:
             logger.error(
-                "this node is cut off from the cluster, and sends its clients away until it is "
-                "back: check the network to the other nodes and to ZooKeeper"
+                "this node is cut off from the cluster and refuses clients until it rejoins: "
+                "check the network to the other nodes and to ZooKeeper"
             )
             runner.node.shut_down("cut off from the cluster", runner.now)
             runner.end_turn()
         else:
-            logger.info("this node is back in the cluster, and serves clients again")
+            logger.info("this node has rejoined the cluster and accepts clients again")

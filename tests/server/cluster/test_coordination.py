@@ -1,4 +1,4 @@
-"""A node and its coordinator: the answers that it believes, and the lines in its log."""
+"""Which coordinator responses a node trusts, and what it logs about them."""
 
 import logging
 from random import Random
@@ -41,7 +41,7 @@ def made(runner, shelf):
 async def ask(each, times=1):
     """As `run` does, but as often as the test wants."""
     await each._coordinator.open()
-    return [await each._ask() for _ in range(times)]
+    return [await each._try_sync() for _ in range(times)]
 
 
 def run(test):
@@ -104,7 +104,7 @@ def test_a_coordinator_that_is_away_has_one_line_and_its_return_another(shelf, c
         await ask(each, 2)
 
     run(test)
-    assert caplog.messages == ["the coordinator does not answer", "ZooKeeper answers again"]
+    assert caplog.messages == ["the coordinator does not answer", "ZooKeeper is available again"]
 
 
 def test_a_coordinator_that_answers_and_lets_nobody_write_has_one_line(shelf, caplog):
@@ -128,7 +128,7 @@ def test_a_coordinator_that_answers_and_lets_nobody_write_has_one_line(shelf, ca
         assert each.answers()
 
     run(test)
-    assert caplog.messages == ["no", "ZooKeeper answers again"]
+    assert caplog.messages == ["no", "ZooKeeper is available again"]
 
 
 def test_a_coordinator_that_was_emptied_is_not_believed_until_somebody_says_so(shelf, caplog):
@@ -159,7 +159,7 @@ def test_a_coordinator_that_was_emptied_is_not_believed_until_somebody_says_so(s
     run(test)
     line, again = [each for each in caplog.messages if "emptied" in each]
     assert line == again
-    assert line.startswith("there is nothing of the cluster 'east'")
+    assert line.startswith("the cluster 'east' does not exist in ZooKeeper")
     assert "amqbroker ctl renew_cluster" in line
 
 
@@ -170,8 +170,8 @@ def test_a_node_that_joins_is_empty_or_was_a_member(shelf):
         other.node.broker.journal.define(definitions.vhost_key("mine"), b"")
         refused = made(other, shelf)
         assert await ask(refused) == [False]
-        assert "the data folder has definitions of its own" in refused.objection
-        assert "begins with an empty data folder" in refused.objection
+        assert "the data directory has its own definitions" in refused.objection
+        assert "must start with an empty data directory" in refused.objection
         # It was a member before.
         other.node.cluster.election.cluster_id = decode(*shelf.found).cluster_id
         assert await ask(made(other, shelf)) == [True]
@@ -186,7 +186,7 @@ def test_a_node_of_another_cluster_is_none_of_this_one(shelf):
         other.node.cluster.election.cluster_id = "another"
         refused = made(other, shelf)
         assert await ask(refused) == [False]
-        assert "the data folder is of another cluster" in refused.objection
+        assert "the data directory belongs to a different cluster" in refused.objection
 
     run(test)
 
@@ -241,4 +241,4 @@ def test_what_is_no_register_has_one_line(shelf, caplog, data):
 
     run(test)
     assert len(caplog.messages) == 1
-    assert "is of no use: the register cannot be read" in caplog.messages[0]
+    assert "is unusable: the register cannot be read" in caplog.messages[0]

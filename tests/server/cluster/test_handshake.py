@@ -1,4 +1,4 @@
-"""Two nodes make sure of each other, and of nobody else."""
+"""The handshake authenticates nodes of the same cluster and rejects all other peers."""
 
 import pytest
 

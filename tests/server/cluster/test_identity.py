@@ -1,4 +1,4 @@
-"""The id of a node's disk."""
+"""The node id stored in a data directory."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Real sockets between nodes that only know how to pass texts on."""
+"""Connections between nodes, using real sockets and stub nodes that exchange strings."""
 
 import asyncio
 import socket
@@ -231,22 +231,22 @@ def test_a_node_with_another_secret_has_one_line(caplog):
     async def test():
         async with running("a", "b", secrets=(b"secret", b"other")) as (first, second):
             await until(lambda: len(caplog.messages) == 2)
-            first.peers._refused.clear()
+            first.peers._last_refusals.clear()
             await until(lambda: len(caplog.messages) == 3)
             assert not first.cluster.links
             assert not second.cluster.links
 
     run(test)
     assert all("refused a connection between nodes with 127.0.0.1:" in m for m in caplog.messages)
-    assert any("its cluster.secret is not that of this node" in m for m in caplog.messages)
+    assert any("its cluster.secret differs from this node's" in m for m in caplog.messages)
 
 
 def test_who_sends_what_cannot_be_read_is_dropped(caplog):
     async def test():
         async with linked() as (first, second):
             for text, line in (
-                (b"bad", "what it sent cannot be read: no packet"),
-                (b"bug", "a bug in the broker ended a connection between nodes"),
+                (b"bad", "it sent a malformed packet: no packet"),
+                (b"bug", "an internal error closed a connection between nodes"),
             ):
                 await until(lambda: are_linked(first, second))
                 before = second.cluster.links["a"]
@@ -278,7 +278,7 @@ def test_who_says_nothing_is_dropped(caplog, monkeypatch):
             reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
             with suppress(ConnectionResetError):
                 await reader.read()
-            assert "no greeting within" in caplog.text
+            assert "no handshake within" in caplog.text
             writer.close()
 
     run(test)

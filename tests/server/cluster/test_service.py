@@ -1,5 +1,4 @@
-"""Nodes as real processes with a real ZooKeeper: what clients see, and what goes wrong around
-them."""
+"""Clusters of real processes with a real ZooKeeper: client-visible behaviour and failures."""
 
 import json
 import random
@@ -69,7 +68,7 @@ def test_a_node_without_zookeeper_says_so_once_and_waits(cluster):
     assert node.stop() == 0
     assert [each for each in node.lines if each] == [
         line,
-        node.find_log("the broker stops on SIGTERM"),
+        node.find_log("shutting down on SIGTERM"),
         node.find_log("amqbroker stopped"),
     ]
 
@@ -83,7 +82,7 @@ def test_a_zookeeper_without_a_quorum_is_none(tmp_path):
             node.expect_log("ZooKeeper does not answer .* a majority of the servers are running")
             server.start(1)
             node.await_ready()
-            assert node.find_log("ZooKeeper answers again")
+            assert node.find_log("ZooKeeper is available again")
     finally:
         server.stop()
 
@@ -102,7 +101,7 @@ def test_an_emptied_zookeeper_is_not_believed_and_one_command_mends_it(cluster, 
     first.channel().declare_queue("q", durable=True)
     delete_register(cluster, zookeeper)
     for node in (first, second):
-        node.expect_log("there is nothing of the cluster .*amqbroker ctl renew_cluster")
+        node.expect_log("does not exist in ZooKeeper.*amqbroker ctl renew_cluster")
     assert "amqbroker ctl renew_cluster" in run(second, "cluster_status")
     assert second.channel().queue_exists("q")
     done = CliRunner().invoke(ctl, ["--data-dir", str(second.data_dir), "renew_cluster"])
@@ -147,7 +146,7 @@ def test_a_queue_declared_over_http_is_led_by_the_node_that_was_asked_or_named(c
         api.put(f"queues/%2F/q{number}", body)
         assert api.get(f"queues/%2F/q{number}")["node"] == leader, body
     status, answer = api.ask("PUT", "queues/%2F/r", {"node": "c"})
-    assert (status, answer["reason"]) == (400, "node 'c' does not run in this cluster")
+    assert (status, answer["reason"]) == (400, "node 'c' is not running in this cluster")
 
 
 def test_each_node_knows_what_operators_ask_of_the_queues_of_all(cluster):
@@ -303,8 +302,8 @@ def test_an_operator_lets_a_node_lead_that_lacks_messages(cluster):
     nodes[leader].stop(signal.SIGKILL)
     cluster.start(mirror)
     said = run(nodes[own], "let_lead", mirror, code=69)
-    assert f"1 queues wait for nodes that are away, and node '{mirror}' may lack their last" in said
-    assert "messages: q. These are lost if it leads" in said
+    assert f"1 queues are waiting for nodes that are down, and node '{mirror}' may lack" in said
+    assert "messages: q. Those messages are lost if it becomes the leader" in said
     assert run(nodes[own], "let_lead", mirror, "--force") == (
         f"node '{mirror}' now leads 1 more queue\n"
     )
@@ -335,8 +334,8 @@ def test_a_disk_is_replaced_and_what_only_the_old_one_had_is_given_up(cluster):
     wait_until(lambda: list(running(nodes[own])).count((lost, False)) == 1, "the old one is away")
     assert (lost, True) in running(nodes[own])
     said = run(nodes[own], "forget_cluster_node", lost, code=69)
-    assert f"1 queues are on node '{lost}' alone, and would be deleted" in said
-    assert "messages: alone. If that is what you want, say --force" in said
+    assert f"1 queues exist only on node '{lost}' and would be deleted" in said
+    assert "messages: alone. If that is what you want, use --force" in said
     assert run(nodes[own], "forget_cluster_node", lost, "--force") == (
         f"node '{lost}' removed; 1 queue deleted\n"
     )
@@ -386,7 +385,7 @@ def test_an_operator_lets_a_node_go_on_alone_that_lacks_messages(cluster):
     assert invoke(folder, "check_running").exit_code == 69
     assert invoke(folder, "-t", "0.1", "await_startup").exit_code == 75
     said = run(second, "take_over", code=69)
-    assert "may lack the last definitions and messages, which are on: a. They are lost" in said
+    assert "may lack the latest definitions and messages, which are on: a. They are lost" in said
     said = run(second, "take_over", "--force")
     assert said == "this node is now the controller and took over 1 queue\n"
     second.await_ready()
@@ -416,7 +415,7 @@ def test_a_cluster_is_restored_from_its_backups_in_a_new_place(cluster, with_bac
     cluster.ports.clear()
     for name in with_backup:
         node = cluster.start(name, wait=False, folder=f"backup-{name}")
-        node.expect_log("there is nothing of the cluster .*amqbroker ctl renew_cluster")
+        node.expect_log("does not exist in ZooKeeper.*amqbroker ctl renew_cluster")
     run(node, "renew_cluster")
     node.await_ready()
     if with_backup == "b":
@@ -545,10 +544,10 @@ class Stranger:
     [
         (
             [b"GET / HTTP/1.1\r\n\r\n", b"AMQP\x00\x00\x09\x01", RANDOM],
-            "what came is not from a node of a cluster",
+            "the peer is not a cluster node",
         ),
-        ([b"amqbroker-cluster " + b"[" * 4000 + b"\n"], "the greeting cannot be read"),
-        ([b""], "no greeting within 3 s"),
+        ([b"amqbroker-cluster " + b"[" * 4000 + b"\n"], "the handshake is malformed"),
+        ([b""], "no handshake within 3 s"),
     ],
     ids=["random", "nested", "silent"],
 )
@@ -574,7 +573,7 @@ def test_pieces_that_cannot_be_read(pair, watched):
     stranger.greet()
     stranger.socket.sendall(b"\xff" * 1000)
     assert stranger.is_dropped()
-    watched.expect_log("what it sent cannot be read", start)
+    watched.expect_log("it sent a malformed packet", start)
 
 
 def test_another_version(pair, watched):
@@ -598,7 +597,7 @@ def test_two_nodes_with_one_name(pair, watched):
 
 def test_a_wrong_secret(pair, watched):
     other = pair.start("c", secret="another that nobody knows", wait=False)
-    other.expect_log("refused .*: its cluster.secret is not that of this node")
+    other.expect_log("refused .*: its cluster.secret differs from this node's")
     other.stop()
     assert len([line for line in other.lines if "refused" in line]) == 1
 
@@ -608,7 +607,7 @@ def test_a_node_with_data_of_its_own(pair, watched):
         alone.stop()
     other = pair.start("alone", wait=False)
     assert other.wait() == 1
-    assert other.find_log("the data folder has definitions of its own")
+    assert other.find_log("the data directory has its own definitions")
 
 
 def test_a_node_names_the_queues_that_depend_on_it_or_on_others(cluster):
