@@ -105,7 +105,9 @@ def test_a_drain_waits_for_a_replica_that_is_catching_up(monkeypatch, caplog):
         nodes.start(1)
         with ThreadPoolExecutor(1) as pool:
             drain = pool.submit(ask, "drain")
-            wait_until(lambda: drain.done() or "the drain waits" in caplog.text, "it has begun")
+            wait_until(
+                lambda: drain.done() or "the drain is waiting" in caplog.text, "it has begun"
+            )
             disk_works.set()
             drain.result()
         nodes.stop(0)

@@ -1,6 +1,6 @@
-"""The address and the version of the control socket, for the broker and its commands.
+"""The address and protocol version of the control socket, shared by the broker and the CLI.
 
-A command starts quickly because this module needs no other part of the broker.
+This module must not import the rest of the broker, so that CLI commands start quickly.
 """
 
 from __future__ import annotations
@@ -14,15 +14,18 @@ from typing import Final
 from amqbroker.store.disk import SOCKET_NAME
 
 CONTROL_VERSION: Final = 1
-# The longest address of a Unix socket on macOS; Linux allows 107 bytes.
+# The maximum length of a Unix socket path on macOS; Linux allows 107 bytes.
 ADDRESS_BYTES_MAX: Final = 103
 DESCRIPTORS: Final = Path("/proc/self/fd")
 
 
 @contextmanager
-def socket_address(folder: Path) -> Iterator[str]:
-    """The address of a data folder's control socket, also if its path is longer than one may be."""
-    path = str(folder / SOCKET_NAME)
+def socket_address(directory: Path) -> Iterator[str]:
+    """Yield the address of a data directory's control socket.
+
+    If the path is too long for a Unix socket, the address uses /proc or a temporary symlink.
+    """
+    path = str(directory / SOCKET_NAME)
     if len(os.fsencode(path)) <= ADDRESS_BYTES_MAX:
         yield path
         return
@@ -31,10 +34,10 @@ def socket_address(folder: Path) -> Iterator[str]:
 
         with TemporaryDirectory() as private:
             link = Path(private, "data")
-            link.symlink_to(folder.absolute())
+            link.symlink_to(directory.absolute())
             yield str(link / SOCKET_NAME)
         return
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         yield f"{DESCRIPTORS}/{descriptor}/{SOCKET_NAME}"
     finally:

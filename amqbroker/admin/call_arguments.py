@@ -15,7 +15,7 @@ from typing import Final
 
 from amqbroker.admin.registry import Arguments, ArgumentSpec, Command
 
-# The releases that added an object to the packet, after that of 0.2.
+# The minor releases after 0.2 that each added an object to the packet.
 RELEASES: Final = (3, 4)
 COLUMNS: Final = "columns"
 
@@ -35,7 +35,7 @@ def split_by_release(command: Command, arguments: Arguments) -> list[Arguments]:
     additions = {release: _take_added(command, oldest, release) for release in RELEASES[::-1]}
     first = RELEASES[0]
     if any(spec.since.release == first for spec in essential_in_use(command, arguments)):
-        # A node of 0.2 would ignore these values. Without a required argument it refuses instead.
+        # A 0.2 node would ignore these values. Hide a required argument from it, so that it fails.
         *_, required = (name for name, spec in command.parameters.items() if spec.is_required)
         additions[first][required] = oldest.pop(required)
     return [oldest, *(additions[release] for release in RELEASES)]

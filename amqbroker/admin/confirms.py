@@ -1,4 +1,4 @@
-"""Waits until the queues have taken what an administrator published."""
+"""Publisher confirms for messages that an administrative command publishes."""
 
 from __future__ import annotations
 
@@ -9,17 +9,19 @@ from amqbroker.management.session import Session
 from amqbroker.server.runner import Runner
 
 TURNED_DOWN: Final = (
-    "a queue did not take the message after all: the nodes that have the queue are away, or it is "
-    "full. If a node comes back, the message may be there, marked as redelivered"
+    "a queue did not confirm the message: it is full, or its nodes are unreachable. If a node "
+    "returns, the message may still appear, marked as redelivered"
 )
 
 
 async def wait_answered(runner: Runner, session: Session) -> int:
-    """How many messages were taken, before the first one that was refused, since the session began.
-    Raises DiskError if the journal fails."""
+    """Wait for the session's confirms, and return the number of messages before the first nack.
+
+    Raises DiskError if the journal has failed.
+    """
     while session.awaits_answers():
         await runner.wait_turn()
     failure = runner.node.journal_failure()
     if failure:
-        raise DiskError(f"the change was made, but will not outlive a restart: {failure}")
+        raise DiskError(f"the change was made, but will not survive a restart: {failure}")
     return session.taken_count()

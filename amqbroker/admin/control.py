@@ -1,26 +1,26 @@
-"""The control socket: how a program on the same machine talks to a broker that runs.
+"""The control socket, through which local programs administer a running broker.
 
-`control.sock` in the data folder is a Unix socket that only the broker's user may connect to; who
-can connect may do everything. Requests and responses are JSON objects, each on a line of its own,
-one response a request, in order:
+`control.sock` in the data directory is a Unix socket that only the broker's system user can open.
+Any client that connects has full access. Requests and responses are JSON objects, one per line.
+Each request gets one response, in order:
 
     {"version": 1, "id": 7, "command": "backup", "arguments": {"destination": "/srv/copy"}}
     {"version": 1, "id": 7, "result": {...}}
     {"version": 1, "id": 7, "error": {"code": "failed", "text": "..."}}
 
-A command that lists sends its rows ahead of its response, in as many lines as it takes. They are
-made a few milliseconds at a time, so that clients of the broker do not notice a long list:
+A listing command sends its rows before the response, in any number of lines. Rows are produced in
+short time slices, so that a long list does not stall AMQP clients:
 
     {"version": 1, "id": 8, "rows": [["orders", 12], ["events", 0]]}
     {"version": 1, "id": 8, "result": {"columns": ["name", "messages"], "rows": 2}}
 
-`id` may be left out, or be anything; the response has it again. `arguments` may be left out. Codes
-are for programs and never change their meaning, texts are for people. An error whose text is in
-RabbitMQ's words also has the same in plain ones, as `plain`. What is no request at all is
-answered with an error as well, and then the connection is closed. A command that was begun is
-carried out, even if its client leaves; a broker that stops cancels it.
+`arguments` and `id` are optional; `id` may be any value and is echoed in the response. Error codes
+are stable and meant for programs, while `text` is meant for people. If `text` imitates RabbitMQ,
+`plain` has our own wording. A malformed request gets an error response, and the connection is then
+closed. A command runs to completion even if its client disconnects, but is cancelled if the broker
+stops.
 
-docs/internals/formats/control.md describes it for other programs.
+docs/internals/formats/control.md specifies the protocol.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from amqbroker.admin.address import CONTROL_VERSION, socket_address
 from amqbroker.admin.registry import REFUSED, CommandError, Commands, Result, Rows, next_rows
 from amqbroker.store.disk import SOCKET_NAME
 
-# Definitions of a hundred thousand queues come in one request.
+# Large enough to import the definitions of 100,000 queues in one request.
 REQUEST_BYTES_MAX: Final = 64 * 1024 * 1024
 CLIENTS_MAX: Final = 64
 
@@ -52,14 +52,14 @@ UNKNOWN_VERSION: Final = "unknown-version"
 
 logger = logging.getLogger("amqbroker")
 
-# JSON can name halves of characters, of which no bytes can be made. Those that stand for octets of
-# names that are no UTF-8 (as Python has them) are welcome.
-_MAY_BE_HALF: Final = re.compile(rb"\\u[dD][89a-fA-F]|\xed[\xa0-\xbf]")
+# Matches possible surrogates. JSON allows lone surrogates, which cannot be encoded as UTF-8. Only
+# those that "surrogateescape" uses for the bytes of non-UTF-8 names are accepted.
+_POSSIBLE_SURROGATE: Final = re.compile(rb"\\u[dD][89a-fA-F]|\xed[\xa0-\xbf]")
 
 
 @final
 class Request:
-    """A line of a client that makes sense."""
+    """A well-formed request from a control client."""
 
     def __init__(
         self, request_id: object, command: str, arguments: Mapping[str, object], node: str
@@ -71,52 +71,52 @@ class Request:
 
 
 def read_request(line: bytes) -> Request:
-    """Raises CommandError for what is no request."""
+    """Parse a request line. Raises CommandError if it is malformed."""
     try:
-        found = json.loads(line)
-        if _MAY_BE_HALF.search(line):
-            json.dumps(found, ensure_ascii=False).encode("utf-8", "surrogateescape")
+        request = json.loads(line)
+        if _POSSIBLE_SURROGATE.search(line):
+            json.dumps(request, ensure_ascii=False).encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
-        raise CommandError(BAD_REQUEST, "a request has no halves of characters") from None
+        raise CommandError(BAD_REQUEST, "a request must not contain lone surrogates") from None
     except (ValueError, RecursionError):
-        raise CommandError(BAD_REQUEST, "a request is a JSON object on one line") from None
-    if not isinstance(found, dict):
-        raise CommandError(BAD_REQUEST, "a request is a JSON object on one line")
-    version = found.get("version")
+        raise CommandError(BAD_REQUEST, "a request must be a JSON object on one line") from None
+    if not isinstance(request, dict):
+        raise CommandError(BAD_REQUEST, "a request must be a JSON object on one line")
+    version = request.get("version")
     if version != CONTROL_VERSION or isinstance(version, bool):
-        what = f"version {version!r} of the control protocol is not known: {CONTROL_VERSION} is"
-        raise CommandError(UNKNOWN_VERSION, what)
-    command, arguments = found.get("command"), found.get("arguments", {})
+        text = f"unknown control protocol version {version!r}: expected {CONTROL_VERSION}"
+        raise CommandError(UNKNOWN_VERSION, text)
+    command, arguments = request.get("command"), request.get("arguments", {})
     if not isinstance(command, str) or not isinstance(arguments, dict):
-        what = "a request has a string as 'command' and may have an object as 'arguments'"
-        raise CommandError(BAD_REQUEST, what)
-    node = found.get("node")
-    return Request(found.get("id"), command, arguments, node if isinstance(node, str) else "")
+        text = "'command' must be a string, and 'arguments' must be an object if present"
+        raise CommandError(BAD_REQUEST, text)
+    node = request.get("node")
+    return Request(request.get("id"), command, arguments, node if isinstance(node, str) else "")
 
 
 def response(request_id: object, **fields: object) -> bytes:
-    """A line for a client."""
+    """Encode a response line."""
     return json.dumps({"version": CONTROL_VERSION, "id": request_id, **fields}).encode() + b"\n"
 
 
 def error_response(request_id: object, error: CommandError) -> bytes:
-    """The line that says what went wrong."""
+    """Encode an error response line."""
     plain = {} if error.plain == error.text else {"plain": error.plain}
     return response(request_id, error={"code": error.code, "text": error.text, **plain})
 
 
 @final
 class ControlServer:
-    """The control socket of one broker. The caller has the data folder for itself."""
+    """The server for the control socket. The caller must hold the data directory's lock."""
 
-    def __init__(self, folder: Path, commands: Commands) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path, commands: Commands) -> None:
+        self._directory = directory
         self._commands = commands
         self._server: asyncio.Server | None = None
         self._clients: dict[asyncio.Task[None], anyio.CancelScope] = {}
 
     async def open(self) -> None:
-        """Serve from now on. A broker without it still does its work: what fails is logged."""
+        """Start serving. A failure is only logged, since the broker can run without the socket."""
         if self._server is not None:
             return
         try:
@@ -127,13 +127,14 @@ class ControlServer:
         except OSError as error:
             reason = os.strerror(error.errno) if error.errno else str(error)
             logger.warning(
-                "there is no control socket in %s, so `amqbroker ctl` cannot reach this broker: %s",
-                self._folder,
+                "cannot create the control socket in %s, so `amqbroker ctl` cannot reach this "
+                "broker: %s",
+                self._directory,
                 reason,
             )
 
     async def close(self) -> None:
-        """Cancel what is being carried out, and take the socket away."""
+        """Cancel running commands and remove the socket."""
         server, self._server = self._server, None
         if server is None:
             return
@@ -143,16 +144,16 @@ class ControlServer:
         if self._clients:
             await asyncio.wait(self._clients)
         with suppress(OSError):
-            (self._folder / SOCKET_NAME).unlink()
+            (self._directory / SOCKET_NAME).unlink()
 
     def _bind(self) -> socket.socket:
         with suppress(FileNotFoundError):
-            (self._folder / SOCKET_NAME).unlink()
+            (self._directory / SOCKET_NAME).unlink()
         listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
-            with socket_address(self._folder) as address:
+            with socket_address(self._directory) as address:
                 listening.bind(address)
-                # Nobody can connect before listen().
+                # There is no race: clients cannot connect before listen().
                 os.chmod(address, 0o600)
         except OSError:
             listening.close()
@@ -165,21 +166,22 @@ class ControlServer:
         with anyio.CancelScope() as scope:
             self._clients[task] = scope
             try:
-                await self._answer_all(reader, writer)
+                await self._handle_requests(reader, writer)
             except ConnectionError:
-                logger.debug("a client of the control socket left before it was answered")
-            except Exception:  # a bug in one request must not end the broker
+                logger.debug("a control client disconnected before receiving its response")
+            except Exception:  # A bug in one request must not stop the broker.
                 logger.exception(
-                    "a bug in the broker ended a command of the control socket: please report this "
-                    "line"
+                    "an internal error aborted a control command: please report this as a bug"
                 )
             finally:
                 del self._clients[task]
                 writer.close()
 
-    async def _answer_all(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _handle_requests(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
         if len(self._clients) > CLIENTS_MAX:
-            error = CommandError(REFUSED, f"{CLIENTS_MAX} clients are connected already")
+            error = CommandError(REFUSED, f"{CLIENTS_MAX} clients are already connected")
             await _send(writer, error_response(None, error))
             return
         while True:
@@ -188,8 +190,8 @@ class ControlServer:
             except asyncio.IncompleteReadError:
                 return
             except asyncio.LimitOverrunError:
-                what = f"a request has {REQUEST_BYTES_MAX} bytes at most"
-                await _send(writer, error_response(None, CommandError(BAD_REQUEST, what)))
+                text = f"a request must not exceed {REQUEST_BYTES_MAX} bytes"
+                await _send(writer, error_response(None, CommandError(BAD_REQUEST, text)))
                 return
             except CommandError as error:
                 await _send(writer, error_response(None, error))
@@ -205,7 +207,7 @@ class ControlServer:
 
 
 async def _send_rows(writer: asyncio.StreamWriter, request_id: object, listing: Rows) -> Result:
-    """Make rows and send them, in slices; the result that follows them."""
+    """Send the rows in time slices, and return the result for the final response."""
     count = 0
     while rows := next_rows(listing):
         count += len(rows)

@@ -42,21 +42,22 @@ from amqbroker.server.runner import Runner
 
 # Commands and arguments from this release on are checked against the version of the leader.
 LEADER_CHECK_SINCE: Final = 4
-# An import of a large file takes as long as it takes; a node that dies ends the wait at once.
+# The timeout for a forwarded command. It is long enough for a large import; if the node dies, the
+# call fails immediately.
 ANSWER_S: Final = 600.0
-# A call's number: the life of the node that asks, and so many bits of its own.
+# A call id consists of the caller's incarnation and a counter of this many bits.
 ID_BITS: Final = 32
-# The further numbers of a CALL and of an ANSWER.
+# The optional flags that follow the JSON in a CALL and in an ANSWER.
 TAKES_PARTS: Final = 1
 MORE_FOLLOWS: Final = 1
-# With more than this on the way to a node, the next rows for it wait. Publishers that wait for the
-# same link do so at a multiple of it.
+# Rows are held back while more than this is in flight to the caller. The limit for publishers on
+# the same link is several times higher.
 UNDER_WAY_BYTES_MAX: Final = 128 * 1024
 
 
 @final
 class NodeAwayError(CommandError):
-    """The node that must carry out a command cannot be reached. It may work after a failover."""
+    """The node that must execute a command is unreachable. A retry may succeed after failover."""
 
     def __init__(self, text: str) -> None:
         super().__init__(FAILED, text)
@@ -64,7 +65,7 @@ class NodeAwayError(CommandError):
 
 @final
 class Asked:
-    """A command that another node carries out, and what has come of its answer."""
+    """A command forwarded to another node, with the parts of its response received so far."""
 
     def __init__(self, node: str, answer: asyncio.Future[Result | Rows]) -> None:
         self.node = node
@@ -80,10 +81,10 @@ class CommandDispatcher:
         self._runner = runner
         self._commands = commands
         self._others = others
-        self._asked: dict[int, Asked] = {}
-        # However many lists other nodes want, one of them goes on in each round of the event loop.
-        self._turn = asyncio.Lock()
-        # What is still on the way for an earlier life of this node answers none of its questions.
+        self._pending: dict[int, Asked] = {}
+        # Lets only one list produce rows per event-loop iteration, however many are requested.
+        self._listing_lock = asyncio.Lock()
+        # The incarnation keeps late responses from before a restart from matching new calls.
         self._next_id = ((others.life & LIFE_MASK) << ID_BITS) + 1
         self._tasks: set[asyncio.Task[None]] = set()
         commands.forwarder = self.forward
@@ -91,24 +92,24 @@ class CommandDispatcher:
     async def forward(
         self, command: Command, arguments: Arguments, node: str
     ) -> Result | Rows | None:
-        """Execute a command on the nodes that it is declared for; None if that is this node."""
+        """Execute a command on the nodes it is declared for. Return None if it must run locally."""
         others = self._others
         for name, spec in command.parameters.items():
             if spec.is_node:
-                arguments[name] = self._node_named(arguments[name])
+                arguments[name] = self._resolve_node(arguments[name])
         if command.since and command.on is not On.LEADER:
             refusal = others.lacks_release(command.since)
             if refusal:
                 raise CommandError(REFUSED, f"{command.name}: {refusal}")
         if command.listing is QUEUES:
             queues = QueueList(self._runner.node.broker, arguments)
-            answer = await self._ask_all(command, queues.arguments)
+            answer = await self._call_all(command, queues.arguments)
             assert isinstance(answer, Rows), answer
             return queues.completed(answer)
         if command.on is On.ALL_NODES:
-            return await self._ask_all(command, arguments)
+            return await self._call_all(command, arguments)
         executor = self._executor(command, arguments, node)
-        return await self._ask(executor, command, arguments) if executor else None
+        return await self._call(executor, command, arguments) if executor else None
 
     def _executor(self, command: Command, arguments: Arguments, node: str) -> str:
         """Return the id of the other node that must execute a command, or "" for this node."""
@@ -128,11 +129,11 @@ class CommandDispatcher:
                 return ""
             self._check_leader_version(leader, command, arguments)
             return leader
-        named = self._member(node) if node else ""
+        named = self._member_id(node) if node else ""
         if named in ("", others.home):
             return ""
         if command.on is On.LOCAL_NODE:
-            text = f"node '{node}' is another one: {command.name} works on the machine of its node"
+            text = f"node '{node}' is not the local node: run {command.name} on that node's machine"
             raise CommandError(REFUSED, text)
         return named
 
@@ -153,35 +154,37 @@ class CommandDispatcher:
                 )
                 raise CommandError(REFUSED, text)
 
-    def _node_named(self, name: str) -> str:
-        """The id of a node that runs, by its name or by RabbitMQ's; this node if there is none.
-        Raises CommandError."""
+    def _resolve_node(self, name: str) -> str:
+        """Return the id of the named node, or of this node if the name is empty.
+
+        Raises CommandError unless the node is running.
+        """
         others = self._others
-        found = self._member(name) if name else others.home
+        found = self._member_id(name) if name else others.home
         if not found or not others.is_up(found):
-            raise CommandError(BAD_ARGUMENT, f"node '{name}' does not run in this cluster")
+            raise CommandError(BAD_ARGUMENT, f"node '{name}' is not running in this cluster")
         return found
 
-    def _member(self, name: str) -> str:
-        """The id of a node by its name or by RabbitMQ's; empty if there is none."""
+    def _member_id(self, name: str) -> str:
+        """Return the id of the node named `name` or `rabbit@name`, or "" if there is none."""
         names = (name, name.partition("@")[2])
         found = (self._others.nodes.member_named(each, is_running=True) for each in names)
         return next(filter(None, found), "")
 
     def _leader(self, vhost_name: str, name: str) -> str:
-        """The node that has a queue's messages; empty if there is no such queue."""
+        """Return the id of the queue's leader, or "" if the queue does not exist."""
         vhost = self._runner.node.broker.vhosts.get(vhost_name)
         queue = None if vhost is None else vhost.queues.get(name)
         return "" if queue is None else queue.leader
 
-    async def _ask_all(self, command: Command, arguments: Arguments) -> Result | Rows:
-        """Ask every node, and make one answer of all."""
+    async def _call_all(self, command: Command, arguments: Arguments) -> Result | Rows:
+        """Execute a command on all connected nodes and merge the successful responses."""
         nodes = self._others.linked_nodes()
         answers: list[Result | Rows] = []
         errors: list[CommandError] = []
-        asked = [self._ask(node, command, arguments) for node in nodes]
+        calls = [self._call(node, command, arguments) for node in nodes]
         own = self._commands.run_here(command.name, arguments)
-        for answer in await asyncio.gather(own, *asked, return_exceptions=True):
+        for answer in await asyncio.gather(own, *calls, return_exceptions=True):
             if isinstance(answer, CommandError):
                 errors.append(answer)
             elif isinstance(answer, BaseException):
@@ -190,14 +193,14 @@ class CommandDispatcher:
                 answers.append(answer)
         if not answers:
             raise errors[0]
-        return _together(answers)
+        return _merge(answers)
 
-    async def _ask(self, node: str, command: Command, arguments: Arguments) -> Result | Rows:
-        """Let this node carry out a command."""
+    async def _call(self, node: str, command: Command, arguments: Arguments) -> Result | Rows:
+        """Execute a command on another node and return its response."""
         call_id = self._next_id
         self._next_id += 1
-        answered: asyncio.Future[Result | Rows] = self._runner.loop.create_future()
-        self._asked[call_id] = Asked(node, answered)
+        future: asyncio.Future[Result | Rows] = self._runner.loop.create_future()
+        self._pending[call_id] = Asked(node, future)
         packer = Packer()
         packer.number(call_id)
         packer.text(command.name)
@@ -208,123 +211,125 @@ class CommandDispatcher:
             packer.blob(json.dumps(added).encode())
         try:
             if not self._others.call(node, protocol.CALL, packer.take()):
-                raise NodeAwayError(f"node {self._others.name_of(node)} is not there")
+                raise NodeAwayError(f"node {self._others.name_of(node)} is unreachable")
             self._runner.end_turn()
             async with asyncio.timeout(ANSWER_S):
-                return await answered
+                return await future
         except TimeoutError:
-            what = f"node {self._others.name_of(node)} did not answer within {ANSWER_S:.0f} s"
-            raise CommandError(FAILED, what) from None
+            text = f"node {self._others.name_of(node)} did not respond within {ANSWER_S:.0f} s"
+            raise CommandError(FAILED, text) from None
         finally:
-            del self._asked[call_id]
+            del self._pending[call_id]
 
     def flush(self) -> None:
-        """After a turn: what other nodes ask and answer."""
+        """Process the calls, responses and lost links of the turn that has just ended."""
         for call in self._others.take_calls():
             if call.kind == protocol.CALL:
-                task = self._runner.loop.create_task(self._carry_out(call))
+                task = self._runner.loop.create_task(self._execute(call))
                 self._tasks.add(task)
                 task.add_done_callback(self._tasks.discard)
             elif call.kind == protocol.ANSWER:
-                self._answered(Unpacker(call.body))
+                self._handle_response(Unpacker(call.body))
             else:
-                self._lost(call.node)
+                self._fail_calls_to(call.node)
 
-    async def _carry_out(self, call: Call) -> None:
+    async def _execute(self, call: Call) -> None:
         unpacker = Unpacker(call.body)
         call_id, name = unpacker.number(), unpacker.text()
         arguments = json.loads(unpacker.blob())
-        takes_parts = unpacker.has_more() and unpacker.number() == TAKES_PARTS
+        accepts_parts = unpacker.has_more() and unpacker.number() == TAKES_PARTS
         while unpacker.has_more():
             arguments |= json.loads(unpacker.blob())
         try:
             answer = await self._commands.run_here(name, arguments)
             if isinstance(answer, Rows):
-                rest = await self._send_rows(call.node, call_id, answer, takes_parts)
-                said = f'{{"columns": {json.dumps(answer.columns)}, "rows": [{rest}]}}'
+                rest = await self._send_rows(call.node, call_id, answer, accepts_parts)
+                payload = f'{{"columns": {json.dumps(answer.columns)}, "rows": [{rest}]}}'
             else:
-                said = json.dumps({"result": answer})
+                payload = json.dumps({"result": answer})
         except CommandError as error:
-            said = json.dumps({"error": [error.code, error.text], "plain": error.plain})
-        self._answer(call.node, call_id, said)
+            payload = json.dumps({"error": [error.code, error.text], "plain": error.plain})
+        self._send_response(call.node, call_id, payload)
 
-    async def _send_rows(self, node: str, call_id: int, listing: Rows, takes_parts: bool) -> str:
-        """Make the rows, and send them to a node that takes parts. What is left for the last answer
-        is returned as JSON."""
-        left: list[str] = []
+    async def _send_rows(self, node: str, call_id: int, listing: Rows, accepts_parts: bool) -> str:
+        """Produce the rows, streaming them if the caller accepts parts.
+
+        Return the rows that remain for the final ANSWER, as comma-separated JSON arrays.
+        """
+        unsent: list[str] = []
         while True:
-            async with self._turn:
+            async with self._listing_lock:
                 rows = next_rows(listing)
                 if not rows:
-                    return ", ".join(left)
-                left.append(json.dumps(rows)[1:-1])
-                if takes_parts:
-                    self._answer(node, call_id, f"[{left.pop()}]", MORE_FOLLOWS)
+                    return ", ".join(unsent)
+                unsent.append(json.dumps(rows)[1:-1])
+                if accepts_parts:
+                    self._send_response(node, call_id, f"[{unsent.pop()}]", MORE_FOLLOWS)
                 await asyncio.sleep(0)
-            while takes_parts and self._others.under_way(node) > UNDER_WAY_BYTES_MAX:
+            while accepts_parts and self._others.under_way(node) > UNDER_WAY_BYTES_MAX:
                 await self._runner.wait_turn()
 
-    def _answer(self, node: str, call_id: int, said: str, *further: int) -> None:
+    def _send_response(self, node: str, call_id: int, payload: str, *flags: int) -> None:
         packer = Packer()
         packer.number(call_id)
-        packer.blob(said.encode())
-        for number in further:
+        packer.blob(payload.encode())
+        for number in flags:
             packer.number(number)
         self._others.call(node, protocol.ANSWER, packer.take())
         self._runner.end_turn()
 
-    def _answered(self, unpacker: Unpacker) -> None:
-        found = self._asked.get(unpacker.number())
+    def _handle_response(self, unpacker: Unpacker) -> None:
+        found = self._pending.get(unpacker.number())
         if found is None or found.answer.done():
             return
         part = unpacker.blob()
         if unpacker.has_more():
             found.parts.append(part)
             return
-        said = json.loads(part)
-        if "error" in said:
-            code, text = said["error"]
-            # Nodes of version 0.2 have no plain words.
-            found.answer.set_exception(CommandError(code, text, said.get("plain", "")))
-        elif "rows" in said:
-            rows = chain(_rows_in(found.parts), said["rows"])
-            found.answer.set_result(Rows(said["columns"], rows))
+        payload = json.loads(part)
+        if "error" in payload:
+            code, text = payload["error"]
+            # 0.2 nodes do not send "plain".
+            found.answer.set_exception(CommandError(code, text, payload.get("plain", "")))
+        elif "rows" in payload:
+            rows = chain(_rows_in(found.parts), payload["rows"])
+            found.answer.set_result(Rows(payload["columns"], rows))
         else:
-            found.answer.set_result(said["result"])
+            found.answer.set_result(payload["result"])
 
-    def _lost(self, node: str) -> None:
-        """Nothing more comes from this node: whoever waits for it hears so."""
-        for asked in list(self._asked.values()):
-            if asked.node == node and not asked.answer.done():
-                what = f"node {self._others.name_of(node)} went away before it answered"
-                asked.answer.set_exception(NodeAwayError(what))
+    def _fail_calls_to(self, node: str) -> None:
+        """Fail all pending calls to a node whose link has been lost."""
+        for calls in list(self._pending.values()):
+            if calls.node == node and not calls.answer.done():
+                text = f"node {self._others.name_of(node)} disconnected before it responded"
+                calls.answer.set_exception(NodeAwayError(text))
 
 
 def _rows_in(parts: list[bytes]) -> Iterator[list[object]]:
-    """The rows of these parts, each of which is read when its rows are wanted."""
+    """Yield the rows of a multipart response, parsing each part only when it is reached."""
     for part in parts:
         yield from json.loads(part)
 
 
-def _together(answers: list[Result | Rows]) -> Result | Rows:
-    """Rows behind each other, numbers added up."""
+def _merge(answers: list[Result | Rows]) -> Result | Rows:
+    """Merge the responses of several nodes by concatenating rows or summing integers."""
     first = answers[0]
     if isinstance(first, Rows):
         return Rows(first.columns, _all_rows(answers))
-    whole: Result = {}
+    merged: Result = {}
     for answer in answers:
         assert not isinstance(answer, Rows)
         for name, value in answer.items():
-            before = whole.get(name)
+            before = merged.get(name)
             if isinstance(before, int) and isinstance(value, int):
-                whole[name] = before + value
+                merged[name] = before + value
             else:
-                whole[name] = value
-    return whole
+                merged[name] = value
+    return merged
 
 
 def _all_rows(answers: list[Result | Rows]) -> Iterator[list[object]]:
-    """The rows of all nodes, with the columns of the first one."""
+    """Yield the rows of all responses, rearranged to match the first response's columns."""
     columns: list[str] = []
     for answer in answers:
         assert isinstance(answer, Rows)

@@ -1,7 +1,8 @@
-"""Merges the lists of queues that the nodes of a cluster give.
+"""Merges the queue lists returned by the nodes of a cluster.
 
-Each node lists the queues that it leads. While a queue changes its leader, no node may list it, or
-two may. All nodes know which queues exist, so the node that was asked completes the list.
+Each node lists the queues that it leads. During a leader change, a queue may be listed by no node
+or by two. Every node knows which queues exist, so the node that received the command removes
+duplicates and fills the gaps.
 """
 
 from __future__ import annotations
@@ -21,13 +22,13 @@ NEEDED: Final = ("vhost", "name", "state")
 
 @final
 class QueueList:
-    """One `list_queues` on a cluster. Make it before the nodes are asked, with `arguments`."""
+    """One cluster-wide `list_queues`. Create it first, then send its `arguments` to the nodes."""
 
     def __init__(self, broker: Broker, arguments: Arguments) -> None:
         self._broker = broker
         self._columns = arguments["columns"] or list(QUEUES.defaults)
-        more = [name for name in NEEDED if name not in self._columns]
-        self.arguments = {**arguments, "columns": [*self._columns, *more]}
+        extra_columns = [name for name in NEEDED if name not in self._columns]
+        self.arguments = {**arguments, "columns": [*self._columns, *extra_columns]}
         wanted, names = arguments["vhost"], name_filter(arguments["name"], arguments["names"])
         # The queues that no node has listed yet, by virtual host and name.
         self._unlisted: dict[object, dict[object, Queue]] = {}
@@ -41,7 +42,7 @@ class QueueList:
                 }
 
     def completed(self, answer: Rows) -> Rows:
-        """Each queue once. A queue that no node leads at the moment has the state `down`."""
+        """Return one row per queue. A queue that currently has no leader has the state `down`."""
         return Rows(self._columns, self._rows(answer))
 
     def _rows(self, answer: Rows) -> Iterator[list[object]]:
@@ -51,9 +52,9 @@ class QueueList:
             if row[state] != DOWN and unlisted.pop(row[name], None) is not None:
                 yield row[: len(self._columns)]
         broker = self._broker
-        for place, queues in self._unlisted.items():
+        for vhost_name, queues in self._unlisted.items():
             for queue in queues.values():
-                known = broker.vhosts.get(str(place))
+                known = broker.vhosts.get(str(vhost_name))
                 if known is not None and not queue.deleted:
                     item = QueueItem(known, queue, broker)
                     yield [QUEUES.columns[each].getter(item) for each in self._columns]

@@ -67,17 +67,17 @@ Handler = Callable[..., Awaitable[Result | Rows]]
 
 
 class On(Enum):
-    """The node of a cluster that executes a command, whichever node received it."""
+    """Where in a cluster a command is executed, regardless of which node received it."""
 
-    # Commands that change definitions.
+    # The controller, for commands that change definitions.
     CONTROLLER = "controller"
-    # The leader of the queue that the arguments `vhost` and `name` identify.
+    # The leader of the queue identified by the `vhost` and `name` arguments.
     LEADER = "leader"
     # Every node. Rows are concatenated and integers are summed.
     ALL_NODES = "all_nodes"
-    # The node that the request names, by default the receiving node.
+    # The node named in the request; by default, the receiving node.
     NAMED_NODE = "named_node"
-    # Only the receiving node: after such a command a remote node could not send its response.
+    # The receiving node only, because a remote node could not respond after such a command.
     LOCAL_NODE = "local_node"
 
 
@@ -98,7 +98,7 @@ RESOLVE_NODE: Final = object()
 
 
 class JsonType(NamedTuple):
-    """A type of argument: its name in error messages, and the test for a decoded JSON value."""
+    """An argument type: its description for error messages, and a check for decoded JSON values."""
 
     description: str
     accepts: Callable[[object], bool]
@@ -179,8 +179,8 @@ class Command:
         return arguments
 
 
-# Executes a command on other nodes, given its arguments and the node that the request names.
-# Returns None if the command must run on this node, with the arguments as the forwarder left them.
+# A function that executes a command on other nodes, given its arguments and the requested node. It
+# returns None if the command must run locally, and may have modified the arguments.
 Forwarder = Callable[[Command, Arguments, str], Awaitable[Result | Rows | None]]
 
 
@@ -191,7 +191,7 @@ class Commands:
     def __init__(self, refusal: CommandError | None = None) -> None:
         self._refusal = refusal
         self._commands: dict[str, Command] = {}
-        # Set on the nodes of a cluster.
+        # None on a standalone broker.
         self.forwarder: Forwarder | None = None
 
     def add(
@@ -205,9 +205,9 @@ class Commands:
     ) -> None:
         """Register a command, by default under the name of its handler.
 
-        `since` is the first release that has the command. It is refused while the queue's leader
-        (for On.LEADER) or any node (otherwise) runs an older one. `listing` is the table from which
-        the argument `columns` selects.
+        `since` is the minor release that introduced the command. The command is refused while the
+        queue's leader (for On.LEADER) or any node (otherwise) runs an older release. `listing`
+        defines the columns that the `columns` argument can select.
         """
         name = name or handler.__name__
         assert name not in self._commands, name
@@ -221,7 +221,7 @@ class Commands:
         return sorted(self._commands)
 
     async def run(self, name: str, given: Mapping[str, object], node: str = "") -> Result | Rows:
-        """Execute a command on the node where it belongs. Raises CommandError.
+        """Execute a command, forwarding it to other nodes if necessary. Raises CommandError.
 
         `node` selects the node for a command that is declared with On.NAMED_NODE.
         """
@@ -240,7 +240,9 @@ class Commands:
             raise self._refusal
         if command is None:
             known = ", ".join(self.names())
-            raise CommandError(UNKNOWN_COMMAND, f"unknown command '{name}': {known} are known")
+            raise CommandError(
+                UNKNOWN_COMMAND, f"unknown command '{name}': the commands are {known}"
+            )
         arguments = command.check(given)
         with _as_command_errors():
             return await command.handler(**arguments)

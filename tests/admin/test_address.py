@@ -1,4 +1,4 @@
-"""The address of the control socket, for folders with short and long paths."""
+"""The control socket's address for data directories with short and long paths."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Administrators publish and move messages to a node that dies: what they are told is true."""
+"""Commands that publish or move messages report the true outcome when the target node dies."""
 
 from base64 import b64encode
 
@@ -64,7 +64,7 @@ def test_what_an_administrator_published_to_a_node_that_dies(cluster):
     cluster.advance(10.0)
     cluster.nodes["b"].start()
     said, left = command.end(), channel(cluster, "c").get_bodies("out")
-    assert "did not take the message" in said
+    assert "did not confirm the message" in said
     assert left == []
 
 
@@ -84,7 +84,7 @@ def test_messages_are_moved_to_a_node_that_dies(cluster):
     said = command.end()
     cluster.advance(1.0)
     left = (ch.get_bodies("in"), ch.get_bodies("out"))
-    assert "did not take the message" in said
+    assert "did not confirm the message" in said
     assert left == (bodies, [])
 
 
@@ -107,7 +107,7 @@ def test_messages_stay_if_the_queue_that_they_are_moved_to_is_deleted(cluster):
     ch.expect_confirms(150)
     command = Command(cluster, "a", "move_messages", name="in", destination="out")
     ch.delete_queue("out")
-    assert command.end() == "queue 'out' is deleted (moved until then: 100)"
+    assert command.end() == "queue 'out' was deleted (moved so far: 100)"
     assert len(ch.get_bodies("in")) == 50
 
 
@@ -133,7 +133,7 @@ def test_an_administrators_publish_to_a_full_queue_of_another_node(cluster):
     ch = channel(cluster, "b")
     ch.declare_queue("full", durable=True, arguments=arguments)
     assert ctl_publish(cluster, "a", "full", b"1").end() == {"routed": True, "confirmed": True}
-    assert "or it is full" in ctl_publish(cluster, "a", "full", b"2").end()
+    assert "it is full" in ctl_publish(cluster, "a", "full", b"2").end()
     assert ch.get_bodies("full") == [b"1"]
 
 

@@ -1,4 +1,4 @@
-"""The control socket: requests, answers, limits, and what is no request at all."""
+"""The control socket's protocol: requests, responses, limits and malformed input."""
 
 from __future__ import annotations
 
@@ -135,7 +135,7 @@ def test_requests_are_answered_in_order(tmp_path: Path) -> None:
         (b"\xff\n", "bad-request", "a JSON object"),
         (b"[" * 10_000 + b"\n", "bad-request", "a JSON object"),
         (b'{"command": "echo"}\n', "unknown-version", "version None"),
-        (b'{"version": 2, "command": "echo"}\n', "unknown-version", "version 2 .* 1 is"),
+        (b'{"version": 2, "command": "echo"}\n', "unknown-version", "version 2: expected 1"),
         (b'{"version": true, "command": "echo"}\n', "unknown-version", "version True"),
         (line(7), "bad-request", "'command'"),
         (line("echo", arguments=[]), "bad-request", "'arguments'"),
@@ -156,7 +156,7 @@ def test_a_request_that_does_not_end_is_too_long(
 ) -> None:
     monkeypatch.setattr(control, "REQUEST_BYTES_MAX", 5000)
     (answer,) = answers(tmp_path, b"x" * 6000)
-    assert error_of(answer) == ("bad-request", "a request has 5000 bytes at most")
+    assert error_of(answer) == ("bad-request", "a request must not exceed 5000 bytes")
     assert answers(tmp_path, b'{"version": 1') == []
 
 
@@ -233,7 +233,7 @@ def test_a_bug_in_a_command_is_logged_and_costs_the_connection(
 ) -> None:
     assert answers(tmp_path, line("fail") + line("refuse")) == []
     assert [record.message for record in caplog.records] == [
-        "a bug in the broker ended a command of the control socket: please report this line"
+        "an internal error aborted a control command: please report this as a bug"
     ]
 
 
@@ -243,7 +243,7 @@ def test_a_bug_in_a_command_is_logged_and_costs_the_connection(
         (
             line("drop"),
             "unknown-command",
-            "unknown command 'drop': count, echo, fail, refuse, sleep, typed are known",
+            "unknown command 'drop': the commands are count, echo, fail, refuse, sleep, typed",
         ),
         (line("echo"), "bad-argument", "echo takes a string as 'text'"),
         (line("echo", arguments={"text": 1}), "bad-argument", "echo takes a string as 'text'"),
@@ -295,8 +295,8 @@ def test_without_a_place_for_it_the_broker_goes_on(
 
     with_server(tmp_path / "missing", nothing)
     assert [record.message for record in caplog.records] == [
-        f"there is no control socket in {tmp_path / 'missing'}, so `amqbroker ctl` cannot reach "
-        "this broker: No such file or directory"
+        f"cannot create the control socket in {tmp_path / 'missing'}, so `amqbroker ctl` cannot "
+        "reach this broker: No such file or directory"
     ]
 
 
@@ -333,4 +333,4 @@ def test_there_is_a_limit_to_clients(tmp_path: Path) -> None:
         return data
 
     answer = json.loads(with_server(tmp_path, talk))
-    assert error_of(answer) == ("refused", f"{CLIENTS_MAX} clients are connected already")
+    assert error_of(answer) == ("refused", f"{CLIENTS_MAX} clients are already connected")

@@ -1,4 +1,4 @@
-"""Commands go to the node that has what they are about, and come back as one answer."""
+"""Commands are forwarded to the responsible nodes, and their responses are merged."""
 
 import asyncio
 import json
@@ -208,7 +208,7 @@ def test_what_is_about_one_node_goes_to_the_one_that_is_named():
             assert await commands.run("status", {}, name) == {"node": there}
         assert await commands.run("add_user", {"name": "ann"}, "node-a") == {}
         assert done == [("b", "ann")]
-        with pytest.raises(CommandError, match="stop_app works on the machine of its node"):
+        with pytest.raises(CommandError, match="run stop_app on that node's machine"):
             await commands.run("stop_app", {}, "node-b")
 
     asyncio.run(test())
@@ -223,10 +223,10 @@ def test_who_asked_a_node_that_goes_away_hears_so():
         await asyncio.sleep(0)
         others._calls.append(Call("b", protocol.LOST, b""))
         runner.end_turn()
-        with pytest.raises(CommandError, match="node node-b went away"):
+        with pytest.raises(CommandError, match="node node-b disconnected"):
             await asked
         others.is_there = False
-        with pytest.raises(CommandError, match="node node-b is not there"):
+        with pytest.raises(CommandError, match="node node-b is unreachable"):
             await commands.run("add_user", {"name": "ann"})
 
     asyncio.run(test())
@@ -317,7 +317,7 @@ def test_a_queue_is_declared_on_the_node_that_was_asked_or_on_the_one_that_is_na
         await commands.run("declare_queue", {"name": "q", "node": "rabbit@node-b"})
         assert [(by, given["node"]) for by, given in done] == [("b", "a"), ("b", "b"), ("a", "b")]
         for name in ("node-c", "node-d"):
-            with pytest.raises(CommandError, match=f"node '{name}' does not run in this cluster"):
+            with pytest.raises(CommandError, match=f"node '{name}' is not running in this cluster"):
                 await commands.run("declare_queue", {"name": "q", "node": name})
 
     asyncio.run(test())

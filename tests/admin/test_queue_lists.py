@@ -1,4 +1,4 @@
-"""The list of a cluster's queues has each queue once, also while leaders change."""
+"""A cluster lists each queue exactly once, even during leader changes."""
 
 from amqbroker import testing
 from amqbroker.admin.queue_lists import QueueList

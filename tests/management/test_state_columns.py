@@ -117,7 +117,7 @@ def test_peek_shows_each_state(api):
         assert [row["message_count"] for row in found] == list(range(len(bodies)))[::-1], state
     assert len(ctl(api, "peek", "jobs", "--json")) == 9
     status, refusal = api.ask("POST", f"{JOBS}/get", {**LOOK, "state": "held"})
-    assert (status, refusal["reason"][:30]) == (400, "state is one of ready, blocked")
+    assert (status, refusal["reason"][:35]) == (400, "state must be one of ready, blocked")
     taking = {**LOOK, "ackmode": "ack_requeue_false", "state": "delayed"}
     assert api.ask("POST", f"{JOBS}/get", taking)[0] == 400
 

@@ -1,1 +1,1 @@
-"""The control commands, one module for each subject."""
+"""The control commands, grouped into modules by topic."""

@@ -1,7 +1,8 @@
-"""Commands of the control socket for users, permissions, virtual hosts, policies and parameters.
+"""Control commands for users, permissions, virtual hosts, policies and parameters.
 
-They are RabbitMQ's (`rabbitmqctl`) by name. A command that changes something is answered when that
-is durable, with a `note` if the configuration will undo it. The rules are in management/.
+They are named after their `rabbitmqctl` counterparts. A command responds once its change is
+durable, and adds a `note` if the configuration file will override the change. The logic is in
+management/.
 """
 
 from __future__ import annotations
@@ -31,9 +32,9 @@ from amqbroker.management.access_listing import PERMISSIONS, RULE_KINDS, Item
 from amqbroker.server.authentication import authenticate
 from amqbroker.server.runner import Runner
 
-# A function of management/ that takes the broker and returns the journal position to wait for.
+# A function from management/ that takes the broker and returns the journal position to wait for.
 Change = Callable[..., int]
-# Returns a remark for the operator about the named object, or an empty string.
+# A function that returns a note for the operator about the named object, or "".
 Note = Callable[[Broker, str], str]
 
 
@@ -41,13 +42,13 @@ def _no_note(_broker: Broker, _name: str) -> str:
     return ""
 
 
-def _without_effect(_broker: Broker, name: str) -> str:
-    return f"'{name}' is kept and has no effect here"
+def _no_effect_note(_broker: Broker, name: str) -> str:
+    return f"'{name}' is stored, but has no effect in this broker"
 
 
 @final
 class AccessCommands:
-    """The commands of one broker."""
+    """The commands for users, permissions, virtual hosts, policies and parameters."""
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
@@ -82,7 +83,7 @@ class AccessCommands:
         self._add_change(On.CONTROLLER, vhosts.clear_vhost_limits, vhosts.note)
         self._add_change(On.CONTROLLER, policies.clear_policy)
         self._add_change(On.CONTROLLER, policies.clear_operator_policy)
-        self._add_change(On.CONTROLLER, parameters.set_parameter, _without_effect)
+        self._add_change(On.CONTROLLER, parameters.set_parameter, _no_effect_note)
         self._add_change(On.CONTROLLER, parameters.clear_parameter)
         self._add_change(On.CONTROLLER, parameters.set_global_parameter)
         self._add_change(On.CONTROLLER, parameters.clear_global_parameter)
@@ -103,12 +104,12 @@ class AccessCommands:
         return _rows(("user", "limits"), found)
 
     async def enable_feature_flag(self, name: str) -> Result:
-        """Check the name of a feature flag. All are enabled."""
+        """Check that the feature flag exists. All flags are always enabled."""
         feature_flags.check_feature_flag(name)
         return {}
 
     def _add_change(self, on: On, change: Change, note: Note = _no_note, name: str = "") -> None:
-        """Register a function of management/ as a command, with its parameters after the broker."""
+        """Register a management function as a command that takes all its arguments but `broker`."""
 
         @wraps(partial(change, None))
         async def command(**arguments: Any) -> Result:
@@ -141,7 +142,7 @@ class AccessCommands:
     async def change_password(
         self, name: str, password: str = "", password_hash: str = ""
     ) -> Result:
-        """Replace a user's password, given in clear or as a hash."""
+        """Replace a user's password, given as plaintext or as a hash."""
         stored = await self._hash(password, password_hash)
         return await self._apply(
             lambda broker: users.change_password(broker, name, stored), name, users.note
@@ -150,8 +151,8 @@ class AccessCommands:
     async def _hash(self, password: str, stored: str) -> str:
         """Return the hash to store, given either a password or a hash."""
         if bool(password) == bool(stored):
-            what = "a password that is not empty, or a hash of one, is needed"
-            raise CommandError(BAD_ARGUMENT, what)
+            text = "either a non-empty password or a password hash is required"
+            raise CommandError(BAD_ARGUMENT, text)
         if stored:
             return stored
         return await anyio.to_thread.run_sync(
@@ -159,7 +160,7 @@ class AccessCommands:
         )
 
     async def authenticate_user(self, name: str, password: str) -> Result:
-        """Fail unless this is the user's password."""
+        """Check a user's password. Raises CommandError if it is wrong."""
         secret = password.encode("utf-8", "surrogateescape")
         authenticators = self._runner.node.broker.authenticators
         if await authenticate(authenticators, Credentials(name, secret)) is None:

@@ -1,6 +1,8 @@
-"""The limits of the alarms: as the configuration has them, and as `set_disk_free_limit` and
-`set_vm_memory_high_watermark` change them until the next start or reload. `set_alarm` raises an
-alarm regardless of its limit, for tests of clients."""
+"""Control commands for the memory and disk alarms.
+
+`set_disk_free_limit` and `set_vm_memory_high_watermark` override the configured limits until the
+next restart or reload. `set_alarm` raises an alarm regardless of its limit, for testing clients.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,7 @@ logger = logging.getLogger("amqbroker")
 
 @final
 class AlarmLimits:
-    """The commands of one broker."""
+    """The commands that change alarm limits or force an alarm."""
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
@@ -34,22 +36,22 @@ class AlarmLimits:
         commands.add(On.NAMED_NODE, self.set_alarm)
 
     async def set_vm_memory_high_watermark(self, limit: str) -> Result:
-        """Set the memory limit, written as in the configuration file."""
+        """Set the memory high watermark. `limit` uses the configuration file's syntax."""
         return self._set_limit("memory", "high_watermark", limit)
 
     async def set_disk_free_limit(self, limit: str) -> Result:
-        """Set the minimum free disk space, written as in the configuration file."""
+        """Set the minimum free disk space. `limit` uses the configuration file's syntax."""
         return self._set_limit("disk", "free_limit", limit)
 
     async def set_alarm(self, resource: str, on: bool) -> Result:
-        """Raise an alarm until it is cleared. Clearing does not end an alarm that has a cause."""
+        """Force an alarm on, or stop forcing it. An alarm caused by a real shortage stays on."""
         if resource not in (alarms.MEMORY, alarms.DISK):
-            raise CommandError(BAD_ARGUMENT, f"no resource '{resource}': use memory or disk")
+            raise CommandError(BAD_ARGUMENT, f"unknown resource '{resource}': use memory or disk")
         state = self._runner.node.broker.alarms
         state.raised = [each for each in state.raised if each != resource]
         if on:
             state.raised.append(resource)
-        logger.warning("the %s alarm is %s by command", resource, "raised" if on else "cleared")
+        logger.warning("the %s alarm was %s by command", resource, "raised" if on else "cleared")
         check_alarms(self._runner)
         return {}
 
@@ -60,5 +62,7 @@ class AlarmLimits:
         except ConfigError as error:
             raise CommandError(BAD_ARGUMENT, error.problems[0].text) from None
         apply_limits(self._runner, broker.config)
-        logger.info("%s.%s is %s by command, until the next start or reload", section, key, given)
+        logger.info(
+            "%s.%s set to %s by command, until the next start or reload", section, key, given
+        )
         return {}

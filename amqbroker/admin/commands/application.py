@@ -13,7 +13,7 @@ from amqbroker.config.display import shown
 if TYPE_CHECKING:
     from amqbroker.server.application import Application
 
-IS_STOPPED: Final = "the broker was stopped by stop_app: start_app starts it"
+IS_STOPPED: Final = "the broker was stopped by stop_app: run start_app to start it"
 
 logger = logging.getLogger("amqbroker")
 
@@ -23,7 +23,7 @@ def add_application_commands(commands: Commands, application: Application) -> No
 
     async def stop_app() -> Result:
         # The response is written before the broker begins to stop.
-        logger.info("the broker stops by the command stop_app; its process stays")
+        logger.info("stopping the broker on the stop_app command; the process keeps running")
         application.pause()
         return {}
 
@@ -49,7 +49,7 @@ def commands_while_stopped(application: Application) -> Commands:
         return {}
 
     async def shutdown() -> Result:
-        logger.info("the broker stops by the command shutdown")
+        logger.info("shutting down on the shutdown command")
         application.end()
         return {}
 

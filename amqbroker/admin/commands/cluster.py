@@ -1,4 +1,4 @@
-"""Commands of the control socket about the cluster itself: who is in it, and who is to leave."""
+"""Control commands for cluster status, membership, leadership and disaster recovery."""
 
 from __future__ import annotations
 
@@ -36,15 +36,15 @@ READY: Final = "ready"
 JOINING: Final = "joining"
 DRAINING: Final = "draining"
 CUT_OFF: Final = "cut off"
-# So many queues an error names.
+# The maximum number of queue names in an error message.
 NAMES_SHOWN: Final = 5
-# The timeout for each wait of `take_over` and `renew_cluster`.
+# The timeout for each step that `take_over` and `renew_cluster` wait for.
 TAKE_OVER_S: Final = 10.0
 
 
 @final
 class ClusterCommands:
-    """The commands of administrators that are about a cluster."""
+    """The commands that exist only on cluster nodes."""
 
     def __init__(
         self,
@@ -68,8 +68,7 @@ class ClusterCommands:
         commands.add(On.NAMED_NODE, self.take_over)
 
     async def apply_configuration(self, changes: object) -> Result:
-        """Apply the users and virtual hosts of one node's configuration file to the whole
-        cluster."""
+        """Apply the users and virtual hosts from one node's configuration file cluster-wide."""
         assert isinstance(changes, list), changes
 
         def apply(broker: Broker) -> int:
@@ -82,7 +81,7 @@ class ClusterCommands:
         return {"changed": len(changes)}
 
     def state(self) -> str:
-        """Whether load balancers may send clients here."""
+        """Return this node's state: ready, joining, draining or cut off."""
         if self._others.is_draining:
             return DRAINING
         if not self._cluster.nodes.is_ready:
@@ -115,21 +114,26 @@ class ClusterCommands:
             "node": self._cluster.election.me.name,
             "state": self.state(),
             "epoch": self._cluster.election.epoch(),
-            "coordinator_answers": self._coordinator_answers(),
+            "coordinator_answers": self._is_coordinator_available(),
             "coordinator_error": self._coordination.error(),
             "members": members,
         }
 
-    def _coordinator_answers(self) -> bool:
+    def _is_coordinator_available(self) -> bool:
         return self._coordination.answers() and not self._cluster.election.is_stuck
 
     async def endangered_queues(self) -> Result:
-        """The durable queues that need this node. While ZooKeeper does not answer these are all
-        that it has: no other node can become their leader."""
-        answers = self._coordinator_answers()
-        queues = endangered_queues(self._runner.node.broker, self._others.nodes, can_change=answers)
+        """List the durable queues that would become unavailable without this node.
+
+        While ZooKeeper is unreachable, no other node can become leader, so this includes all of the
+        node's durable queues.
+        """
+        is_available = self._is_coordinator_available()
+        queues = endangered_queues(
+            self._runner.node.broker, self._others.nodes, can_change=is_available
+        )
         return {
-            "coordinator_answers": answers,
+            "coordinator_answers": is_available,
             "queues": [
                 {
                     "name": queue.name,
@@ -142,25 +146,26 @@ class ClusterCommands:
         }
 
     async def rebalance(self) -> Result:
-        """Let each node lead about as many mirrored queues, and a node that is drained none."""
+        """Spread the leaders of replicated queues evenly over the nodes that are not draining."""
         return {"moved": self._runner.administer(lambda _: self._others.handovers.rebalance())}
 
     async def let_lead(self, node: str, force: bool = False) -> Result:
-        """Let a node lead the mirrored queues for which no node is there that has all messages."""
+        """Make a node the leader of the replicated queues that have no running in-sync replica."""
         member = self._others.nodes.member_named(node, is_running=True)
         if member == "" or not self._others.is_up(member):
-            raise CommandError(BAD_ARGUMENT, f"node '{node}' does not run in this cluster")
+            raise CommandError(BAD_ARGUMENT, f"node '{node}' is not running in this cluster")
 
         def let_lead(_broker: Broker) -> tuple[int, int]:
             placements = self._others.placements
             waiting = placements.without_leader(member)
             if waiting and not force:
-                what = (
-                    f"{len(waiting)} queues wait for nodes that are away, and node '{node}' may "
-                    f"lack their last messages: {_shown(waiting)}. These are lost if it leads. If "
-                    "the others cannot return, say --force"
+                text = (
+                    f"{len(waiting)} queues are waiting for nodes that are down, and node "
+                    f"'{node}' may lack their latest messages: {_format_queue_names(waiting)}. "
+                    "Those messages are lost if it becomes the leader. If the other nodes cannot "
+                    "return, use --force"
                 )
-                raise CommandError(REFUSED, what)
+                raise CommandError(REFUSED, text)
             for queue in waiting:
                 placements.force(queue, member)
             return len(waiting), int(_broker.journal.covers())
@@ -170,8 +175,7 @@ class ClusterCommands:
         return {"queues": queues}
 
     async def forget_cluster_node(self, node: str, force: bool = False) -> Result:
-        """Take a node that is gone for good out of the cluster, with the queues that only it
-        had."""
+        """Remove a permanently lost node, and delete the queues that had no other replica."""
         member = self._others.nodes.member_named(node, is_running=False)
         if member == "":
             raise CommandError(BAD_ARGUMENT, f"there is no node '{node}' in the cluster")
@@ -181,11 +185,12 @@ class ClusterCommands:
         def forget(broker: Broker) -> tuple[int, int]:
             lost = self._others.placements.lost_with(member)
             if lost and not force:
-                what = (
-                    f"{len(lost)} queues are on node '{node}' alone, and would be deleted with all "
-                    f"their messages: {_shown(lost)}. If that is what you want, say --force"
+                text = (
+                    f"{len(lost)} queues exist only on node '{node}' and would be deleted with all "
+                    f"their messages: {_format_queue_names(lost)}. If that is what you want, use "
+                    "--force"
                 )
-                raise CommandError(REFUSED, what)
+                raise CommandError(REFUSED, text)
             position = 0
             for queue in lost:
                 assert queue.vhost is not None
@@ -199,27 +204,30 @@ class ClusterCommands:
         return {"queues": queues}
 
     async def renew_cluster(self) -> Result:
-        """Write the membership to the coordinator again after it has lost its data."""
-        await self._must_have_definitions()
+        """Rewrite the cluster's membership after the coordinator has lost its data."""
+        await self._require_durable_definitions()
         if not self._coordination.renew():
             raise CommandError(
                 "refused",
-                "there is nothing to renew: this node finds no fault with what the coordinator has",
+                "there is nothing to renew: this node considers the coordinator's data valid",
             )
         self._runner.end_turn()
         return {}
 
-    async def _must_have_definitions(self) -> None:
-        """The knowledge of a node that is to decide for all must outlive its next crash."""
+    async def _require_durable_definitions(self) -> None:
+        """Wait until this node has the cluster's definitions on disk. Raises CommandError.
+
+        A node whose definitions become authoritative must not lose them in a crash.
+        """
         if self._cluster.election.cluster_id and self._cluster.commits.log.newest.is_same(NONE):
-            what = "this node never had the definitions of the cluster, and would delete all queues"
-            raise CommandError(REFUSED, f"{what}: use another node")
+            text = "this node never received the cluster's definitions and would delete all queues"
+            raise CommandError(REFUSED, f"{text}: use another node")
         with anyio.move_on_after(TAKE_OVER_S):
             while not self._cluster.commits.has_stored_all():
                 await self._runner.wait_turn()
             return
         raise CommandError(
-            FAILED, "the disk of this node has not taken the last definitions: see the log"
+            FAILED, "this node could not write the latest definitions to disk: see the log"
         )
 
     async def take_over(self, force: bool = False) -> Result:
@@ -227,20 +235,20 @@ class ClusterCommands:
         others, election = self._others, self._cluster.election
         register = election.register
         if register is None:
-            raise CommandError(REFUSED, "ZooKeeper does not answer: this node must write to it")
+            raise CommandError(REFUSED, "ZooKeeper is unreachable, but a takeover must write to it")
         if others.is_up(register.controller) and not others.is_controller():
-            what = f"the controller, node '{others.name_of(register.controller)}', answers"
-            raise CommandError(REFUSED, f"{what}: use let_lead")
-        await self._must_have_definitions()
+            text = f"the controller, node '{others.name_of(register.controller)}', is running"
+            raise CommandError(REFUSED, f"{text}: use let_lead")
+        await self._require_durable_definitions()
         names = [each.name for each in register.members.values() if each.id != election.me.id]
         warning = refusal_warning(self._runner.node.broker, others.home)
         if not force:
-            what = (
-                f"this node may lack the last definitions and messages, which are on: "
+            text = (
+                f"this node may lack the latest definitions and messages, which are on: "
                 f"{', '.join(sorted(names))}. They are lost if this node takes over. If these "
-                "nodes cannot return, say --force"
+                "nodes cannot return, use --force"
             )
-            raise CommandError(REFUSED, f"{what}. {warning}" if warning else what)
+            raise CommandError(REFUSED, f"{text}. {warning}" if warning else text)
 
         def take_over(broker: Broker) -> int:
             election.take_over(self._runner.now)
@@ -252,10 +260,10 @@ class ClusterCommands:
             while not self._cluster.nodes.is_controller:
                 await self._runner.wait_turn()
         if not others.is_controller():
-            raise CommandError(FAILED, "ZooKeeper did not let this node write who the members are")
+            raise CommandError(FAILED, "this node could not write the member list to ZooKeeper")
 
         def lead(_broker: Broker) -> None:
-            # Those whose last messages it has by its own knowledge it leads without a word.
+            # Queues that this node knows to be in sync need no `let_lead` from the operator.
             others.placements.lead_alone(others.home)
 
         self._runner.administer(lead)
@@ -263,26 +271,27 @@ class ClusterCommands:
 
 
 def _is_mirrored_here(queue: Queue, others: ClusterGateway) -> bool:
-    """Whether this node has a copy of a queue that it does not lead."""
+    """Return whether this node has a replica of the queue but is not its leader."""
     placement = queue.placement
     return placement is not None and queue.role == ELSEWHERE and others.home in placement.copies
 
 
 def refusal_warning(broker: Broker, node: str) -> str:
-    """Tell an operator which queues refuse publishes if this node goes on alone, and how to change
-    that. Empty if none does."""
+    """Return a warning about the queues that refuse publishes while this node is alone, or ""."""
     refusing = refusing_alone(broker, node)
     queues = [queue for queue in refusing if not queue.delays]
     exchanges = {queue.rules.dead_letter_exchange or "" for queue in refusing if queue.delays}
-    which: list[str] = []
+    affected: list[str] = []
     if queues:
-        which.append(f"{len(queues)} queues ({_shown(queues)})")
+        affected.append(f"{len(queues)} queues ({_format_queue_names(queues)})")
     if exchanges:
-        which.append(f"{len(exchanges)} delayed-message exchanges ({_first(list(exchanges))})")
-    if not which:
+        affected.append(
+            f"{len(exchanges)} delayed-message exchanges ({_format_names(list(exchanges))})"
+        )
+    if not affected:
         return ""
     return (
-        f"While this node is alone, {' and '.join(which)} refuse publishes, because a confirm "
+        f"While this node is alone, {' and '.join(affected)} refuse publishes, because a confirm "
         "needs more than one copy. To change that, start another node, remove the absent nodes "
         "with `amqbroker ctl forget_cluster_node NODE`, or give the queues a policy with "
         '`"min-in-sync": 1`. A `min-in-sync` that a policy sets still applies after nodes are '
@@ -290,11 +299,11 @@ def refusal_warning(broker: Broker, node: str) -> str:
     )
 
 
-def _shown(queues: list[Queue]) -> str:
-    """The first names of these."""
-    return _first([queue.name for queue in queues])
+def _format_queue_names(queues: list[Queue]) -> str:
+    """Format the names of the first few queues for an error message."""
+    return _format_names([queue.name for queue in queues])
 
 
-def _first(names: list[str]) -> str:
-    shown = ", ".join(sorted(names)[:NAMES_SHOWN])
-    return f"{shown}, ..." if len(names) > NAMES_SHOWN else shown
+def _format_names(names: list[str]) -> str:
+    listed = ", ".join(sorted(names)[:NAMES_SHOWN])
+    return f"{listed}, ..." if len(names) > NAMES_SHOWN else listed

@@ -29,13 +29,13 @@ from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.server.definitions_file import report, shortened
 from amqbroker.server.runner import Runner
 
-# The section of the fields that are no lists.
+# The section name for top-level fields that are not lists.
 HEAD: Final = ""
 
 
 @final
 class Definitions:
-    """The commands of one broker."""
+    """The commands `export_definitions` and `import_definitions`."""
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
@@ -43,7 +43,9 @@ class Definitions:
         commands.add(On.CONTROLLER, self.import_definitions)
 
     async def export_definitions(self) -> Rows:
-        """Rows of a section and an entry of it; the first one has the fields that are no lists."""
+        """Return (section, item) rows. The first row holds the top-level fields that are not
+        lists.
+        """
         broker = self._runner.node.broker
 
         def rows() -> Iterator[list[object]]:
@@ -56,19 +58,22 @@ class Definitions:
     async def import_definitions(
         self, definitions: Mapping[str, object], vhost: str = "", strict: bool = False
     ) -> Result:
-        """Check everything, then make everything; nothing if it is strict and queues would keep or
-        refuse other messages."""
+        """Validate all definitions, then apply them.
+
+        With `strict`, nothing is imported if an unsupported setting would change which messages a
+        queue keeps or rejects.
+        """
         broker = self._runner.node.broker
         work = DefinitionsImport(broker, dict(definitions), vhost)
         checks = work.check()
-        while _has_more(checks):
+        while _run_slice(checks):
             await anyio.lowlevel.checkpoint()
         if work.problems:
             raise CommandError(BAD_DATA, "\n".join(shortened(work.problems)))
         if work.losses and strict:
             raise CommandError(BAD_DATA, "\n".join(shortened(work.losses)))
         steps = _Steps(work.apply())
-        while self._runner.administer(lambda _broker: _has_more(steps)):
+        while self._runner.administer(lambda _broker: _run_slice(steps)):
             await anyio.lowlevel.checkpoint()
         self._runner.administer(lambda broker: report(broker, work))
         await self._runner.wait_durable(steps.position)
@@ -79,7 +84,7 @@ class Definitions:
 
 @final
 class _Steps:
-    """The steps of an import, with the journal position to wait for."""
+    """An iterator over the steps of an import that tracks the highest journal position."""
 
     def __init__(self, positions: Iterator[int]) -> None:
         self.position = 0
@@ -92,7 +97,7 @@ class _Steps:
         self.position = max(self.position, next(self._positions))
 
 
-def _has_more(work: Iterator[None]) -> bool:
-    """Go on with this for a moment; False if it is done."""
+def _run_slice(work: Iterator[None]) -> bool:
+    """Advance the iterator for one time slice, and return False once it is exhausted."""
     end = time.monotonic() + SLICE_S
     return any(time.monotonic() >= end for _ in work)

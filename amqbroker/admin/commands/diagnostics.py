@@ -1,5 +1,4 @@
-"""Commands that help an operator who looks for a fault: queues that need attention, blocked groups,
-and messages that consumers have and do not acknowledge."""
+"""Troubleshooting commands: queues needing attention, blocked groups, unacknowledged messages."""
 
 from __future__ import annotations
 
@@ -21,7 +20,7 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.server.runner import Runner
 from amqbroker.sessions.consumer import ChannelConsumer
 
-# So many queues, or channels, are looked at before clients have their turn.
+# The number of queues or channels to inspect before yielding to the event loop.
 AT_ONCE: Final = 100
 UNACKNOWLEDGED: Final = (
     *("consumer_tag", "channel_name", "age_s", "redelivered", "exchange", "routing_key"),
@@ -33,7 +32,7 @@ UNREPLICATED_SINCE: Final = 4
 
 @final
 class DiagnosticCommands:
-    """The commands of one broker."""
+    """The troubleshooting commands."""
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
@@ -47,16 +46,19 @@ class DiagnosticCommands:
         broker = self._runner.node.broker
         vhosts = [find_vhost(broker, vhost)] if vhost else list(broker.vhosts.values())
         queues = [queue for each in vhosts for queue in each.queues.values()]
-        found = Findings(broker, has_one_copy if await self._wants_replicas() else None)
-        for place, queue in enumerate(queues):
+        found = Findings(broker, has_one_copy if await self._should_report_unreplicated() else None)
+        for index, queue in enumerate(queues):
             found.look(queue)
-            if place % AT_ONCE == AT_ONCE - 1:
+            if index % AT_ONCE == AT_ONCE - 1:
                 await anyio.lowlevel.checkpoint()
         return Rows(list(findings.COLUMNS), iter(found.rows()))
 
-    async def _wants_replicas(self) -> bool:
-        """Whether queues without replicas are worth a finding. The page of an older node cannot
-        show that finding, and may be the one that asks."""
+    async def _should_report_unreplicated(self) -> bool:
+        """Return whether to report unreplicated queues.
+
+        This requires several nodes, all upgraded: an older node's web UI cannot display the
+        finding.
+        """
         others = self._runner.node.broker.others
         if others is None or others.lacks_release(UNREPLICATED_SINCE):
             return False
@@ -73,18 +75,18 @@ class DiagnosticCommands:
         return Rows(list(BLOCKED_GROUPS), iter([[key, size] for key, size in groups]))
 
     async def list_unacknowledged(self, vhost: str, name: str, count: int = 100) -> Rows:
-        """List the oldest messages of a queue that somebody has and did not acknowledge yet."""
+        """List the oldest unacknowledged messages of a queue."""
         broker = self._runner.node.broker
         queue = find_queue(broker, vhost, name)
-        held: list[QueueEntry] = []
-        for place, holder in enumerate(broker.holders() if queue.unacked_count else []):
-            held += [
+        entries: list[QueueEntry] = []
+        for index, holder in enumerate(broker.holders() if queue.unacked_count else []):
+            entries += [
                 entry for entry in states.unacknowledged_of(holder) if entry.line.queue is queue
             ]
-            if place % AT_ONCE == AT_ONCE - 1:
+            if index % AT_ONCE == AT_ONCE - 1:
                 await anyio.lowlevel.checkpoint()
-        held.sort(key=_index_of)
-        rows = [_row(broker, entry) for entry in held[:count]]
+        entries.sort(key=_index_of)
+        rows = [_row(broker, entry) for entry in entries[:count]]
         return Rows(list(UNACKNOWLEDGED), iter(rows))
 
 
@@ -93,7 +95,7 @@ def _index_of(entry: QueueEntry) -> int:
 
 
 def _row(broker: Broker, entry: QueueEntry) -> list[object]:
-    """Describe a message in the columns UNACKNOWLEDGED."""
+    """Return the row that describes an unacknowledged message."""
     consumer, message = entry.consumer, entry.message
     row: list[object] = [consumer.tag if consumer else "", "", None, entry.redelivered]
     if isinstance(consumer, ChannelConsumer):
@@ -101,7 +103,7 @@ def _row(broker: Broker, entry: QueueEntry) -> list[object]:
         age = channel.deliveries.age(broker.now, entry.delivery_tag) if channel.deliveries else 0.0
         row[1:3] = channel_name(channel), age
     if message.is_absent():
-        # It is only on disk until somebody needs it again.
+        # The message is paged out, so its routing information and size are unknown.
         return [*row, None, None, None]
     end = 1 + message.address[0]
     names = (message.address[1:end], message.address[end + 1 :])

@@ -1,8 +1,8 @@
 """Liveness and readiness of a node, for orchestrators and load balancers.
 
-A node is live unless only a restart can repair it. It is ready when it should get clients. After a
-start it is also not ready until its replicas have caught up, so that a rolling update does not go
-on to stop the only node that has the messages of a queue.
+A node is live unless it needs a restart, and ready when it should receive clients. After a start it
+is not ready until its replicas have caught up. This keeps a rolling upgrade from stopping the only
+node that has a queue's messages.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ STARTING: Final = "the node is starting"
 
 @final
 class Health:
-    """The command `health`."""
+    """The `health` command."""
 
     def __init__(self, node: Node, listeners: Listeners, admin: NodeCommands) -> None:
         self._node = node
@@ -55,7 +55,7 @@ class Health:
             return ""
         behind = queues_behind(broker, broker.others.nodes)
         if behind:
-            # No names: anybody may ask.
+            # Omit the queue names, because health probes are unauthenticated.
             return f"the node is catching up: {len(behind):,} of its replicas are not in sync"
         self._has_caught_up = True
         return ""

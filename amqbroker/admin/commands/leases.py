@@ -1,8 +1,8 @@
-"""Messages for programs that have no AMQP connection: they wait for some, and settle them later.
+"""Commands for consuming messages without an AMQP connection.
 
-`lease_messages` answers as soon as there is a message. Each has a token, by which
-`settle_messages` acknowledges it, rejects it or puts it back. What is not settled in time goes back
-to its queue.
+`lease_messages` waits until at least one message is available. Each message comes with a token,
+which `settle_messages` uses to acknowledge, reject or requeue it. Messages that are not settled in
+time are requeued.
 """
 
 from __future__ import annotations
@@ -34,22 +34,22 @@ from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
 from amqbroker.transfer.leases import Lease, Leases, Lent
 
 COUNT_MAX: Final = 1000
-# Less than nodes of a cluster wait for each other's answers.
+# This must be shorter than the timeout for commands forwarded between nodes.
 WAIT_S_MAX: Final = 300
 RETURN_S_MAX: Final = 86_400
 NAME_LENGTH_MAX: Final = 64
-# Of one node: commands that wait for messages, and messages that are out.
+# Per-node limits on waiting requests and on unsettled leased messages.
 WAITING_MAX: Final = 1024
 LENT_MAX: Final = 100_000
 
 OUTCOMES: Final = {"ack": ACK, "requeue": REQUEUE, "reject": REJECT}
-# Between the name of a lease and the number of a message.
+# Separates the lease name from the message number in a token.
 DOT: Final = "."
 
 
 @final
 class LeaseCommands:
-    """The commands of one broker."""
+    """The commands `lease_messages` and `settle_messages`."""
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
@@ -68,30 +68,33 @@ class LeaseCommands:
         body_bytes_max: int = BODY_BYTES,
         lease: str = "",
     ) -> Rows:
-        """Take messages, or wait for the first one."""
+        """Lease up to `count` messages, waiting up to `wait_s` for the first one."""
         _check_range("count", count, 1, COUNT_MAX)
         _check_range("wait_s", wait_s, 0, WAIT_S_MAX)
         _check_range("return_after_s", return_after_s, 1, RETURN_S_MAX)
         lease = lease or secrets.token_urlsafe(16)
         if DOT in lease or len(lease) > NAME_LENGTH_MAX or self._leases.knows(lease):
-            what = f"a lease has a new name without dots, of at most {NAME_LENGTH_MAX} characters"
-            raise CommandError(BAD_ARGUMENT, what)
+            text = (
+                f"a lease needs an unused name of at most {NAME_LENGTH_MAX} characters, without "
+                "dots"
+            )
+            raise CommandError(BAD_ARGUMENT, text)
         self._check_limits(wait_s)
-        heard = anyio.Event()
-        opened = self._open(vhost, name, lease, count, heard)
-        is_begun = False
+        arrived = anyio.Event()
+        opened = self._open(vhost, name, lease, count, arrived)
+        is_started = False
         try:
             with anyio.move_on_after(wait_s):
-                await heard.wait()
+                await arrived.wait()
             with anyio.fail_after(DISK_TIMEOUT_S):
                 while opened.must_come():
                     await self._runner.wait_turn()
             taken = self._runner.administer(lambda _broker: opened.begin(return_after_s))
-            is_begun = True
+            is_started = True
         except TimeoutError:
-            raise CommandError(FAILED, "the messages did not come from disk in time") from None
+            raise CommandError(FAILED, "timed out reading the messages from disk") from None
         finally:
-            if not is_begun:
+            if not is_started:
                 self._runner.administer(lambda _: opened.end(REQUEUE))
         if not taken and opened.queue.deleted:
             actions.find_queue(self._runner.node.broker, vhost, name)
@@ -99,16 +102,20 @@ class LeaseCommands:
 
     def _check_limits(self, wait_s: int) -> None:
         if wait_s and self._leases.waiting >= WAITING_MAX:
-            raise CommandError(REFUSED, f"{WAITING_MAX:,} requests wait for messages already")
+            raise CommandError(
+                REFUSED, f"{WAITING_MAX:,} requests are already waiting for messages"
+            )
         if self._leases.lent >= LENT_MAX:
-            what = f"{LENT_MAX:,} leased messages are not settled yet: settle some first"
-            raise CommandError(REFUSED, what)
+            text = f"{LENT_MAX:,} leased messages are not settled yet: settle some first"
+            raise CommandError(REFUSED, text)
 
-    def _open(self, vhost: str, name: str, lease: str, count: int, heard: anyio.Event) -> Lease:
+    def _open(self, vhost: str, name: str, lease: str, count: int, arrived: anyio.Event) -> Lease:
         def begin(broker: Broker) -> Lease:
             queue = actions.find_queue(broker, vhost, name)
             try:
-                return self._leases.open(lease, find_vhost(broker, vhost), queue, count, heard.set)
+                return self._leases.open(
+                    lease, find_vhost(broker, vhost), queue, count, arrived.set
+                )
             except AmqpError as error:
                 raise refusal(error) from None
 
@@ -119,9 +126,9 @@ class LeaseCommands:
     ) -> Result:
         """Acknowledge, requeue or reject messages by their tokens."""
         if outcome not in OUTCOMES:
-            raise CommandError(BAD_ARGUMENT, f"outcome is one of {', '.join(OUTCOMES)}")
+            raise CommandError(BAD_ARGUMENT, f"outcome must be one of {', '.join(OUTCOMES)}")
         if not 1 <= len(tokens) <= COUNT_MAX:
-            raise CommandError(BAD_ARGUMENT, f"tokens are a list of 1 to {COUNT_MAX:,} strings")
+            raise CommandError(BAD_ARGUMENT, f"tokens must be a list of 1 to {COUNT_MAX:,} strings")
 
         def settle(broker: Broker) -> list[str]:
             queue = actions.find_queue(broker, vhost, name)
@@ -142,7 +149,7 @@ class LeaseCommands:
 def _check_range(name: str, number: int, smallest: int, largest: int) -> None:
     if not smallest <= number <= largest:
         raise CommandError(
-            BAD_ARGUMENT, f"{name} is a number from {smallest} to {largest:,}, not {number}"
+            BAD_ARGUMENT, f"{name} must be a number from {smallest} to {largest:,}, not {number}"
         )
 
 

@@ -1,4 +1,4 @@
-"""Commands that list objects in selectable columns: `list_queues`, `list_users` and others."""
+"""Commands that list objects with selectable columns, such as `list_queues` and `list_users`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def add_list(commands: Commands, runner: Runner, on: On, kind: Kind[Any]) -> Non
 
 
 def name_filter(name: str | None, names: Sequence[str] | None) -> list[str] | None:
-    """Return the names that a list is limited to, or None if it has no such limit."""
+    """Return the names to filter a list by, or None for no filter."""
     if name is not None:
         return [name]
     return None if names is None else list(names)

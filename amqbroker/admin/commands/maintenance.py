@@ -1,7 +1,7 @@
-"""Maintenance: a broker that lets no client in, before it is stopped or while it is looked after.
+"""Commands that take a node out of service for maintenance, and bring it back.
 
-`drain` and `revive` are RabbitMQ's `rabbitmq-upgrade` commands, `suspend_listeners` and
-`resume_listeners` those of `rabbitmqctl`. A restart ends all of it.
+`drain` and `revive` correspond to RabbitMQ's `rabbitmq-upgrade` commands; `suspend_listeners` and
+`resume_listeners` to those of `rabbitmqctl`. Their effects do not survive a restart.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from amqbroker.server.listeners import Listeners, StartError
 from amqbroker.server.runner import Runner
 from amqbroker.sessions.read_ahead import flush_all
 
-# What clients are told, in RabbitMQ's words.
+# The close reason sent to clients, as worded by RabbitMQ.
 REASON: Final = "Node was put into maintenance mode"
 
-# How long a drain waits for other nodes to lead the queues of this one, and how often it looks.
+# The timeout and poll interval for handing queue leadership over to other nodes.
 HAND_OVER_S: Final = 30.0
 LOOK_S: Final = 0.1
-# How long it waits before that for replicas that are catching up.
+# The timeout and poll interval for replicas to catch up before the handover.
 CATCH_UP_S: Final = 240.0
 CATCH_UP_LOOK_S: Final = 0.25
 
@@ -51,20 +51,20 @@ class Maintenance:
         commands.add(On.NAMED_NODE, self.drain)
         commands.add(On.NAMED_NODE, self.revive)
         if runner.node.cluster is None:
-            # That of a cluster is in cluster.py.
+            # Cluster nodes use the implementation in cluster.py.
             commands.add(On.NAMED_NODE, self.cluster_status)
         commands.add(On.NAMED_NODE, self.suspend_listeners)
         commands.add(On.NAMED_NODE, self.resume_listeners)
 
     async def suspend_listeners(self) -> Result:
-        """No client can connect from now on; those that are connected stay."""
+        """Refuse new connections. Existing connections stay open."""
         if not self._listeners.are_suspended:
             self._listeners.suspend()
             logger.warning("no client can connect until `amqbroker ctl resume_listeners` or revive")
         return {}
 
     async def resume_listeners(self) -> Result:
-        """Clients can connect again."""
+        """Accept new connections again."""
         if self._listeners.are_suspended:
             try:
                 await self._listeners.resume()
@@ -74,22 +74,22 @@ class Maintenance:
         return {}
 
     async def drain(self) -> Result:
-        """No client can connect, and none stays connected."""
+        """Refuse new connections, hand queue leadership over, and close all client connections."""
         await self.suspend_listeners()
-        self._mark(is_draining=True)
-        await self._let_replicas_catch_up()
+        self._set_draining(is_draining=True)
+        await self._wait_for_replicas()
         if not self._admin.under_maintenance:
-            raise CommandError(FAILED, "revive has ended the drain")
-        await self._let_others_lead()
+            raise CommandError(FAILED, "the drain was cancelled by revive")
+        await self._hand_over_leadership()
         self._runner.administer(flush_all)
         closed = self._runner.administer(lambda broker: actions.close_connections(broker, REASON))
         return {"connections": closed}
 
-    async def _let_replicas_catch_up(self) -> None:
+    async def _wait_for_replicas(self) -> None:
         """Wait while a queue needs this node only because another replica is still behind."""
         if not self._count_catching_up():
             return
-        logger.info("the drain waits for replicas on other nodes to catch up")
+        logger.info("the drain is waiting for replicas on other nodes to catch up")
         with anyio.move_on_after(CATCH_UP_S):
             while self._admin.under_maintenance:
                 await anyio.sleep(CATCH_UP_LOOK_S)
@@ -97,9 +97,9 @@ class Maintenance:
                     break
             return
         logger.warning(
-            "the drain goes on after %g s, although %d queues still need this node: "
+            "the drain continues after %g s, although %d queues still need this node: "
             "`amqbroker ctl check_if_node_is_quorum_critical` and "
-            "check_if_node_is_mirror_sync_critical name them",
+            "check_if_node_is_mirror_sync_critical list them",
             CATCH_UP_S,
             self._count_catching_up(),
         )
@@ -116,8 +116,8 @@ class Maintenance:
             if (placement := queue.placement) is not None
         )
 
-    async def _let_others_lead(self) -> None:
-        """Let other nodes lead the mirrored queues of this one before its clients go."""
+    async def _hand_over_leadership(self) -> None:
+        """Hand over the leadership of this node's replicated queues, or give up after a timeout."""
         others = self._runner.node.broker.others
         if not isinstance(others, ClusterGateway) or not others.led.queues:
             return
@@ -127,13 +127,13 @@ class Maintenance:
                 await anyio.sleep(LOOK_S)
 
     async def revive(self) -> Result:
-        """The end of drain."""
+        """End maintenance mode and accept connections again."""
         await self.resume_listeners()
-        self._mark(is_draining=False)
+        self._set_draining(is_draining=False)
         return {}
 
     async def cluster_status(self) -> Result:
-        """Report a broker without a cluster, in the form of a cluster's report."""
+        """Return the status of a standalone broker in the format of a cluster's status."""
         config = self._runner.node.broker.config
         return {
             "cluster": config.server_properties.cluster_name,
@@ -144,8 +144,8 @@ class Maintenance:
             "members": [],
         }
 
-    def _mark(self, *, is_draining: bool) -> None:
-        """Say so; in a cluster new queues go to other nodes."""
+    def _set_draining(self, *, is_draining: bool) -> None:
+        """Enter or leave maintenance mode. A cluster places no new queues on a draining node."""
         self._admin.under_maintenance = is_draining
         others = self._runner.node.broker.others
         if isinstance(others, ClusterGateway):

@@ -1,4 +1,4 @@
-"""Moves of messages between queues (transfer/moves.py), turn by turn, and how far they are."""
+"""Commands that start, list and cancel message moves between queues (see transfer/moves.py)."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ from amqbroker.sessions.access import locked
 from amqbroker.transfer.moves import HELD_MAX, Move, Sent
 from amqbroker.transfer.selection import Selection
 
-# Messages that are under way at once, and those that one turn looks at.
+# The most messages that a move has in flight, and the most that it scans per turn.
 AT_ONCE: Final = 100
 LOOKS_A_TURN: Final = 1000
-# With a rate, so many batches go a second.
+# The number of batches per second in a rate-limited move.
 BATCHES_A_SECOND: Final = 10
-# How long a move waits for a queue that refuses messages.
+# The delay before retrying when the destination refuses messages or an alarm is on.
 RETRY_S: Final = 1.0
-# Moves that are over, and are listed all the same.
+# The number of finished moves that `list_moves` remembers.
 ENDED_MAX: Final = 100
 
 RUNNING: Final = "running"
@@ -72,7 +72,7 @@ class MoveRequest(NamedTuple):
 
 @final
 class Progress:
-    """A move as administrators see it."""
+    """The state of a running or finished move."""
 
     def __init__(self, request: MoveRequest, move: Move) -> None:
         self.vhost = request.vhost
@@ -80,22 +80,22 @@ class Progress:
         self.destination = request.destination
         self.rate = request.rate
         self.move = move
-        # The number of messages to move at most.
+        # The maximum number of messages to move.
         self.count = request.limit or sys.maxsize
         self.state = RUNNING
-        # Why it waits, or failed.
+        # The reason why the move is waiting or has failed.
         self.reason = ""
         self.must_end = asyncio.Event()
         self.has_ended = asyncio.Event()
-        # With a rate: when the next messages may go.
+        # The earliest time for the next batch of a rate-limited move.
         self.next_at = 0.0
 
     def key(self) -> tuple[str, str]:
-        """The queue that the messages come from."""
+        """Return the virtual host and name of the source queue."""
         return self.vhost, self.name
 
     def result(self) -> Result:
-        """The figures for whoever waits for the end."""
+        """Return the counters for the response to `move_messages` or `cancel_move`."""
         move = self.move
         return {
             "messages": move.moved,
@@ -105,21 +105,21 @@ class Progress:
         }
 
     def row(self) -> list[object]:
-        """The values of COLUMNS."""
+        """Return this move's row for `list_moves`."""
         move = self.move
         left = 0 if self.has_ended.is_set() else max(move.left, 0)
-        figures = [move.moved, move.skipped, left, self.rate]
+        counters = [move.moved, move.skipped, left, self.rate]
         reason = "; ".join([text for text in (self.reason, move.warning()) if text])
-        return [self.vhost, self.name, self.destination, self.state, *figures, reason]
+        return [self.vhost, self.name, self.destination, self.state, *counters, reason]
 
 
 @final
 class MoveCommands:
-    """The commands of one broker."""
+    """The commands `move_messages`, `list_moves` and `cancel_move`."""
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
-        # By their queues, the newest last.
+        # The moves by source queue, oldest first.
         self._moves: dict[tuple[str, str], Progress] = {}
         commands.add(On.LEADER, self.move_messages)
         commands.add(On.ALL_NODES, self.list_moves)
@@ -136,50 +136,50 @@ class MoveCommands:
         wait: Annotated[bool, Since(3, essential=True)] = True,
         user: Annotated[str, Since(3)] = "",
     ) -> Result:
-        """Move messages to another queue, or back to the queues where they died."""
+        """Move messages to another queue, or return dead letters to their original queues."""
         request = MoveRequest(vhost, name, destination, rate, count, where, user)
         progress = self._runner.administer(lambda broker: self._begin(broker, request))
         if wait:
             await self._run(progress, may_wait=False)
         else:
-            self._runner.start(self._run_alone, progress)
+            self._runner.start(self._run_in_background, progress)
         return progress.result()
 
     async def list_moves(self, vhost: str = "") -> Rows:
-        """List the moves that are under way, and those that ended last."""
+        """List the running and the recently finished moves."""
         found = [each for each in self._moves.values() if vhost in ("", each.vhost)]
         return Rows(list(COLUMNS), iter([each.row() for each in found]))
 
     async def cancel_move(self, vhost: str, name: str) -> Result:
-        """End a move. Messages that are under way still arrive."""
+        """Cancel a move. Messages that are already in flight still reach the destination."""
         progress = self._moves.get((vhost, name))
         if progress is None or progress.has_ended.is_set():
-            what = f"no messages are being moved out of queue '{name}'"
-            raise ManagementError(NOT_FOUND, what)
+            text = f"no messages are being moved out of queue '{name}'"
+            raise ManagementError(NOT_FOUND, text)
         progress.must_end.set()
         await progress.has_ended.wait()
         return progress.result()
 
-    # One move.
+    # Running a move.
 
     def _begin(self, broker: Broker, request: MoveRequest) -> Progress:
-        """Check and begin a move. Raises ManagementError."""
+        """Validate a request and register its move. Raises ManagementError."""
         vhost = find_vhost(broker, request.vhost)
         name, destination = request.name, request.destination
         queue = find_queue(broker, vhost.name, name)
         target = find_queue(broker, vhost.name, destination) if destination else None
         if name == destination:
-            raise ManagementError(BAD_ARGUMENT, "the messages are in this queue already")
+            raise ManagementError(BAD_ARGUMENT, "the source and the destination are the same queue")
         for option, number in (("rate", request.rate), ("count", request.limit)):
             if number < 0:
-                what = f"{option} is a number from 0 on, not {number}"
-                raise ManagementError(BAD_ARGUMENT, what)
-        before = self._moves.get((vhost.name, name))
-        if before is not None and not before.has_ended.is_set():
-            what = (
-                f"messages are being moved out of queue '{name}' already: wait, or use cancel_move"
+                text = f"{option} must be 0 or greater, not {number}"
+                raise ManagementError(BAD_ARGUMENT, text)
+        previous = self._moves.get((vhost.name, name))
+        if previous is not None and not previous.has_ended.is_set():
+            text = (
+                f"messages are already being moved out of queue '{name}': wait or use cancel_move"
             )
-            raise ManagementError(REFUSED, what)
+            raise ManagementError(REFUSED, text)
         user = find_user(broker, request.user) if request.user else None
         selection = _selection(dict(request.where))
         if queue.owner != 0:
@@ -193,14 +193,14 @@ class MoveCommands:
         self._moves[progress.key()] = progress
         return progress
 
-    async def _run_alone(self, progress: Progress) -> None:
-        """Carry out a move that nobody waits for."""
+    async def _run_in_background(self, progress: Progress) -> None:
+        """Run a move in the background, and log it if it fails."""
         try:
             await self._run(progress, may_wait=True)
         except (ManagementError, DiskError):
             pass
-        except Exception:  # a bug in one move must not end the broker
-            logger.exception("a bug in the broker ended a move: please report this line")
+        except Exception:  # A bug in one move must not stop the broker.
+            logger.exception("an internal error aborted a move: please report this as a bug")
         if progress.state == FAILED:
             logger.warning(
                 "moving messages out of queue '%s' in vhost '%s' ended after %d: %s",
@@ -208,11 +208,13 @@ class MoveCommands:
             )
 
     async def _run(self, progress: Progress, *, may_wait: bool) -> None:
-        """Carry out a move. If it `may_wait`, it does so while a queue refuses its messages. Raises
-        ManagementError or DiskError."""
+        """Run a move to its end. Raises ManagementError or DiskError.
+
+        With `may_wait`, a refusal or an alarm causes a retry instead of a failure.
+        """
         state = CANCELLED
         try:
-            await self._go(progress, may_wait=may_wait)
+            await self._move_batches(progress, may_wait=may_wait)
             if not progress.must_end.is_set():
                 state = DONE
         except (ManagementError, DiskError) as error:
@@ -226,12 +228,12 @@ class MoveCommands:
             for key in ended[:-ENDED_MAX]:
                 del self._moves[key]
 
-    async def _go(self, progress: Progress, *, may_wait: bool) -> None:
+    async def _move_batches(self, progress: Progress, *, may_wait: bool) -> None:
         move, runner = progress.move, self._runner
         while not progress.must_end.is_set() and not runner.is_stopping:
             if runner.node.broker.alarm:
-                why = f"publishers are blocked: the broker is {runner.node.broker.alarm}"
-                await self._wait(progress, why, may_wait=may_wait)
+                reason = f"publishers are blocked: the broker is {runner.node.broker.alarm}"
+                await self._back_off(progress, reason, may_wait=may_wait)
                 continue
             count = min(AT_ONCE, progress.count - move.moved)
             if progress.rate:
@@ -239,22 +241,22 @@ class MoveCommands:
                 await anyio.sleep(max(0.0, progress.next_at - runner.now))
             moved = move.moved
             runner.administer(partial(_take, move, count))
-            await self._wait_answered(move)
+            await self._wait_for_confirms(move)
             refused = runner.administer(lambda _: move.settle())
             if progress.rate:
                 begin = max(progress.next_at, runner.now - 1 / BATCHES_A_SECOND)
                 progress.next_at = begin + (move.moved - moved) / progress.rate
             if move.is_over():
-                raise ManagementError(REFUSED, _why_over(move))
+                raise ManagementError(REFUSED, _abort_reason(move))
             if refused:
-                why = _why_refused(runner.node.broker, move, refused[0])
-                is_gone = move.target is not None and move.target.deleted
-                await self._wait(progress, why, may_wait=may_wait and not is_gone)
+                reason = _refusal_reason(runner.node.broker, move, refused[0])
+                is_deleted = move.target is not None and move.target.deleted
+                await self._back_off(progress, reason, may_wait=may_wait and not is_deleted)
             if move.is_done or move.moved >= progress.count:
                 return
 
-    async def _wait_answered(self, move: Move) -> None:
-        """Return when it is known of all messages under way where they are. Raises DiskError."""
+    async def _wait_for_confirms(self, move: Move) -> None:
+        """Wait until every message in flight is confirmed or refused. Raises DiskError."""
         await self._runner.wait_turn()
         while move.is_waiting or not move.is_answered():
             failure = self._runner.node.journal_failure()
@@ -262,12 +264,12 @@ class MoveCommands:
                 raise DiskError(failure)
             await self._runner.wait_turn()
 
-    async def _wait(self, progress: Progress, why: str, *, may_wait: bool) -> None:
-        """Wait a while before the next attempt. Raises ManagementError for who must not."""
+    async def _back_off(self, progress: Progress, reason: str, *, may_wait: bool) -> None:
+        """Pause before the next attempt, or raise ManagementError unless `may_wait` is set."""
         if not may_wait:
             moved = progress.move.moved
-            raise ManagementError(REFUSED, f"{why} (moved until then: {moved})" if moved else why)
-        progress.state, progress.reason = WAITING, why
+            raise ManagementError(REFUSED, f"{reason} (moved so far: {moved})" if moved else reason)
+        progress.state, progress.reason = WAITING, reason
         with anyio.move_on_after(RETRY_S):
             await progress.must_end.wait()
         progress.state, progress.reason = RUNNING, ""
@@ -278,7 +280,7 @@ def _take(move: Move, count: int, _broker: Broker) -> int:
 
 
 def _selection(where: dict[str, object]) -> Selection:
-    """Raises ManagementError."""
+    """Parse the `where` filter. Raises ManagementError."""
     problem = problem_of(where, "where")
     if problem is not None:
         raise ManagementError(BAD_ARGUMENT, f"{problem[0]}: {problem[1]}")
@@ -288,19 +290,21 @@ def _selection(where: dict[str, object]) -> Selection:
         raise ManagementError(BAD_ARGUMENT, error.explanation) from None
 
 
-def _why_over(move: Move) -> str:
-    """Why a move ended before its time."""
+def _abort_reason(move: Move) -> str:
+    """Return the reason why a move ended early."""
     if move.has_left:
         return led_elsewhere(move.queue.name)
     if move.queue.deleted:
-        return f"queue '{move.queue.name}' is deleted"
-    return f"{HELD_MAX:,} messages were skipped, which are not to move: move or consume some first"
+        return f"queue '{move.queue.name}' was deleted"
+    return (
+        f"{HELD_MAX:,} messages have been skipped, which is the limit: move or consume some first"
+    )
 
 
-def _why_refused(broker: Broker, move: Move, sent: Sent) -> str:
-    """Why a queue did not take a message."""
+def _refusal_reason(broker: Broker, move: Move, sent: Sent) -> str:
+    """Return the reason why the destination refused a message."""
     target = sent.target
     if target.deleted:
-        return f"queue '{target.name}' is deleted"
-    why = TURNED_DOWN if sent.position != NOT_TAKEN else full_queue(broker)
-    return why_down(broker, target, move.vhost) or why
+        return f"queue '{target.name}' was deleted"
+    reason = TURNED_DOWN if sent.position != NOT_TAKEN else full_queue(broker)
+    return why_down(broker, target, move.vhost) or reason

@@ -1,8 +1,6 @@
-"""Basic commands of the control socket: `ping`, `status`, `environment`, `shutdown`, `backup`,
-`cancel-backup`.
+"""The basic commands: `ping`, `status`, `environment`, `shutdown`, `backup` and `cancel-backup`.
 
-Commands look at the node, which lives on the same thread, and at the data folder. They hold no rule
-of the broker.
+They run on the node's thread and read its state directly, but contain no broker logic.
 """
 
 from __future__ import annotations
@@ -41,8 +39,7 @@ logger = logging.getLogger("amqbroker")
 
 
 def greeting(commands: Commands) -> Result:
-    """The names of the commands that a client of the control socket may use, and the broker's
-    version."""
+    """Return the product name, the versions and the names of the available commands."""
     return {
         "product": "amqbroker",
         "version": __version__,
@@ -53,23 +50,23 @@ def greeting(commands: Commands) -> Result:
 
 @final
 class NodeCommands:
-    """The commands of one broker."""
+    """The basic commands, and the registry to which all other commands are added."""
 
     def __init__(
         self,
         node: Node,
-        folder: DataFolder,
+        directory: DataFolder,
         data_dir: Path,
         listening: Callable[[], list[Result]],
         stop: Callable[[], None],
     ) -> None:
-        """`listening` says where clients can connect, `stop` begins the broker's end."""
+        """`listening` returns the broker's listeners; `stop` initiates shutdown."""
         self._node = node
         self._listening = listening
-        # Whether clients are kept out: maintenance.py says so.
+        # True between `drain` and `revive` (see maintenance.py).
         self.under_maintenance = False
         self._stop = stop
-        self._folder = folder
+        self._directory = directory
         self._data_dir = data_dir.absolute()
         self._started_at = time.monotonic()
         self._backup: anyio.CancelScope | None = None
@@ -82,18 +79,18 @@ class NodeCommands:
         self.commands.add(On.NAMED_NODE, self.cancel_backup, name="cancel-backup")
 
     async def ping(self) -> Result:
-        """Answer with the broker's version and its commands."""
+        """Report the broker's version, its commands and whether it is serving."""
         return {**greeting(self.commands), "running": self._node.serves, "fault": self.failure()}
 
     def failure(self) -> str:
-        """Why the node needs a restart; empty if it does not. All health checks fail with this."""
+        """Return why the node needs a restart, or "". A reason makes every health check fail."""
         failure = self._node.journal_failure()
         return failure and f"the journal has failed ({failure}): fix the cause and restart the node"
 
     async def status(self) -> Result:
-        """How the broker is, in a few figures."""
+        """Report the broker's object counts, resource usage and alarms."""
         counts = self._node.counts()
-        # Each takes a millisecond or two with ten thousand queues.
+        # Yield between the steps: each takes a millisecond or two with 10,000 queues.
         await anyio.lowlevel.checkpoint()
         vhosts = self._node.broker.vhosts.values()
         totals = totals_of(queue for vhost in vhosts for queue in vhost.queues.values())
@@ -128,32 +125,32 @@ class NodeCommands:
         }
 
     async def environment(self) -> Result:
-        """The configuration in effect, without passwords."""
+        """Return the effective configuration, without passwords."""
         return shown(self._node.broker.config)
 
     async def shutdown(self) -> Result:
-        """Stop the broker as SIGTERM does. The answer is on its way before that begins."""
-        logger.info("the broker stops by the command shutdown")
+        """Stop the broker as SIGTERM does. The response is sent before shutdown begins."""
+        logger.info("shutting down on the shutdown command")
         self._stop()
         return {}
 
     async def backup(self, destination: str) -> Result:
-        """A consistent copy of the data folder in a new one."""
+        """Write a consistent copy of the data directory to a new directory."""
         failure = self._node.journal_failure()
         if failure:
             raise CommandError(
-                REFUSED, f"the journal is broken, so there is no whole copy: {failure}"
+                REFUSED, f"the journal has failed, so a backup would be incomplete: {failure}"
             )
         if self._backup is not None:
-            raise CommandError(REFUSED, "another backup is under way")
+            raise CommandError(REFUSED, "another backup is in progress")
         started_at = time.monotonic()
         path = Path(destination)
         if not path.name or "\0" in str(path):
-            raise CommandError(BAD_ARGUMENT, f"'{path}' is no name of a new folder")
+            raise CommandError(BAD_ARGUMENT, f"'{path}' is not a valid name for a new directory")
         with anyio.CancelScope() as scope:
             self._backup = scope
             try:
-                backup = await self._folder.backup(path, self._growing)
+                backup = await self._directory.backup(path, self._growing_files)
             except DiskError as error:
                 raise CommandError(FAILED, str(error)) from error
             finally:
@@ -165,13 +162,13 @@ class NodeCommands:
                 "bytes": backup.bytes,
                 "seconds": round(time.monotonic() - started_at, 3),
             }
-        raise CommandError(CANCELLED, "the backup was cancelled, and nothing is left of it")
+        raise CommandError(CANCELLED, "the backup was cancelled and its files were removed")
 
     async def cancel_backup(self) -> Result:
-        """End a backup that is under way."""
+        """Cancel the running backup, if any."""
         if self._backup is not None:
             self._backup.cancel()
         return {"cancelled": self._backup is not None}
 
-    def _growing(self) -> GrowingFiles:
+    def _growing_files(self) -> GrowingFiles:
         return GrowingFiles(set(self._node.growing_segments()), set(self._node.transient_queues()))

@@ -1,8 +1,7 @@
-"""Commands of the control socket that look at or change what the broker has: lists, queues,
-connections, messages.
+"""Control commands for listing objects and for managing queues, connections and messages.
 
-They are RabbitMQ's (`rabbitmqctl`) by name where it has them. A command that changes something is
-answered when that is durable. The rules are in management/.
+They are named after their `rabbitmqctl` counterparts, where those exist. A command responds once
+its change is durable. The logic is in management/.
 """
 
 from __future__ import annotations
@@ -37,20 +36,20 @@ from amqbroker.queues import states
 from amqbroker.queues.state_names import STATES
 from amqbroker.server.runner import Runner
 
-# What is sent of a body unless somebody asks for more, and how many messages at most.
+# The default size to which returned bodies are truncated, and the most messages per request.
 BODY_BYTES: Final = 1024 * 1024
 MESSAGES_MAX: Final = 10_000
-# Connections that one turn ends.
+# The number of connections closed per turn.
 CLOSED_AT_ONCE: Final = 200
-# How long messages on disk are waited for.
+# The timeout for reading paged-out messages.
 DISK_TIMEOUT_S: Final = 20.0
-# A queue may be consumed while somebody looks at it, and its segments go.
+# A peek is retried because consumers may cause its segments to be deleted while it reads them.
 PEEK_ATTEMPTS: Final = 5
 
 
 @final
 class QueueCommands:
-    """The commands of one broker."""
+    """The commands for lists, queues, connections and messages."""
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
@@ -191,11 +190,11 @@ class QueueCommands:
         body_base64: str,
         confirm: bool = False,
     ) -> Result:
-        """Publish one message; with `confirm` the answer is a publisher confirm."""
+        """Publish one message. With `confirm`, wait for the publisher confirm before responding."""
         try:
             body = b64decode(body_base64, validate=True)
         except ValueError:
-            raise CommandError(BAD_ARGUMENT, "body_base64 is not in base64") from None
+            raise CommandError(BAD_ARGUMENT, "body_base64 is not valid base64") from None
         message = actions.make_message(
             exchange,
             routing_key,
@@ -241,7 +240,7 @@ class QueueCommands:
             ]
             is_complete = True
         except TimeoutError:
-            raise CommandError(FAILED, "the messages did not come from disk in time") from None
+            raise CommandError(FAILED, "timed out reading the messages from disk") from None
         finally:
             self._runner.administer(
                 lambda _broker: session.close(ack=ack and is_complete, reject=reject)
@@ -256,10 +255,12 @@ class QueueCommands:
         body_bytes_max: int = BODY_BYTES,
         state: Annotated[str, Since(4, essential=True)] = "",
     ) -> Rows:
-        """Look at the first messages of a queue in one state, or at the ready and blocked ones."""
+        """Return the first messages in `state` (default: ready or blocked) without removing
+        them.
+        """
         if state and state not in STATES:
-            what = f"state is one of {', '.join(STATES)}, not '{state}'"
-            raise CommandError(BAD_ARGUMENT, what)
+            text = f"state must be one of {', '.join(STATES)}, not '{state}'"
+            raise CommandError(BAD_ARGUMENT, text)
         broker = self._runner.node.broker
         for _attempt in range(PEEK_ATTEMPTS):
             peek = Peek(
@@ -269,14 +270,14 @@ class QueueCommands:
                 with anyio.fail_after(DISK_TIMEOUT_S):
                     await self._read_all(peek)
             except TimeoutError:
-                raise CommandError(FAILED, "the messages did not come from disk in time") from None
+                raise CommandError(FAILED, "timed out reading the messages from disk") from None
             except DiskError:
-                # The segment may have been consumed meanwhile, and be gone.
+                # The segment may have been consumed and deleted in the meantime.
                 continue
             if peek.problems():
                 raise CommandError(FAILED, "; ".join(peek.problems()))
             return _message_rows(peek.messages(), body_bytes_max)
-        raise CommandError(FAILED, "the messages on disk cannot be read; the log may say more")
+        raise CommandError(FAILED, "the messages on disk cannot be read; see the log for details")
 
     async def _read_all(self, peek: Peek) -> None:
         while True:
@@ -290,9 +291,9 @@ class QueueCommands:
 
 
 def checked_count(count: int) -> int:
-    """Return a requested number of messages. Raises CommandError if it is out of range."""
+    """Return `count` unchanged, or raise CommandError if it is out of range."""
     if not 1 <= count <= MESSAGES_MAX:
-        raise CommandError(BAD_ARGUMENT, f"count is a number from 1 to {MESSAGES_MAX:,}")
+        raise CommandError(BAD_ARGUMENT, f"count must be a number from 1 to {MESSAGES_MAX:,}")
     return count
 
 

@@ -46,7 +46,7 @@ class ConfigCommands:
         return {"changed": changed, "needs_restart": restart}
 
     async def set_channel_max(self, count: int) -> Result:
-        """Offer new connections another channel limit, until the next start or reload."""
+        """Set the channel limit for new connections, until the next restart or reload."""
         node = self._runner.node
         try:
             config = with_channel_max(node.broker.config, count)
@@ -54,14 +54,16 @@ class ConfigCommands:
             raise ManagementError(BAD_ARGUMENT, error.problems[0].text) from None
         node.reconfigure(config, self._runner.now)
         self._runner.end_turn()
-        logger.info("limits.channel_max is %d by command, until the next start or reload", count)
+        logger.info(
+            "limits.channel_max set to %d by command, until the next start or reload", count
+        )
         return {}
 
     async def set_log_level(self, level: str) -> Result:
-        """Log more or less, until the next start or reload."""
+        """Set the log level, until the next restart or reload."""
         if level not in LEVELS:
             known = ", ".join(LEVELS)
-            raise ManagementError(BAD_ARGUMENT, f"no level '{level}': {known} are levels")
+            raise ManagementError(BAD_ARGUMENT, f"unknown log level '{level}': use one of {known}")
         broker = self._runner.node.broker
         broker.config = with_log_level(broker.config, level)
         logs.set_level(level)

@@ -1,5 +1,4 @@
-"""Figures for people and programs that watch the broker: kept every few seconds, and told by
-`list_nodes` and `queue_samples`."""
+"""Samples the broker's statistics periodically, for `list_nodes` and `queue_samples`."""
 
 from __future__ import annotations
 
@@ -25,24 +24,25 @@ from amqbroker.server.runner import Runner
 from amqbroker.sessions.sampling import LONG, MINUTES, Sampling
 from amqbroker.traffic import CHURN, SAMPLE_S, History
 
-# The columns of `list_nodes`: a row for each node.
+# The columns of `list_nodes`, which returns one row per node.
 NODE_COLUMNS: Final = ("name", "facts")
-SERIES: Final = {**{name: (place,) for name, place in PLACES.items()}, **LENGTHS}
-# The node's own history has more, behind the figures of traffic and the two lengths.
+SERIES: Final = {**{name: (index,) for name, index in PLACES.items()}, **LENGTHS}
+# Series that only the node's history has. They follow the traffic counters and the two queue
+# lengths.
 MORE: Final = (*CHURN, *[f"dead_letter_{reason}" for reason in REASONS])
 NODE_SERIES: Final = {
     **SERIES,
-    **{name: (place,) for place, name in enumerate(MORE, UNACKED + 1)},
+    **{name: (index,) for index, name in enumerate(MORE, UNACKED + 1)},
 }
-# A timer may be a little early. Then the next moment would have come already, with nothing new.
+# Wake slightly late. A timer that fired early would take a second sample for the same interval.
 LATE_S: Final = 0.01
-# How many queues are counted before clients have their turn.
+# The number of queues to count before yielding to the event loop.
 AT_ONCE: Final = 1000
 
 
 @final
 class Statistics:
-    """The figures of one broker for administrators."""
+    """The sampling task and the commands that report statistics."""
 
     def __init__(self, runner: Runner, admin: NodeCommands) -> None:
         self._runner = runner
@@ -51,7 +51,7 @@ class Statistics:
         admin.commands.add(On.LEADER, self.queue_samples)
 
     async def run(self) -> None:
-        """Keep the figures of every moment."""
+        """Take one sample per interval until cancelled."""
         while True:
             sampling = Sampling(self._runner.node.broker)
             while sampling.go_on():
@@ -64,11 +64,11 @@ class Statistics:
         vhosts: Annotated[Sequence[str], Since(3)] = (),
         minutes: Annotated[int, Since(3)] = 0,
     ) -> Rows:
-        """List the state, the figures and the samples of this node."""
+        """Return one row with this node's state, counters and recent samples."""
         broker = self._runner.node.broker
         status = await self._admin.status()
         await anyio.lowlevel.checkpoint()
-        objects = await _objects(broker)
+        objects = await _count_objects(broker)
         await anyio.lowlevel.checkpoint()
         files = _open_files()
         sampled = set(vhosts)
@@ -92,7 +92,7 @@ class Statistics:
             "data_dir": status["data_dir"],
             **objects,
             **{name: status[name] for name in TOTALS},
-            **await self._cluster(),
+            **await self._reachability(),
             "vhost_totals": {
                 name: totals_of(vhost.queues.values()) for name, vhost in broker.vhosts.items()
             },
@@ -107,8 +107,8 @@ class Statistics:
         }
         return Rows(list(NODE_COLUMNS), iter([[broker.name, facts]]))
 
-    async def _cluster(self) -> Result:
-        """The parts of its cluster that this node cannot reach."""
+    async def _reachability(self) -> Result:
+        """Report whether ZooKeeper is unreachable from this node, and how many nodes are."""
         status = await self._admin.commands.run_here("cluster_status", {})
         assert isinstance(status, dict), status
         members = status["members"]
@@ -119,7 +119,7 @@ class Statistics:
         }
 
     async def queue_samples(self, vhost: str, name: str, samples: int = 0) -> Result:
-        """How a queue was at the last moments."""
+        """Return the most recent samples of a queue's statistics."""
         broker = self._runner.node.broker
         queue = find_queue(broker, vhost, name)
         return _series(queue.traffic.history, broker, samples)
@@ -128,30 +128,32 @@ class Statistics:
 def _series(
     history: History, broker: Broker, count: int, known: dict[str, tuple[int, ...]] = SERIES
 ) -> Result:
-    """Each figure at the last `count` moments and at one before, the newest first, with the time of
-    that in milliseconds."""
+    """Return the last `count` + 1 samples of each series, newest first.
+
+    The extra sample allows `count` rates to be computed. `at_ms` is the time of the newest sample.
+    """
     moment = int(broker.turn.moment)
     found: Result = {"at_ms": moment * SAMPLE_S * 1000}
     count = max(2, min(count + 1, LONG))
-    for name, places in known.items():
-        found[name] = samples(history, moment, places, count)
+    for name, indexes in known.items():
+        found[name] = samples(history, moment, indexes, count)
     return found
 
 
 def _minutes(broker: Broker, count: int) -> Result:
-    """The figures of the node at the last `count` minutes and at one before, as `_series`."""
+    """Return the node's last `count` + 1 per-minute samples, in the format of `_series`."""
     minute = int(broker.turn.minute)
     found: Result = {"at_ms": minute * 60_000}
-    for name, places in SERIES.items():
-        found[name] = samples(broker.turn.minutes, minute, places, min(count + 1, MINUTES))
+    for name, indexes in SERIES.items():
+        found[name] = samples(broker.turn.minutes, minute, indexes, min(count + 1, MINUTES))
     return found
 
 
-async def _objects(broker: Broker) -> Result:
-    """How many there are. Exchanges and queues are the same on all nodes of a cluster."""
+async def _count_objects(broker: Broker) -> Result:
+    """Count the node's objects and messages. Exchange and queue counts are cluster-wide."""
     led = consumers = ready = unacked = behind = 0
     queues = [queue for vhost in broker.vhosts.values() for queue in vhost.queues.values()]
-    for place, queue in enumerate(queues, 1):
+    for index, queue in enumerate(queues, 1):
         if queue.role != ELSEWHERE:
             led += 1
             consumers += len(queue.consumers.all)
@@ -160,7 +162,7 @@ async def _objects(broker: Broker) -> Result:
             placement = queue.placement
             if placement is not None:
                 behind += len(placement.copies) - len(placement.in_sync)
-        if place % AT_ONCE == 0:
+        if index % AT_ONCE == 0:
             await anyio.lowlevel.checkpoint()
     channels = [each for client in broker.own_clients() for each in client.channels.values()]
     return {
@@ -178,7 +180,7 @@ async def _objects(broker: Broker) -> Result:
 
 
 def _open_files() -> int:
-    """How many files the process has open; 0 where the system does not tell."""
+    """Return the number of open file descriptors, or 0 if it is unavailable."""
     try:
         return len(os.listdir("/dev/fd"))
     except OSError:

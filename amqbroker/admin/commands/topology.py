@@ -1,6 +1,6 @@
-"""Commands that declare, bind and delete as a client does, by the rules for clients.
+"""Commands that declare, bind and delete objects by executing the corresponding AMQP methods.
 
-With a `user` they are allowed what that user is.
+If `user` is given, that user's permissions apply.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 @final
 class TopologyCommands:
-    """The commands of one broker."""
+    """The commands for declaring queues and exchanges and for managing bindings."""
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
@@ -46,7 +46,9 @@ class TopologyCommands:
         user: str = "",
         node: Annotated[str, Since(3), RESOLVE_NODE] = "",
     ) -> Result:
-        """Declare a queue as a client of `node` would. Only a cluster uses `node`."""
+        """Declare a queue as if by a client connected to `node`, which matters only in a
+        cluster.
+        """
         frame = m.QueueDeclare(
             queue=name,
             durable=durable,
@@ -80,7 +82,7 @@ class TopologyCommands:
     async def delete_exchange(
         self, vhost: str, name: str, if_unused: bool = False, user: str = ""
     ) -> Result:
-        """Delete an exchange; a missing one is fine."""
+        """Delete an exchange if it exists."""
         frame = m.ExchangeDelete(exchange=name, if_unused=if_unused)
         return await self._execute(frame, vhost, user)
 
@@ -154,6 +156,6 @@ def _table(arguments: Mapping[str, object]) -> FieldTable:
 def _is_queue(kind: str) -> bool:
     if kind not in ("queue", "exchange"):
         raise ManagementError(
-            BAD_ARGUMENT, f"a destination is a queue or an exchange, not a {kind}"
+            BAD_ARGUMENT, f"a destination must be a queue or an exchange, not a {kind}"
         )
     return kind == "queue"

@@ -1,4 +1,4 @@
-"""Users, virtual hosts, policies and parameters at an administrator's word, in a broker process."""
+"""Control commands for users, virtual hosts, policies and parameters."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def test_a_password_or_a_hash_of_one(process: BrokerProcess) -> None:
     code, text = error_of(ask(process, "add_user", name="ann"))
     assert (code, text) == (
         "bad-argument",
-        "a password that is not empty, or a hash of one, is needed",
+        "either a non-empty password or a password hash is required",
     )
     # The password is test12: the example of RabbitMQ's documentation.
     stored = "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR"

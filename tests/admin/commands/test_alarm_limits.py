@@ -1,4 +1,4 @@
-"""Limits of alarms that commands change."""
+"""Control commands that change the alarm limits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A broker that is stopped and started within its process."""
+"""Stopping and restarting a broker within its process, with stop_app and start_app."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_a_stopped_broker_knows_few_commands(tmp_path: Path) -> None:
         error = ask(process, "list_queues")["error"]
         assert error == {
             "code": "stopped",
-            "text": "the broker was stopped by stop_app: start_app starts it",
+            "text": "the broker was stopped by stop_app: run start_app to start it",
         }
         assert ask(process, "stop_app")["result"] == {}
         settings = ask(process, "environment")["result"]

@@ -1,4 +1,4 @@
-"""Definitions into and out of a broker process, at the start and while it serves."""
+"""Importing and exporting definitions, at start-up and at run time."""
 
 from __future__ import annotations
 

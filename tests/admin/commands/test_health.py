@@ -1,4 +1,4 @@
-"""Liveness and readiness: the probes without a password, and the checks of all tools."""
+"""Liveness and readiness, as reported by the unauthenticated probes and the health checks."""
 
 import http.client
 import json

@@ -1,4 +1,4 @@
-"""Messages for programs without an AMQP connection, by the control socket."""
+"""Leasing and settling messages over the control socket."""
 
 from __future__ import annotations
 
@@ -77,12 +77,12 @@ def test_messages_on_disk_come_to_who_does_not_wait(process: BrokerProcess) -> N
 @pytest.mark.parametrize(
     ("wrong", "text"),
     [
-        ({"count": 0}, "count is a number from 1 to 1,000, not 0"),
-        ({"wait_s": -1}, "wait_s is a number from 0 to 300, not -1"),
-        ({"return_after_s": 0}, "return_after_s is a number from 1 to 86,400, not 0"),
+        ({"count": 0}, "count must be a number from 1 to 1,000, not 0"),
+        ({"wait_s": -1}, "wait_s must be a number from 0 to 300, not -1"),
+        ({"return_after_s": 0}, "return_after_s must be a number from 1 to 86,400, not 0"),
         (
             {"lease": "a.b"},
-            "a lease has a new name without dots, of at most 64 characters",
+            "a lease needs an unused name of at most 64 characters, without dots",
         ),
     ],
 )
@@ -95,7 +95,7 @@ def test_what_cannot_be_is_said(
 
 def test_outcomes_and_queues_that_are_not_there(process: BrokerProcess) -> None:
     answer = ask(process, "settle_messages", **QUEUE, tokens=["a"], outcome="eat")
-    assert error_of(answer) == ("bad-argument", "outcome is one of ack, requeue, reject")
+    assert error_of(answer) == ("bad-argument", "outcome must be one of ack, requeue, reject")
     answer = ask(process, "settle_messages", **QUEUE, tokens=[], outcome="ack")
     assert error_of(answer)[0] == "bad-argument"
     answer = ask(process, "lease_messages", vhost="/", name="none", return_after_s=1, wait_s=300)

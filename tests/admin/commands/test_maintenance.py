@@ -1,4 +1,4 @@
-"""A broker that lets no client in."""
+"""Maintenance mode: draining a broker and suspending its listeners."""
 
 from __future__ import annotations
 

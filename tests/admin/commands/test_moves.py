@@ -1,4 +1,4 @@
-"""Moves of messages at an administrator's word, in a broker process."""
+"""Control commands that move messages between queues."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def test_a_move_waits_for_room(process: BrokerProcess) -> None:
     fill_with_dead(ch, 3)
     ch.declare_queue("full", arguments=FULL)
     refusal = error_of(ask(process, "move_messages", **SOURCE, destination="full"))
-    assert refusal == ("refused", "a queue is full and rejects the message (moved until then: 1)")
+    assert refusal == ("refused", "a queue is full and rejects the message (moved so far: 1)")
     move(process, destination="full", wait=False)
     wait_until(lambda: states(process) == [("dead", "waiting")], "the move waits")
     assert "full" in str(rows(process, "list_moves")[0][8])
@@ -99,9 +99,9 @@ def test_a_move_waits_for_room(process: BrokerProcess) -> None:
 @pytest.mark.parametrize(
     ("arguments", "code", "why"),
     [
-        ({"destination": "dead"}, "bad-argument", "in this queue already"),
+        ({"destination": "dead"}, "bad-argument", "are the same queue"),
         ({"destination": "nowhere"}, "not-found", "no queue 'nowhere'"),
-        ({"rate": -1}, "bad-argument", "rate is a number from 0 on"),
+        ({"rate": -1}, "bad-argument", "rate must be 0 or greater"),
         ({"where": {"key": "x"}}, "bad-argument", "cannot be selected by 'key'"),
         ({"where": {"headers": {"a": 2**70}}}, "bad-argument", "no 64-bit number"),
         ({"user": "nobody"}, "no-such-user", "nobody"),

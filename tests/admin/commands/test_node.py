@@ -1,4 +1,4 @@
-"""The commands of the control socket, on a node of its own and on a broker process under load."""
+"""The basic control commands, on an isolated node and on a broker process under load."""
 
 from __future__ import annotations
 
@@ -154,7 +154,7 @@ def test_a_backup_can_be_cancelled(
             tasks.start_soon(back_up)
             while not (await house.run("status"))["backup_running"]:
                 await anyio.lowlevel.checkpoint()
-            with pytest.raises(CommandError, match="another backup is under way"):
+            with pytest.raises(CommandError, match="another backup is in progress"):
                 await house.run("backup", destination=str(tmp_path / "other"))
             assert await house.run("cancel-backup") == {"cancelled": True}
             go_on.set()

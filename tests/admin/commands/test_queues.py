@@ -1,4 +1,4 @@
-"""Lists, queues, connections and messages at an administrator's word, in a broker process."""
+"""Control commands for lists, queues, connections and messages."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ def test_get_and_peek_reach_what_is_on_disk(process: BrokerProcess) -> None:
         assert counts == [[left, 0]]
     assert error_of(ask(process, "peek", vhost="/", name="q", count=0)) == (
         "bad-argument",
-        "count is a number from 1 to 10,000",
+        "count must be a number from 1 to 10,000",
     )
 
 

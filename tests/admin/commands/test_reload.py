@@ -1,4 +1,4 @@
-"""The configuration of a broker process read again, on SIGHUP and by command."""
+"""Reloading the configuration on SIGHUP and by command."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ def test_the_log_changes_at_once(tmp_path: Path) -> None:
         process.expect_log("closed without a byte: a health check")
         assert error_of(ask(process, "set_log_level", level="loud")) == (
             "bad-argument",
-            "no level 'loud': debug, info, warning, error are levels",
+            "unknown log level 'loud': use one of debug, info, warning, error",
         )
 
 
@@ -157,7 +157,7 @@ def test_certificates_of_other_settings(authority: Authority, tmp_path: Path) ->
         os.truncate(key, 0)
         code, text = error_of(ask(process, "reload"))
         assert code == "bad-data"
-        assert f"tls.key: there is not a private key in {key}" in str(text)
+        assert f"tls.key: {key} does not contain a private key" in str(text)
         write(file, tls={"certificate": other[0], "key": other[1]}, **listeners)
         reload(process)
         assert serial_of(process.tls_port, authority) == first
@@ -172,7 +172,7 @@ def test_certificates_of_other_settings(authority: Authority, tmp_path: Path) ->
 def test_a_configuration_from_a_pipe_is_read_once(tmp_path: Path) -> None:
     with broker_process(tmp_path / "data", limits={"heartbeat_s": 7}) as process:
         assert reload(process) == {"changed": [], "needs_restart": []}
-        process.expect_log("not read from a file: only certificates are read again")
+        process.expect_log("not read from a file: reloading only the certificates")
         environment = ask(process, "environment")["result"]
         assert environment["limits"]["heartbeat_s"] == 7  # type: ignore[index]
 

@@ -1,4 +1,4 @@
-"""Figures are kept at moments that are five seconds apart."""
+"""Statistics are sampled exactly once per five-second interval."""
 
 import asyncio
 from pathlib import Path

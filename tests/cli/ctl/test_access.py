@@ -224,7 +224,7 @@ def test_a_hash_of_a_password_is_one(running: Broker) -> None:
 def test_a_parameter_without_effect_is_said_to_be_one(running: Broker) -> None:
     result = invoke(running, "set_parameter", "shovel", "s", '{"a": 1}')
     assert result.stdout == "parameter 's' of shovel set in vhost '/'\n"
-    assert result.stderr == "amqbroker: 's' is kept and has no effect here\n"
+    assert result.stderr == "amqbroker: 's' is stored, but has no effect in this broker\n"
 
 
 def test_names_with_braces_are_names(running: Broker) -> None:

@@ -67,7 +67,7 @@ def test_a_broker_is_stopped_and_started_in_its_process(tmp_path: Path) -> None:
             refused = invoke(folder, command)
             assert refused.exit_code == 69
             assert refused.stderr == (
-                "amqbroker: the broker was stopped by stop_app: start_app starts it\n"
+                "amqbroker: the broker was stopped by stop_app: run start_app to start it\n"
             )
         assert invoke(folder, "await_startup", "--timeout", "0.1").exit_code == 75
         assert invoke(folder, "start_app").stdout == "the broker is running\n"

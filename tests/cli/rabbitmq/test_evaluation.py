@@ -52,7 +52,7 @@ def test_alarms_are_raised_and_cleared_one_by_one() -> None:
             assert (control.ask("status", {})["result"]["alarm"] or "") == alarm
         assert invoke(own, "eval", raising % "luck").exit_code == 69
         refusal = control.ask("set_alarm", {"resource": "luck", "on": True})["error"]
-        assert refusal["text"] == "no resource 'luck': use memory or disk"
+        assert refusal["text"] == "unknown resource 'luck': use memory or disk"
 
 
 def test_new_connections_get_another_channel_limit() -> None:
