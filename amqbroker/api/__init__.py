@@ -1,1 +1,3 @@
-"""The HTTP API, its web page, and metrics: RabbitMQ's management plug-in for this broker."""
+"""The HTTP API, the web UI and Prometheus metrics: the equivalent of RabbitMQ's plugins for
+them.
+"""

@@ -1,9 +1,10 @@
-"""Authentication of HTTP requests, and the rights of RabbitMQ's user tags.
+"""Authentication of HTTP requests, and authorization by RabbitMQ's user tags.
 
-Passwords are checked as for AMQP, but a few at a time and in a line of their own, so that nobody
-who guesses here keeps clients waiting there.
+Passwords are checked as for AMQP, but one at a time and in a separate queue, so that password
+guessing over HTTP cannot delay AMQP logins.
 
-Source: RabbitMQ's `rabbit_mgmt_util` (`is_authorized`) and its plug-in's page on permissions.
+Sources: `is_authorized` in RabbitMQ's `rabbit_mgmt_util`, and the management plugin's documentation
+on permissions.
 """
 
 from __future__ import annotations
@@ -26,10 +27,11 @@ POLICYMAKER: Final = "policymaker"
 MONITORING: Final = "monitoring"
 TAGS: Final = (MANAGEMENT, POLICYMAKER, MONITORING, ADMINISTRATOR)
 
-# Passwords that may wait to be checked.
+# The maximum number of pending password checks.
 CHECKS_MAX: Final = 100
 REALM: Final = 'Basic realm="amqbroker"'
-# The page asks for the password itself, and sends this header: browsers would ask as well.
+# The web UI sends this header. It has its own login form, so its 401 responses omit
+# WWW-Authenticate, which would open the browser's password dialog.
 FROM_PAGE: Final = "x-requested-with"
 
 logger = logging.getLogger("amqbroker")
@@ -37,7 +39,7 @@ logger = logging.getLogger("amqbroker")
 
 @final
 class Logins:
-    """The logins of HTTP clients at one broker."""
+    """Authenticates HTTP requests and limits the number of pending password checks."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -45,9 +47,12 @@ class Logins:
         self._checks_in_flight = 0
 
     async def user(self, header: str, host: str, *, is_page: bool) -> User:
-        """Find the user that an Authorization header names. Raises 401, and 503 if too many ask."""
-        ask = {} if is_page else {"WWW_Authenticate": REALM}
-        refused = ApiError(401, "not_authorised", "Login failed", **ask)
+        """Authenticate an Authorization header and return the user.
+
+        Raises 401 on failure, or 503 if too many checks are pending.
+        """
+        challenge = {} if is_page else {"WWW_Authenticate": REALM}
+        refused = ApiError(401, "not_authorised", "Login failed", **challenge)
         kind, _, text = header.partition(" ")
         try:
             name, colon, password = b64decode(text, validate=True).partition(b":")
@@ -60,7 +65,7 @@ class Logins:
         churn = self._broker.churn
         if not users.may_come_from(user_name, host):
             churn.count_login("http", True)
-            raise ApiError(401, "not_authorised", "User can only log in via localhost", **ask)
+            raise ApiError(401, "not_authorised", "User can only log in via localhost", **challenge)
         user = await self._authenticate(Credentials(user_name, password))
         churn.count_login("http", user is None)
         if user is None:
@@ -73,7 +78,7 @@ class Logins:
     async def _authenticate(self, credentials: Credentials) -> User | None:
         authenticators = self._broker.authenticators
         if self._checks_in_flight > CHECKS_MAX and authenticators.cached_user(credentials) is None:
-            raise ApiError(503, "busy", "too many logins at a time: try again")
+            raise ApiError(503, "busy", "too many concurrent logins: try again")
         self._checks_in_flight += 1
         try:
             return await authenticate(authenticators, credentials, self._limiter)
@@ -82,22 +87,24 @@ class Logins:
 
 
 def has(user: User, *tags: str) -> bool:
-    """Whether the user has one of these tags, or may do everything."""
+    """Return whether the user is an administrator or has one of these tags."""
     return ADMINISTRATOR in user.tags or any(tag in user.tags for tag in tags)
 
 
 def may_see(user: User, vhost: str) -> bool:
-    """Whether the user may see that there is this virtual host, and its totals."""
+    """Return whether the user may see the virtual host's name and totals."""
     return has(user, MONITORING) or user.may_enter(vhost)
 
 
 def may_look_into(user: User, vhost: str) -> bool:
-    """Whether the user may see what is in a virtual host."""
+    """Return whether the user may see the objects in a virtual host."""
     return has(user) or user.may_enter(vhost)
 
 
 def check_vhost(user: User, vhost: str, *, changes: bool) -> None:
-    """Raise 401 unless the user may look into a virtual host, or change what is in it."""
+    """Raise 401 unless the user may view the virtual host's objects or, with `changes`, modify
+    them.
+    """
     if not (user.may_enter(vhost) if changes else may_look_into(user, vhost)):
         raise not_authorised("User not authorised to access virtual host")
 

@@ -1,6 +1,6 @@
-"""How the API reaches the broker: by the commands of the control socket, so that both do the same.
+"""Runs control commands on behalf of HTTP handlers, so that the API and the CLI behave alike.
 
-In a cluster the commands find the nodes that they are about.
+In a cluster, each command is forwarded to the node that must execute it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.management.errors import ACCESS_REFUSED, NO_SUCH_USER, NOT_FOUND, is_temporary
 from amqbroker.server.runner import Runner
 
-# Statuses of what commands refuse. Everything else is the request's fault as well.
+# The command error codes that map to 404.
 MISSING: Final = (NOT_FOUND, NO_SUCH_USER)
 UNAVAILABLE: Final = 503
 
@@ -30,7 +30,7 @@ Run = Callable[[str, Mapping[str, object]], Awaitable[Result | Rows]]
 
 @final
 class Api:
-    """The commands and the state of one broker, for all requests."""
+    """Gives request handlers access to the broker and its commands."""
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self.runner = runner
@@ -40,20 +40,19 @@ class Api:
 
     @property
     def broker(self) -> Broker:
-        """The broker of this node."""
         return self.runner.node.broker
 
     async def run(self, command: str, **arguments: object) -> Item:
-        """Carry out a command that answers with an object. Raises ApiError."""
+        """Run a command that returns a single object. Raises ApiError."""
         try:
-            answer = await self._commands.run(command, arguments)
+            result = await self._commands.run(command, arguments)
         except CommandError as error:
             raise refusal(error) from None
-        assert not isinstance(answer, Rows), command
-        return answer
+        assert not isinstance(result, Rows), command
+        return result
 
     def run_later(self, command: str, **arguments: object) -> None:
-        """Carry out a command that nobody waits for."""
+        """Run a command in the background, ignoring its result and any CommandError."""
 
         async def run() -> None:
             with suppress(CommandError):
@@ -64,29 +63,33 @@ class Api:
         task.add_done_callback(self._tasks.discard)
 
     async def made(self, command: str, **arguments: object) -> Iterator[Item]:
-        """Carry out a command that lists; a dictionary for each row, which is made when it is
-        taken: by `pace`. Raises ApiError."""
-        return await self._made(self._commands.run, command, arguments)
+        """Run a listing command and return its rows as a lazy iterator of dicts. Raises ApiError.
+
+        Consume a potentially long result through `pace`, to avoid blocking the event loop.
+        """
+        return await self._iter_rows(self._commands.run, command, arguments)
 
     async def made_here(self, command: str, **arguments: object) -> Iterator[Item]:
-        """Make objects like `made`, but only those of this node."""
-        return await self._made(self._commands.run_here, command, arguments)
+        """Run a listing command on this node only, and return a lazy iterator of its rows."""
+        return await self._iter_rows(self._commands.run_here, command, arguments)
 
     async def rows(self, command: str, **arguments: object) -> list[Item]:
-        """Make objects like `made`, all at once: for lists that are never long."""
+        """Run a listing command and return all rows as a list. Use this only for short results."""
         return await self.pace.all(await self.made(command, **arguments))
 
-    async def _made(self, run: Run, command: str, arguments: Item) -> Iterator[Item]:
+    async def _iter_rows(self, run: Run, command: str, arguments: Item) -> Iterator[Item]:
         try:
-            answer = await run(command, arguments)
+            result = await run(command, arguments)
         except CommandError as error:
             raise refusal(error) from None
-        assert isinstance(answer, Rows), command
-        return _items(answer)
+        assert isinstance(result, Rows), command
+        return _items(result)
 
     async def visible(self, command: str, request: Request, **arguments: object) -> Iterator[Item]:
-        """Make objects like `made`, but only those of virtual hosts that the user may look into: of
-        the one in the path, or of all."""
+        """Run a listing command and return a lazy iterator of the rows that the user may view.
+
+        The rows are limited to the virtual host in the path, if there is one.
+        """
         vhosts = [request.name("vhost")]
         if vhosts == [""]:
             vhosts = [name for name in self.broker.vhosts if may_look_into(request.user, name)]
@@ -96,16 +99,16 @@ class Api:
         return chain.from_iterable(found)
 
 
-def _items(answer: Rows) -> Iterator[Item]:
+def _items(result: Rows) -> Iterator[Item]:
     try:
-        for row in answer.rows:
-            yield dict(zip(answer.columns, row, strict=True))
+        for row in result.rows:
+            yield dict(zip(result.columns, row, strict=True))
     except CommandError as error:
         raise refusal(error) from None
 
 
 def refusal(error: CommandError) -> ApiError:
-    """The answer for a command that was refused."""
+    """Convert a command error into an HTTP error."""
     if error.code in MISSING:
         return not_found(plain=error.plain)
     if error.code == ACCESS_REFUSED:

@@ -1,4 +1,4 @@
-"""Queues that an operator should look at first."""
+"""`GET /api/attention`: the queues that need an operator's attention."""
 
 from __future__ import annotations
 
@@ -7,13 +7,14 @@ from typing import Final
 from amqbroker.api.api import Api
 from amqbroker.api.http import Answer, Item, Request
 
-# The queues of one kind that are named; the others are counted.
+# The maximum number of queues listed per kind of finding. The rest are only counted.
 NAMED_MAX: Final = 10
 
 
 async def attention(api: Api, request: Request) -> Answer:
-    """Queues in the user's virtual hosts that need attention, the largest first, and how many there
-    are of each kind."""
+    """List the user's queues that need attention, largest first, with a count per kind of
+    finding.
+    """
     rows = await api.pace.all(await api.visible("list_findings", request))
     counts: dict[str, int] = {}
     behind: dict[str, Item] = {}
@@ -22,7 +23,7 @@ async def attention(api: Api, request: Request) -> Answer:
         if row["vhost"]:
             queues.append(row)
         elif row["name"]:
-            # A node that lacks messages of several leaders' queues.
+            # A lagging node. Several leaders may report the same one, so add up their counts.
             known = behind.setdefault(row["name"], {**row, "count": 0})
             known["count"] += row["count"]
         else:

@@ -1,4 +1,4 @@
-"""The body of a request, read and unpacked up to a limit."""
+"""Reads and decompresses request bodies, with limits on size and time."""
 
 from __future__ import annotations
 
@@ -13,54 +13,57 @@ from amqbroker.api.http import ApiError, bad_request
 
 BODY_BYTES_MAX: Final = 32 * 1024 * 1024
 READ_S: Final = 300.0
-# Of those that nobody has logged in for yet.
+# Stricter limits for login requests, whose bodies are read before authentication.
 LOGIN_BYTES_MAX: Final = 4096
 LOGIN_S: Final = 10.0
-# So much is unpacked before clients of the broker have their turn.
+# The number of bytes to decompress before yielding to the event loop.
 UNPACKED_BYTES: Final = 256 * 1024
-# What zlib is told of each way to pack.
+# zlib's `wbits` argument for each supported Content-Encoding.
 PACKED: Final = {"gzip": 16 + zlib.MAX_WBITS, "deflate": zlib.MAX_WBITS}
 
 
 async def read_body(request: web.BaseRequest, *, is_login: bool = False) -> bytes:
-    """All that comes with a request. Raises 408 and 413, and 400 or 415 if it cannot be read."""
+    """Return the decompressed request body.
+
+    Raises 408 on timeout, 413 if the body is too large, and 400 or 415 if it cannot be decoded.
+    """
     bytes_max, wait_s = (LOGIN_BYTES_MAX, LOGIN_S) if is_login else (BODY_BYTES_MAX, READ_S)
     too_long = ApiError(
-        413, "payload_too_large", f"a body has at most {bytes_max} bytes", Connection="close"
+        413, "payload_too_large", f"the body exceeds {bytes_max} bytes", Connection="close"
     )
-    packing = request.headers.get("Content-Encoding", "identity").strip().lower()
-    if packing != "identity" and packing not in PACKED:
-        raise ApiError(415, "unsupported_media_type", "a body may be packed with gzip or deflate")
+    encoding = request.headers.get("Content-Encoding", "identity").strip().lower()
+    if encoding != "identity" and encoding not in PACKED:
+        raise ApiError(415, "unsupported_media_type", "Content-Encoding must be gzip or deflate")
     if (request.content_length or 0) > bytes_max:
         raise too_long
     if request.headers.get("Expect", "").lower() == "100-continue":
         await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         request.writer.output_size = 0
-    unpacker = zlib.decompressobj(PACKED[packing]) if packing in PACKED else None
-    pieces: list[bytes] = []
+    decompressor = zlib.decompressobj(PACKED[encoding]) if encoding in PACKED else None
+    chunks: list[bytes] = []
     size = 0
     try:
         async with asyncio.timeout(wait_s):
             async for read in request.content.iter_any():
-                for piece in [read] if unpacker is None else _unpacked(unpacker, read):
-                    size += len(piece)
+                for chunk in [read] if decompressor is None else _decompress(decompressor, read):
+                    size += len(chunk)
                     if size > bytes_max:
                         raise too_long
-                    pieces.append(piece)
+                    chunks.append(chunk)
                     await asyncio.sleep(0)
-        if unpacker is not None and pieces:
-            pieces.append(unpacker.flush())
-            if not unpacker.eof or unpacker.unused_data:
-                raise bad_request(f"the body is not one whole {packing} stream")
+        if decompressor is not None and chunks:
+            chunks.append(decompressor.flush())
+            if not decompressor.eof or decompressor.unused_data:
+                raise bad_request(f"the body is not a single, complete {encoding} stream")
     except zlib.error as error:
-        raise bad_request(f"the body cannot be unpacked: {error}") from None
+        raise bad_request(f"the body cannot be decompressed: {error}") from None
     except TimeoutError:
-        text = f"the body did not come within {wait_s:.0f} seconds"
+        text = f"the body did not arrive within {wait_s:.0f} seconds"
         raise ApiError(408, "request_timeout", text, Connection="close") from None
-    return b"".join(pieces)
+    return b"".join(chunks)
 
 
-def _unpacked(unpacker: zlib._Decompress, packed: bytes) -> Iterator[bytes]:
-    while packed:
-        yield unpacker.decompress(packed, UNPACKED_BYTES)
-        packed = unpacker.unconsumed_tail
+def _decompress(decompressor: zlib._Decompress, compressed: bytes) -> Iterator[bytes]:
+    while compressed:
+        yield decompressor.decompress(compressed, UNPACKED_BYTES)
+        compressed = decompressor.unconsumed_tail

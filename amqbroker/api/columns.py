@@ -1,4 +1,4 @@
-"""The columns that a request wants to see: `columns=name,arguments.x-max-length`."""
+"""Field selection by the `columns` query parameter, as in `columns=name,arguments.x-max-length`."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from typing import Final
 
 from amqbroker.api.http import Item, Request
 
-# The parts that are wanted of a value; None for all of it.
+# A tree of selected fields. None selects the whole value.
 Parts = dict[str, "Parts | None"]
 
 REMEMBERED: Final = 100
 
 
 @lru_cache(REMEMBERED)
-def _parts(text: str) -> Parts:
+def _parse_columns(text: str) -> Parts:
     found: Parts = {}
     for path in text.split(","):
         inner = found
@@ -29,27 +29,29 @@ def _parts(text: str) -> Parts:
     return found
 
 
-def _shown(value: object, parts: Parts) -> object:
-    """The wanted parts of a value, or of each value in a list. What it lacks is left out."""
+def _select(value: object, parts: Parts) -> object:
+    """Return the selected fields of a value, or of each item in a list. Missing fields are
+    omitted.
+    """
     if isinstance(value, list):
-        return [_shown(each, parts) for each in value]
+        return [_select(each, parts) for each in value]
     if not isinstance(value, dict):
         return value
     found: Item = {}
     for name, inner in parts.items():
         if name not in value:
             continue
-        shown = value[name] if inner is None else _shown(value[name], inner)
-        if inner is None or shown != {}:
-            found[name] = shown
+        selected = value[name] if inner is None else _select(value[name], inner)
+        if inner is None or selected != {}:
+            found[name] = selected
     return found
 
 
 def with_columns(item: Item, request: Request) -> Item:
-    """Only the columns that were asked for, if any were."""
+    """Return the item reduced to the requested columns, or unchanged if none were requested."""
     text = request.query.get("columns", "")
     if not text:
         return item
-    shown = _shown(item, _parts(text))
-    assert isinstance(shown, dict), shown
-    return shown
+    selected = _select(item, _parse_columns(text))
+    assert isinstance(selected, dict), selected
+    return selected

@@ -1,4 +1,6 @@
-"""Connections and channels. Whoever does not watch the broker sees only their own.
+"""Handlers for connections and channels.
+
+Users without the monitoring or administrator tag see only their own.
 
 Source: RabbitMQ's `rabbit_mgmt_wm_connections`, `_connection`, `_channels`, `_channel`.
 """
@@ -27,11 +29,11 @@ CHANNEL: Final = (
     *("messages_unacknowledged", "messages_unconfirmed", "messages_uncommitted"),
     *("acks_uncommitted", "prefetch_count", "global_prefetch_count", "message_stats", "node"),
 )
-# What a connection is told that is closed without a reason.
+# The close reason for requests without an X-Reason header.
 REASON: Final = "Closed via management plugin"
 
 
-def _is_shown(request: Request, row: Item) -> bool:
+def _is_visible(request: Request, row: Item) -> bool:
     user = request.user
     return row["user"] == user.name or access.has(user, access.MONITORING)
 
@@ -39,10 +41,10 @@ def _is_shown(request: Request, row: Item) -> bool:
 async def _connections(
     api: Api, request: Request, name: str | None = None
 ) -> Iterator[Item | None]:
-    """Connections, and None for those that are not the user's business."""
+    """Return an iterator of connections, with None in place of those the user may not see."""
 
     def shown_row(row: Item) -> Item | None:
-        if not _is_shown(request, row):
+        if not _is_visible(request, row):
             return None
         row["type"] = "network"
         row["user_who_performed_action"] = row["user"]
@@ -52,14 +54,14 @@ async def _connections(
             row["ssl_protocol"] = row["ssl_cipher"] = None
         return row
 
-    # One that is not open yet is in no virtual host.
+    # Do not filter by visible virtual hosts: a connection has none until its handshake ends.
     vhost = request.name("vhost")
     rows = await api.made("list_connections", columns=list(CONNECTION), vhost=vhost, name=name)
     return map(shown_row, rows)
 
 
 async def connections(api: Api, request: Request) -> Answer:
-    """All connections, those of a virtual host, or of a user."""
+    """List all connections, or those of one virtual host or user."""
     user = request.name("user")
     found = (
         row if row is not None and (not user or row["user"] == user) else None
@@ -68,7 +70,7 @@ async def connections(api: Api, request: Request) -> Answer:
     return Answer(await listed(api.pace, found, request))
 
 
-async def _one(api: Api, request: Request) -> Item:
+async def _find_connection(api: Api, request: Request) -> Item:
     found = await api.pace.all(await _connections(api, request, request.name("name")))
     if not found:
         raise not_found()
@@ -76,13 +78,13 @@ async def _one(api: Api, request: Request) -> Item:
 
 
 async def connection(api: Api, request: Request) -> Answer:
-    """One connection."""
-    return Answer(with_columns(await _one(api, request), request))
+    """Return one connection."""
+    return Answer(with_columns(await _find_connection(api, request), request))
 
 
 async def close_connection(api: Api, request: Request) -> Answer:
-    """End a connection; its client is told the reason of the header X-Reason."""
-    found = await _one(api, request)
+    """Close a connection, sending the X-Reason header's value to the client as the reason."""
+    found = await _find_connection(api, request)
     if found["user"] != request.user.name and not access.has(request.user):
         raise not_authorised("Not administrator user")
     reason = request.headers.get("x-reason", REASON)
@@ -91,28 +93,28 @@ async def close_connection(api: Api, request: Request) -> Answer:
 
 
 async def close_connections(api: Api, request: Request) -> Answer:
-    """End all connections of a user."""
+    """Close all connections of a user."""
     user = request.name("user")
     if user != request.user.name and not access.has(request.user):
         raise not_authorised("Not administrator user")
     reason = request.headers.get("x-reason", REASON)
-    # Somebody who was deleted has none.
+    # A deleted user has no connections.
     if api.broker.users.get(user) is not None:
         await api.run("close_all_connections", reason=reason, user=user)
     return done()
 
 
 async def _channels(api: Api, request: Request, name: str | None = None) -> Iterator[Item | None]:
-    """Channels, and None for those that are not the user's business."""
+    """Return an iterator of channels, with None in place of those the user may not see."""
 
     def shown_row(row: Item) -> Item | None:
-        if not _is_shown(request, row):
+        if not _is_visible(request, row):
             return None
-        known = channel_details(str(row["name"]), str(row["node"]), row["user"])
+        details = channel_details(str(row["name"]), str(row["node"]), row["user"])
         row["connection_details"] = {
-            "name": known["connection_name"],
-            "peer_host": known["peer_host"],
-            "peer_port": known["peer_port"],
+            "name": details["connection_name"],
+            "peer_host": details["peer_host"],
+            "peer_port": details["peer_port"],
         }
         row["user_who_performed_action"] = row["user"]
         return shown(row)
@@ -123,12 +125,12 @@ async def _channels(api: Api, request: Request, name: str | None = None) -> Iter
 
 
 async def channels(api: Api, request: Request) -> Answer:
-    """All channels, or those of a virtual host."""
+    """List all channels, or those of one virtual host."""
     return Answer(await listed(api.pace, await _channels(api, request), request))
 
 
 async def channel(api: Api, request: Request) -> Answer:
-    """One channel."""
+    """Return one channel with its consumers."""
     found = await api.pace.all(await _channels(api, request, request.name("name")))
     if not found:
         raise not_found()
@@ -143,7 +145,7 @@ async def channel(api: Api, request: Request) -> Answer:
 
 async def channels_of_connection(api: Api, request: Request) -> Answer:
     """List the channels of one connection."""
-    name = (await _one(api, request))["name"]
+    name = (await _find_connection(api, request))["name"]
     found = (
         row if row is not None and row["connection_details"]["name"] == name else None
         for row in await _channels(api, request)

@@ -1,6 +1,6 @@
-"""Requests and answers, as all parts of the API share them.
+"""The request, response and error types shared by all API handlers.
 
-They know no HTTP library, so that a test can make and read them.
+They do not depend on an HTTP library, so tests can construct and inspect them directly.
 """
 
 from __future__ import annotations
@@ -23,15 +23,17 @@ DELETE: Final = "DELETE"
 
 JSON: Final = "application/json"
 
-# What is JSON already, within a document.
+# Pre-encoded JSON that can be embedded in a document.
 Raw = msgspec.Raw
 
 _encode: Final = msgspec.json.Encoder().encode
 
 
 class ApiError(Exception):
-    """The request is not carried out: the status, a word for programs, and the reason. `plain` is
-    the reason for the web page, in plain words."""
+    """An error response, with an HTTP status, a machine-readable `error` and a `reason`.
+
+    Where `reason` imitates RabbitMQ, `plain` is a clearer wording for the web UI.
+    """
 
     def __init__(self, status: int, error: str, reason: str, **headers: str) -> None:
         super().__init__(status, error, reason)
@@ -40,69 +42,69 @@ class ApiError(Exception):
         self.reason = reason
         self.plain = reason
         self.headers = {name.replace("_", "-"): value for name, value in headers.items()}
-        # What is answered, if that is more than an error and its reason.
+        # A response body to send instead of the default `error` and `reason`.
         self.document: Item | None = None
 
 
 def bad_request(reason: str, plain: str = "") -> ApiError:
-    """400, with a reason."""
+    """Return a 400 error."""
     error = ApiError(400, "bad_request", reason)
     error.plain = plain or reason
     return error
 
 
 def not_found(reason: str = "Not Found", plain: str = "") -> ApiError:
-    """404. RabbitMQ does not say what is missing."""
+    """Return a 404 error. As in RabbitMQ, the default reason does not say what is missing."""
     error = ApiError(404, "Object Not Found", reason)
     error.plain = plain or reason
     return error
 
 
 def not_authorised(reason: str) -> ApiError:
-    """401: the user may not do that."""
+    """Return a 401 error for a user who lacks permission."""
     return ApiError(401, "not_authorised", reason)
 
 
 @final
 class Answer:
-    """A status, and a document that becomes JSON; or bytes of another kind."""
+    """An HTTP response, whose body is either a document to encode as JSON or raw bytes."""
 
     def __init__(
         self,
         document: object = None,
         status: int = 200,
         headers: Mapping[str, str] | None = None,
-        octets: bytes | None = None,
-        kind: str = JSON,
+        body: bytes | None = None,
+        content_type: str = JSON,
     ) -> None:
         self.document = document
         self.status = status
         self.headers = dict(headers or {})
-        self.octets = octets
-        self.kind = kind
+        self.octets = body
+        self.kind = content_type
 
 
 @final
 class Later:
-    """An answer that waits for something. If the client leaves, `wait` is cancelled."""
+    """A deferred response for long polling. `wait` is cancelled if the client disconnects."""
 
     def __init__(self, wait: Callable[[], Awaitable[Answer]]) -> None:
         self.wait = wait
 
 
 def done() -> Answer:
-    """204: it is as was asked."""
+    """Return a 204 No Content response."""
     return Answer(status=204)
 
 
 def created(location: str = "") -> Answer:
-    """201: it is new."""
+    """Return a 201 Created response."""
     return Answer(status=201, headers={"Location": location} if location else None)
 
 
 @final
 class Request:
-    """A request of a user. `names` are the parts of the path that name things, decoded."""
+    """An authenticated request. `names` holds the decoded path parameters."""
 
     def __init__(
         self,
@@ -120,64 +122,66 @@ class Request:
         self.body = body
         self.headers = headers or {}
 
-    def name(self, what: str) -> str:
-        """A part of the path; empty if it has none of that name."""
-        return self.names.get(what, "")
+    def name(self, parameter: str) -> str:
+        """Return a path parameter, or "" if the route does not have it."""
+        return self.names.get(parameter, "")
 
     def flag(self, name: str) -> bool:
-        """A part of the query that is `true` or is not."""
+        """Return whether a query parameter is `true`."""
         return self.query.get(name) == "true"
 
     def number(self, name: str, default: int, largest: int) -> int:
-        """A number in the query, from 1 on. Raises 400."""
+        """Return a query parameter as an integer from 1 to `largest`. Raises 400 if it is
+        invalid.
+        """
         text = self.query.get(name, "")
         if not text:
             return default
         if not (text.isascii() and text.isdigit()) or not 1 <= int(text[:20]) <= largest:
-            raise bad_request(f"{name} is a number from 1 to {largest}, not '{text[:40]}'")
+            raise bad_request(f"{name} must be a number from 1 to {largest}, not '{text[:40]}'")
         return int(text)
 
     def document(self) -> Fields:
-        """The JSON object of the body, an empty one if there is none, or null. Raises 400."""
+        """Parse the body as a JSON object; an empty or null body counts as `{}`. Raises 400."""
         if self.body.strip() in (b"", b"null"):
             return Fields({})
         try:
             found = json.loads(self.body)
         except (ValueError, RecursionError) as error:
-            raise ApiError(400, "not_json", f"the body is no JSON: {error}") from None
+            raise ApiError(400, "not_json", f"the body is not valid JSON: {error}") from None
         if not isinstance(found, dict):
-            raise ApiError(400, "not_json", "the body is to be a JSON object")
+            raise ApiError(400, "not_json", "the body must be a JSON object")
         return Fields(found)
 
 
 @final
 class Fields:
-    """A JSON object whose values have the kinds that somebody needs; each mistake is a 400."""
+    """Typed access to the fields of a JSON object. A value of the wrong type raises 400."""
 
     def __init__(self, found: Item) -> None:
         self.found = found
 
     def has(self, name: str) -> bool:
-        """Whether there is a value."""
+        """Return whether the field is present and not null."""
         return self.found.get(name) is not None
 
     def must_have(self, *names: str) -> None:
-        """Raise 400 for the first one that is missing."""
+        """Raise 400 if any of these fields is missing."""
         for name in names:
             if name not in self.found:
                 raise bad_request(f"key_missing: {name}")
 
     def text(self, name: str, default: str = "") -> str:
-        """A string."""
+        """Return a string field."""
         value = self.found.get(name)
         if value is None:
             return default
         if not isinstance(value, str):
-            raise bad_request(f"{name} is to be a string")
+            raise bad_request(f"{name} must be a string")
         return value
 
     def flag(self, name: str, default: bool = False) -> bool:
-        """True or false, also as words."""
+        """Return a boolean field. The strings "true" and "false" are also accepted."""
         value = self.found.get(name)
         if value is None:
             return default
@@ -185,10 +189,10 @@ class Fields:
             return True
         if value in (False, "false"):
             return False
-        raise bad_request(f"{name} is to be true or false")
+        raise bad_request(f"{name} must be true or false")
 
     def number(self, name: str, default: int) -> int:
-        """A whole number, also as a string."""
+        """Return an integer field. A string of digits is also accepted."""
         value = self.found.get(name)
         if value is None:
             return default
@@ -197,34 +201,36 @@ class Fields:
             if digits.isascii() and digits.isdigit() and len(digits) < 20:
                 return int(value)
         if not isinstance(value, int) or isinstance(value, bool):
-            raise bad_request(f"{name} is to be a whole number")
+            raise bad_request(f"{name} must be a whole number")
         return value
 
     def table(self, name: str) -> Item:
-        """An object. An empty list will do: languages whose tables are lists write that."""
+        """Return an object field. `[]` is accepted, as some languages encode an empty map that
+        way.
+        """
         value = self.found.get(name)
         if value is None or value == []:
             return {}
         if not isinstance(value, dict):
-            raise bad_request(f"{name} is to be an object")
+            raise bad_request(f"{name} must be an object")
         return value
 
     def words(self, name: str) -> list[str]:
-        """A list of strings, or words between commas."""
+        """Return a field that is a list of strings or a comma-separated string, as a list."""
         value = self.found.get(name)
         if value is None:
             return []
         if isinstance(value, str):
             value = value.split(",")
         if not isinstance(value, list) or not all(isinstance(word, str) for word in value):
-            raise bad_request(f"{name} is to be a list of strings")
+            raise bad_request(f"{name} must be a list of strings")
         return [word.strip() for word in value if word.strip()]
 
 
 def encoded(document: object) -> bytes:
-    """A document as JSON."""
+    """Encode a document as JSON."""
     try:
         return _encode(document)
     except (UnicodeEncodeError, OverflowError, TypeError):
-        # Names of AMQP may be octets that are no text.
+        # AMQP names need not be valid UTF-8, and msgspec rejects their surrogate escapes.
         return json.dumps(document).encode()

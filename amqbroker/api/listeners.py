@@ -1,7 +1,7 @@
-"""The addresses of the HTTP API, its page and the metrics.
+"""The listening sockets for the HTTP API, the web UI and the metrics.
 
-Nothing of HTTP is imported before somebody connects, so that a start takes no longer for it. What
-cannot be had is a warning: the broker serves AMQP without it.
+The HTTP stack is imported only when the first client connects, which keeps start-up fast. An
+address that cannot be bound causes a warning, and the broker serves AMQP regardless.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ logger = logging.getLogger("amqbroker")
 
 @final
 class Place:
-    """A listening socket, and what is served there."""
+    """A listening socket and the protocol served on it."""
 
     def __init__(self, bound: socket.socket, protocol: str, tls: ssl.SSLContext | None) -> None:
         self.socket = bound
@@ -46,7 +46,7 @@ class Place:
 
     @property
     def url(self) -> str:
-        """The address for a browser."""
+        """The base URL of this listener."""
         scheme = HTTPS if self.tls is not None else HTTP
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{scheme}://{host}:{self.port}/"
@@ -54,7 +54,7 @@ class Place:
 
 @final
 class HttpListeners:
-    """The listeners for HTTP of one broker."""
+    """All HTTP listeners of a broker."""
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
@@ -64,7 +64,7 @@ class HttpListeners:
         self.places: list[Place] = []
 
     async def open(self, config: Config) -> list[dict[str, object]]:
-        """Listen on the configured addresses, as far as they can be had; these are returned."""
+        """Listen on every configured address that can be bound, and return those listeners."""
         management = config.management
         tls: ssl.SSLContext | None = None
         if management.tls_listeners:
@@ -92,53 +92,53 @@ class HttpListeners:
             for family, _, _, _, address in dict.fromkeys(found):
                 bound = socket.create_server(address, family=family, backlog=BACKLOG)
                 bound.setblocking(False)
-                place = Place(bound, protocol, tls)
-                self.places.append(place)
-                loop.add_reader(bound.fileno(), self._knock, place)
+                endpoint = Place(bound, protocol, tls)
+                self.places.append(endpoint)
+                loop.add_reader(bound.fileno(), self._on_first_client, endpoint)
         except OSError as error:
-            what = "metrics are" if protocol == METRICS else "HTTP API is"
+            subject = "metrics are" if protocol == METRICS else "HTTP API is"
             reason = reason_of(error).partition(": is another broker")[0]
-            logger.warning("%s not available on %s: %s", what, listener, reason)
+            logger.warning("%s not available on %s: %s", subject, listener, reason)
 
     def report(self) -> None:
-        """One line says where the page is."""
-        pages = [place.url for place in self.places if place.protocol != METRICS]
-        if pages:
-            logger.info("web page and HTTP API on %s", ", ".join(pages))
+        """Log the URLs of the web UI."""
+        urls = [endpoint.url for endpoint in self.places if endpoint.protocol != METRICS]
+        if urls:
+            logger.info("web UI and HTTP API on %s", ", ".join(urls))
 
-    def _knock(self, place: Place) -> None:
-        """The first one has come: from now on somebody opens."""
+    def _on_first_client(self, endpoint: Place) -> None:
+        """Start serving this socket, now that its first client is waiting."""
         loop = asyncio.get_running_loop()
-        loop.remove_reader(place.socket.fileno())
-        task = loop.create_task(self._serve(place))
+        loop.remove_reader(endpoint.socket.fileno())
+        task = loop.create_task(self._serve(endpoint))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _serve(self, place: Place) -> None:
+    async def _serve(self, endpoint: Place) -> None:
         if self._http is None:
             module = await anyio.to_thread.run_sync(import_module, "amqbroker.api.server")
-        # Another first one may have come meanwhile.
+        # Another listener's task may have created the server during the import.
         if self._http is None:
             self._http = module.HttpServer(self._runner, self._commands)
         assert self._http is not None
-        place.server = await asyncio.get_running_loop().create_server(
-            self._http.protocol_for(place.protocol == METRICS),
-            sock=place.socket,
-            ssl=place.tls,
+        endpoint.server = await asyncio.get_running_loop().create_server(
+            self._http.protocol_for(endpoint.protocol == METRICS),
+            sock=endpoint.socket,
+            ssl=endpoint.tls,
             backlog=BACKLOG,
         )
 
     async def close(self) -> None:
-        """Nobody is answered any more."""
-        places, self.places = self.places, []
+        """Close all listeners and their connections."""
+        endpoints, self.places = self.places, []
         for task in list(self._tasks):
             task.cancel()
-        for place in places:
-            if place.server is not None:
-                place.server.close()
+        for endpoint in endpoints:
+            if endpoint.server is not None:
+                endpoint.server.close()
             else:
-                if place.socket.fileno() >= 0:
-                    asyncio.get_running_loop().remove_reader(place.socket.fileno())
-                place.socket.close()
+                if endpoint.socket.fileno() >= 0:
+                    asyncio.get_running_loop().remove_reader(endpoint.socket.fileno())
+                endpoint.socket.close()
         if self._http is not None:
             await self._http.close()

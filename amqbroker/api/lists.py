@@ -1,4 +1,4 @@
-"""The order, the pages and the filter of a list, as a request asks for them.
+"""Sorting, pagination and name filtering for list responses.
 
 Source: RabbitMQ's `rabbit_mgmt_util` (`reply_list_or_paginate`).
 """
@@ -20,28 +20,28 @@ ALL_PAGES: Final = "all"
 PAGE_SIZE: Final = 100
 PAGE_SIZE_MAX: Final = 500
 PAGE_MAX: Final = 1_000_000_000
-# To sort ten thousand items takes too long for clients of the broker.
+# Lists are sorted in chunks of this size, as sorting 10,000 items at once would stall AMQP clients.
 SORTED_AT_ONCE: Final = 500
 
-# The first pages of a long list are found without an order of all the others.
+# A page within the first quarter of a list is found by a partial sort.
 SHARE_SORTED: Final = 4
 
-# Things have this order unless somebody wants another one; each has some of these names.
+# The fields of the default sort order. Each kind of object has some of them.
 ORDER: Final = ("vhost", "name", "user", "source", "destination", "properties_key")
-# A search looks here: at names, at those that clients gave themselves, and at what consumers have.
+# The paths of the fields that the `name` filter searches.
 NAMES: Final = (["name"], ["user_provided_name"], ["consumer_tag"], ["queue", "name"])
-# By what a thing is sorted before all else: a number, or a text.
+# The primary sort key, which orders both numbers and strings.
 Rank = tuple[int, float, str]
 NUMBER: Final = (int, float)
 NO_RANK: Final[Rank] = (0, 0.0, "")
 Place = tuple[Rank, tuple[str, ...]]
-# Of an item that has not the part of a name that is asked for.
+# The sort key that marks an item as excluded by the name filter.
 NOWHERE: Final[Place] = (NO_RANK, ())
 
 
 @final
 class Entry(Generic[T]):
-    """A thing with its place in the order."""
+    """A list item and its sort key."""
 
     __slots__ = ("place", "thing")
 
@@ -51,14 +51,14 @@ class Entry(Generic[T]):
 
 
 def value_at(item: object, names: list[str]) -> object:
-    """Find the value at a path such as `message_stats.publish`, or None."""
+    """Return the value at a path such as `message_stats.publish`, or None."""
     for name in names:
         item = item.get(name) if isinstance(item, dict) else None
     return item
 
 
 def rank(value: object) -> Rank:
-    """Numbers come before texts; what is not there counts as 0."""
+    """Return a value's sort key. Numbers sort before strings, and a missing value counts as 0."""
     if value is None:
         return NO_RANK
     if isinstance(value, NUMBER):
@@ -67,19 +67,19 @@ def rank(value: object) -> Rank:
 
 
 async def listed(pace: Pace, items: Iterable[Item | None], request: Request) -> object:
-    """The list as it was asked for: whole, or a page of what has a part of a name.
+    """Filter, sort and paginate items as the request specifies. None items are skipped.
 
-    Items may come from a generator, and None is left out. Each is encoded at once, so that there
-    are never many of them: to let go of ten thousand takes too long for clients of the broker.
+    Each item is encoded as soon as it is produced, so that few dicts exist at a time. Freeing
+    10,000 of them at once would stall AMQP clients.
     """
-    is_meant = name_test(request)
+    matches = name_test(request)
     sort = request.query.get("sort", "").split(".")
 
     def entry(item: Item | None) -> Entry[Raw] | None:
         if item is None:
             return None
-        names = [value_at(item, path) for path in NAMES] if is_meant else []
-        if is_meant and not any(is_meant(str(name)) for name in names if name is not None):
+        names = [value_at(item, path) for path in NAMES] if matches else []
+        if matches and not any(matches(str(name)) for name in names if name is not None):
             return Entry(NOWHERE, Raw())
         order = tuple([str(item.get(name, "")) for name in ORDER])
         place = (rank(value_at(item, sort)), order)
@@ -91,38 +91,42 @@ async def listed(pace: Pace, items: Iterable[Item | None], request: Request) -> 
 async def arranged(
     pace: Pace, entries: Iterable[Entry[T] | None], request: Request
 ) -> list[T] | Item:
-    """Things in their order, or a page of them with its numbers."""
+    """Return the sorted items, or the requested page of them with the pagination counts."""
     page = request.number("page", 1, PAGE_MAX) if is_paged(request) else 1
     size = request.number("page_size", PAGE_SIZE, PAGE_SIZE_MAX)
-    known = await pace.all(entries)
-    found = [each for each in known if each.place is not NOWHERE]
-    backwards = request.flag("sort_reverse")
+    all_entries = await pace.all(entries)
+    found = [each for each in all_entries if each.place is not NOWHERE]
+    reverse = request.flag("sort_reverse")
     if is_paged(request) and page * size < len(found) // SHARE_SORTED:
-        ordered = await _first(pace, found, page * size, backwards)
+        ordered = await _first_entries(pace, found, page * size, reverse)
     else:
-        ordered = await _sorted(pace, found, backwards)
+        ordered = await _sorted(pace, found, reverse)
     if not is_paged(request):
         return [each.thing for each in ordered]
-    shown = [each.thing for each in ordered[(page - 1) * size : page * size]]
+    page_items = [each.thing for each in ordered[(page - 1) * size : page * size]]
     return {
         "filtered_count": len(found),
-        "item_count": len(shown),
-        "items": shown,
+        "item_count": len(page_items),
+        "items": page_items,
         "page": page,
         "page_count": -(-len(found) // size),
         "page_size": size,
-        "total_count": len(known),
+        "total_count": len(all_entries),
     }
 
 
 def is_paged(request: Request) -> bool:
-    """Whether one page is asked for. `page=all` is the whole list, searched as a page is."""
+    """Return whether a single page is requested. `page=all` returns the whole list, but
+    filtered.
+    """
     return request.query.get("page", ALL_PAGES) != ALL_PAGES
 
 
 def name_test(request: Request) -> Callable[[str], bool] | None:
-    """Whether a name has the part that is asked for, if a page is; None for all names. Raises
-    400."""
+    """Return a predicate for the `name` query parameter, or None if there is no filter.
+
+    The filter applies only if the query also has `page`. Raises 400 for an invalid pattern.
+    """
     text = request.query.get("name", "") if "page" in request.query else ""
     if not text:
         return None
@@ -132,37 +136,37 @@ def name_test(request: Request) -> Callable[[str], bool] | None:
     try:
         return Pattern(f"(?i){text}").is_in
     except PatternError as error:
-        raise bad_request(f"name is no regular expression: {error}") from None
+        raise bad_request(f"name is not a valid regular expression: {error}") from None
 
 
-def _place_of(entry: Entry[T]) -> Place:
+def _sort_key(entry: Entry[T]) -> Place:
     return entry.place
 
 
-async def _first(
-    pace: Pace, entries: list[Entry[T]], count: int, backwards: bool
+async def _first_entries(
+    pace: Pace, entries: list[Entry[T]], count: int, reverse: bool
 ) -> list[Entry[T]]:
-    """Find the first entries of an order, and sort them."""
+    """Return the first `count` entries in sort order, without sorting the whole list."""
     best: list[Entry[T]] = []
 
-    def look(start: int) -> None:
-        some = entries[start : start + SORTED_AT_ONCE]
+    def add_chunk(start: int) -> None:
+        chunk = entries[start : start + SORTED_AT_ONCE]
         if len(best) == count:
-            # Most entries are no better than the worst of the best.
+            # Discard entries that sort after the last one kept so far, as most do.
             worst = best[-1].place
-            some = [each for each in some if (each.place < worst) is not backwards]
-        best.extend(some)
-        best.sort(key=_place_of, reverse=backwards)
+            chunk = [each for each in chunk if (each.place < worst) is not reverse]
+        best.extend(chunk)
+        best.sort(key=_sort_key, reverse=reverse)
         del best[count:]
 
-    await pace.all(map(look, range(0, len(entries), SORTED_AT_ONCE)))
+    await pace.all(map(add_chunk, range(0, len(entries), SORTED_AT_ONCE)))
     return best
 
 
-async def _sorted(pace: Pace, entries: list[Entry[T]], backwards: bool) -> list[Entry[T]]:
-    """Sort entries by their places."""
+async def _sorted(pace: Pace, entries: list[Entry[T]], reverse: bool) -> list[Entry[T]]:
+    """Sort the entries in chunks and merge them, yielding to the event loop in between."""
     parts = await pace.all(
-        sorted(entries[start : start + SORTED_AT_ONCE], key=_place_of, reverse=backwards)
+        sorted(entries[start : start + SORTED_AT_ONCE], key=_sort_key, reverse=reverse)
         for start in range(0, len(entries), SORTED_AT_ONCE)
     )
-    return await pace.all(merge(*parts, key=_place_of, reverse=backwards))
+    return await pace.all(merge(*parts, key=_sort_key, reverse=reverse))

@@ -17,7 +17,7 @@ from amqbroker.queues.discard import REASONS
 
 GAUGE: Final = "gauge"
 COUNTER: Final = "counter"
-# Metrics that begin like this are ages. Of several queues the largest counts, not the sum.
+# Metrics with this prefix are ages, so they are aggregated by maximum instead of by sum.
 OLDEST: Final = "queue_oldest_"
 
 
@@ -28,7 +28,7 @@ class Source(NamedTuple):
     columns: tuple[str, ...] = ()
 
 
-def _count(column: str) -> Source:
+def _column(column: str) -> Source:
     return Source(itemgetter(column), (column,))
 
 
@@ -39,13 +39,15 @@ def _stat(name: str) -> Source:
 
 @final
 class Measure:
-    """One metric. `family` selects it in /metrics/detailed; it is absent there if that is None."""
+    """The definition of a metric. `family` selects it in /metrics/detailed; None omits it there."""
 
-    def __init__(self, family: str | None, name: str, kind: str, what: str, source: Source) -> None:
+    def __init__(
+        self, family: str | None, name: str, kind: str, help_text: str, source: Source
+    ) -> None:
         self.family = family
         self.name = name
         self.kind = kind
-        self.what = what
+        self.what = help_text
         self.value = source.read
         self.columns = source.columns
 
@@ -65,7 +67,7 @@ _CONNECTION: Final = "connection_coarse_metrics"
 
 QUEUES: Final = (
     *(
-        Measure(gauge.family, gauge.name, GAUGE, gauge.help, _count(column.name))
+        Measure(gauge.family, gauge.name, GAUGE, gauge.help, _column(column.name))
         for column in QUEUE_COLUMNS
         for gauge in column.gauges
     ),
@@ -83,7 +85,7 @@ QUEUES: Final = (
         QUEUE_METRICS,
         "queue_messages_published",
         COUNTER,
-        "Messages that came to a queue",
+        "Messages published to a queue",
         _stat("publish"),
     ),
     Measure(
@@ -110,37 +112,41 @@ QUEUES: Final = (
     Measure(_DELIVERED, "queue_messages_acked", COUNTER, "Acknowledged messages", _stat("ack")),
 )
 CHANNELS: Final = (
-    Measure(_CHANNEL, "channel_consumers", GAUGE, "Consumers", _count("consumer_count")),
+    Measure(_CHANNEL, "channel_consumers", GAUGE, "Consumers", _column("consumer_count")),
     Measure(
         _CHANNEL,
         "channel_messages_unacked",
         GAUGE,
         "Messages delivered and not yet acknowledged",
-        _count("messages_unacknowledged"),
+        _column("messages_unacknowledged"),
     ),
     Measure(
         _CHANNEL,
         "channel_messages_unconfirmed",
         GAUGE,
         "Messages published and not yet confirmed",
-        _count("messages_unconfirmed"),
+        _column("messages_unconfirmed"),
     ),
     Measure(
         _CHANNEL,
         "channel_messages_uncommitted",
         GAUGE,
         "Messages published in open transactions",
-        _count("messages_uncommitted"),
+        _column("messages_uncommitted"),
     ),
     Measure(
         _CHANNEL,
         "channel_acks_uncommitted",
         GAUGE,
         "Acknowledgements in open transactions",
-        _count("acks_uncommitted"),
+        _column("acks_uncommitted"),
     ),
     Measure(
-        _CHANNEL, "channel_prefetch", GAUGE, "Limit of a channel", _count("global_prefetch_count")
+        _CHANNEL,
+        "channel_prefetch",
+        GAUGE,
+        "Channel prefetch limit",
+        _column("global_prefetch_count"),
     ),
     Measure(
         _CHANNEL, "channel_messages_published", COUNTER, "Messages published", _stat("publish")
@@ -184,49 +190,73 @@ CHANNELS: Final = (
         _stat("redeliver"),
     ),
     Measure(_CHANNEL, "channel_messages_acked", COUNTER, "Acknowledged messages", _stat("ack")),
-    Measure(_CHANNEL, "channel_get_ack", COUNTER, "basic.get with acknowledgements", _stat("get")),
-    Measure(_CHANNEL, "channel_get", COUNTER, "basic.get without them", _stat("get_no_ack")),
-    Measure(_CHANNEL, "channel_get_empty", COUNTER, "basic.get of nothing", _stat("get_empty")),
+    Measure(
+        _CHANNEL,
+        "channel_get_ack",
+        COUNTER,
+        "Messages fetched by basic.get with acknowledgements",
+        _stat("get"),
+    ),
+    Measure(
+        _CHANNEL,
+        "channel_get",
+        COUNTER,
+        "Messages fetched by basic.get without acknowledgements",
+        _stat("get_no_ack"),
+    ),
+    Measure(
+        _CHANNEL,
+        "channel_get_empty",
+        COUNTER,
+        "basic.get requests that found no message",
+        _stat("get_empty"),
+    ),
 )
 CONNECTIONS: Final = (
     Measure(
-        _CONNECTION, "connection_incoming_bytes", COUNTER, "Bytes received", _count("recv_oct")
+        _CONNECTION, "connection_incoming_bytes", COUNTER, "Bytes received", _column("recv_oct")
     ),
-    Measure(_CONNECTION, "connection_outgoing_bytes", COUNTER, "Bytes sent", _count("send_oct")),
+    Measure(_CONNECTION, "connection_outgoing_bytes", COUNTER, "Bytes sent", _column("send_oct")),
     Measure(
-        _CONNECTION, "connection_incoming_packets", COUNTER, "Reads of a socket", _count("recv_cnt")
+        _CONNECTION, "connection_incoming_packets", COUNTER, "Socket reads", _column("recv_cnt")
     ),
     Measure(
         _CONNECTION,
         "connection_outgoing_packets",
         COUNTER,
-        "Writes to a socket",
-        _count("send_cnt"),
+        "Socket writes",
+        _column("send_cnt"),
     ),
     Measure(
         _CONNECTION,
         "connection_pending_packets",
         GAUGE,
-        "Bytes that wait to be sent",
-        _count("send_pend"),
+        "Bytes waiting to be sent",
+        _column("send_pend"),
     ),
-    Measure(_CONNECTION, "connection_channels", GAUGE, "Open channels", _count("channels")),
+    Measure(_CONNECTION, "connection_channels", GAUGE, "Open channels", _column("channels")),
 )
 KINDS: Final = (
     ("list_queues", QUEUES, {"vhost": "vhost", "queue": "name"}),
     ("list_channels", CHANNELS, {"channel": "name"}),
     ("list_connections", CONNECTIONS, {"connection": "name"}),
 )
-# Families of /metrics/detailed that have the metrics of others here.
+# Family names that /metrics/detailed accepts as aliases for other families.
 ALSO: Final = {
     "connection_metrics": _CONNECTION,
     "channel_exchange_metrics": _CHANNEL,
     "channel_queue_metrics": _CHANNEL,
 }
 CHURN_FAMILY: Final = "connection_churn_metrics"
-# Those of the whole cluster.
+# Cluster-wide metrics.
 VHOSTS: Final = (
-    Measure("vhost_status", "vhost_status", GAUGE, "1 if a virtual host runs", Source(lambda _: 1)),
+    Measure(
+        "vhost_status",
+        "vhost_status",
+        GAUGE,
+        "1 if the virtual host is running",
+        Source(lambda _: 1),
+    ),
 )
 EXCHANGES: Final = (
     Measure("exchange_names", "exchange_name", GAUGE, "1 for each exchange", Source(lambda _: 1)),
@@ -235,48 +265,56 @@ EXCHANGES: Final = (
         "exchange_bindings",
         GAUGE,
         "Bindings from an exchange",
-        _count("bindings"),
+        _column("bindings"),
     ),
 )
-# Metrics of the node, by what `list_nodes` says.
+# Node metrics, computed from the result of `list_nodes`.
 NODE: Final = (
     Measure(
-        _NODE_COARSE, "process_resident_memory_bytes", GAUGE, "Memory used", _count("memory_bytes")
+        _NODE_COARSE, "process_resident_memory_bytes", GAUGE, "Memory used", _column("memory_bytes")
     ),
     Measure(
         _NODE,
         "resident_memory_limit_bytes",
         GAUGE,
         "Memory high watermark",
-        _count("memory_limit_bytes"),
+        _column("memory_limit_bytes"),
     ),
     Measure(
         _NODE_COARSE,
         "disk_space_available_bytes",
         GAUGE,
         "Disk space available",
-        _count("disk_free_bytes"),
+        _column("disk_free_bytes"),
     ),
     Measure(
         _NODE,
         "disk_space_available_limit_bytes",
         GAUGE,
         "Free disk space low watermark",
-        _count("disk_free_limit_bytes"),
+        _column("disk_free_limit_bytes"),
     ),
-    Measure(_NODE_COARSE, "process_open_fds", GAUGE, "Open file descriptors", _count("files_open")),
-    Measure(_NODE, "process_max_fds", GAUGE, "Open file descriptors limit", _count("files_max")),
     Measure(
-        _NODE_COARSE, "process_open_tcp_sockets", GAUGE, "Open TCP sockets", _count("connections")
+        _NODE_COARSE, "process_open_fds", GAUGE, "Open file descriptors", _column("files_open")
     ),
-    Measure(_NODE, "process_max_tcp_sockets", GAUGE, "Open TCP sockets limit", _count("files_max")),
-    Measure(_NODE, "erlang_uptime_seconds", GAUGE, "Node uptime", _count("uptime_s")),
-    Measure(None, "connections", GAUGE, "Connections currently open", _count("connections")),
-    Measure(None, "channels", GAUGE, "Channels currently open", _count("channels")),
-    Measure(None, "consumers", GAUGE, "Consumers currently connected", _count("consumers")),
-    Measure(None, "queues", GAUGE, "Queues that this node leads", _count("queues_led")),
+    Measure(_NODE, "process_max_fds", GAUGE, "Open file descriptors limit", _column("files_max")),
     Measure(
-        None, "queue_copies_behind", GAUGE, "Copies that lack messages", _count("copies_behind")
+        _NODE_COARSE, "process_open_tcp_sockets", GAUGE, "Open TCP sockets", _column("connections")
+    ),
+    Measure(
+        _NODE, "process_max_tcp_sockets", GAUGE, "Open TCP sockets limit", _column("files_max")
+    ),
+    Measure(_NODE, "erlang_uptime_seconds", GAUGE, "Node uptime", _column("uptime_s")),
+    Measure(None, "connections", GAUGE, "Connections currently open", _column("connections")),
+    Measure(None, "channels", GAUGE, "Channels currently open", _column("channels")),
+    Measure(None, "consumers", GAUGE, "Consumers currently connected", _column("consumers")),
+    Measure(None, "queues", GAUGE, "Queues that this node leads", _column("queues_led")),
+    Measure(
+        None,
+        "queue_copies_behind",
+        GAUGE,
+        "Replicas that are not in sync",
+        _column("copies_behind"),
     ),
     Measure(
         None,
@@ -289,37 +327,39 @@ NODE: Final = (
         None,
         "unreachable_cluster_peers_count",
         GAUGE,
-        "Nodes out of reach",
-        _count("nodes_unreachable"),
+        "Unreachable cluster nodes",
+        _column("nodes_unreachable"),
     ),
     Measure(
         None,
         "zookeeper_unreachable",
         GAUGE,
         "1 if the node is in a cluster and cannot use ZooKeeper",
-        _count("zookeeper_unreachable"),
+        _column("zookeeper_unreachable"),
     ),
-    Measure(None, "global_publishers", GAUGE, "Channels that have published", _count("publishers")),
-    Measure(None, "global_consumers", GAUGE, "Consumers currently connected", _count("consumers")),
+    Measure(
+        None, "global_publishers", GAUGE, "Channels that have published", _column("publishers")
+    ),
+    Measure(None, "global_consumers", GAUGE, "Consumers currently connected", _column("consumers")),
     Measure(
         None,
         "alarms_memory_used_watermark",
         GAUGE,
         "1 if there is a memory alarm",
-        _count("memory_alarm"),
+        _column("memory_alarm"),
     ),
     Measure(
         None,
         "alarms_free_disk_space_watermark",
         GAUGE,
-        "1 if there is an alarm of free disk space",
-        _count("disk_alarm"),
+        "1 if there is a free disk space alarm",
+        _column("disk_alarm"),
     ),
     Measure(
         None,
         "alarms_file_descriptor_limit",
         GAUGE,
-        "1 if there is an alarm of files",
+        "1 if there is a file descriptor alarm",
         Source(lambda _: 0),
     ),
 )

@@ -1,7 +1,8 @@
-"""Metrics for Prometheus, by the names of RabbitMQ's plug-in, so that its dashboards work.
+"""Prometheus metrics, named as in RabbitMQ's plugin so that its dashboards work.
 
-Each node tells its own. `/metrics` has sums, `/metrics/per-object` a line for each queue, channel
-and connection, `/metrics/detailed` the families that are asked for, of some virtual hosts.
+Each node reports only its own metrics. `/metrics` serves totals, `/metrics/per-object` one sample
+per queue, channel and connection, and `/metrics/detailed` the requested families, optionally
+filtered by virtual host.
 
 Source: RabbitMQ's `prometheus_rabbitmq_core_metrics_collector`.
 """
@@ -38,7 +39,7 @@ from amqbroker.api.nodes import cluster_label
 from amqbroker.core.broker import Broker
 from amqbroker.traffic import BOUNDS_S
 
-# Things whose samples are written together.
+# The number of objects whose samples are rendered in one step.
 ROWS_A_STEP: Final = 20
 HEADER_LINES: Final = 2
 PREFIX: Final = "rabbitmq_"
@@ -51,48 +52,48 @@ Measures = Sequence[Measure]
 
 
 @final
-class _Page(Collector):
-    """Some metrics, for prometheus_client to write."""
+class _SingleMetricCollector(Collector):
+    """A collector that passes a single metric to prometheus_client for rendering."""
 
     def __init__(self, metric: Metric) -> None:
         self._metric = metric
 
     def collect(self) -> Iterator[Metric]:
-        """The one."""
         yield self._metric
 
 
 def written(metric: Metric) -> bytes:
-    """A metric as text."""
-    return generate_latest(_Page(metric))
+    """Render a metric in the Prometheus text format."""
+    return generate_latest(_SingleMetricCollector(metric))
 
 
 @final
 class Metrics:
-    """The metrics of one node."""
+    """Renders the metrics endpoints of one node."""
 
     kind = CONTENT_TYPE_LATEST
 
     def __init__(self, api: Api) -> None:
         self._api = api
 
-    async def text(self, path: str, asked: list[tuple[str, str]]) -> list[bytes]:
-        """The metrics at this path. Raises 404."""
+    async def text(self, path: str, query: list[tuple[str, str]]) -> list[bytes]:
+        """Return the chunks of the response body for this path. Raises 404."""
         path = path.rstrip("/")
         if path == "/metrics":
             return [
-                written(each) for each in [*await self._node("aggregated"), *await self._sums()]
+                written(each)
+                for each in [*await self._node("aggregated"), *await self._aggregated()]
             ]
         if path == "/metrics/per-object":
             node = [written(each) for each in await self._node("per-object")]
-            return node + await self._objects(PREFIX, [], [])
+            return node + await self._per_object(PREFIX, [], [])
         if path == "/metrics/detailed":
-            families = [value for name, value in asked if name == "family"]
-            vhosts = [value for name, value in asked if name == "vhost"]
+            families = [value for name, value in query if name == "family"]
+            vhosts = [value for name, value in query if name == "vhost"]
             return [
-                *map(written, self._versions("detailed")),
+                *map(written, self._info_metrics("detailed")),
                 *map(written, await self._node_families(families)),
-                *await self._objects(DETAILED, families, vhosts),
+                *await self._per_object(DETAILED, families, vhosts),
                 *await self._cluster(families, vhosts),
             ]
         raise ApiError(404, "Object Not Found", "the metrics are at /metrics")
@@ -100,16 +101,16 @@ class Metrics:
     async def _node(self, endpoint: str) -> list[Metric]:
         (row,) = await self._api.made_here("list_nodes")
         facts = row["facts"]
-        found = [*_of_node(facts), *_churn(facts)]
+        found = [*_node_metrics(facts), *_churn(facts)]
         labels = {"protocol": "amqp091"}
         for name, keys in GLOBAL.items():
             total = sum(facts["series"][key][0] for key in keys)
-            what = name.replace("_", " ").capitalize()
-            found.append(_metric(name, COUNTER, what, [(labels, total)]))
-        return [*found, *_logins(facts), *self._versions(endpoint), self._waits()]
+            help_text = name.replace("_", " ").capitalize()
+            found.append(_metric(name, COUNTER, help_text, [(labels, total)]))
+        return [*found, *_logins(facts), *self._info_metrics(endpoint), self._wait_histogram()]
 
-    def _versions(self, endpoint: str) -> list[Metric]:
-        """The metrics by which dashboards join others of this page with the cluster's name."""
+    def _info_metrics(self, endpoint: str) -> list[Metric]:
+        """Return the info metrics that dashboards join on to get the node and cluster names."""
         broker = self._api.broker
         version = broker.config.server_properties.version
         build = {"rabbitmq_version": version, "product_version": __version__}
@@ -124,16 +125,16 @@ class Metrics:
         ]
 
     async def _node_families(self, families: list[str]) -> list[Metric]:
-        """The metrics of the node in these families."""
+        """Return the node metrics that belong to these families."""
         chosen = [each for each in NODE if each.family in families]
         if not chosen and CHURN_FAMILY not in families:
             return []
         (row,) = await self._api.made_here("list_nodes")
         churn = _churn(row["facts"], DETAILED) if CHURN_FAMILY in families else []
-        return [*_of_node(row["facts"], DETAILED, chosen), *churn]
+        return [*_node_metrics(row["facts"], DETAILED, chosen), *churn]
 
     async def _cluster(self, families: list[str], vhosts: list[str]) -> list[bytes]:
-        """Virtual hosts and exchanges, which are the same on all nodes."""
+        """Render the metrics of virtual hosts and exchanges, which are the same on all nodes."""
         broker = self._api.broker
         pieces: list[bytes] = []
         for rows, measures, labels in (
@@ -142,17 +143,17 @@ class Metrics:
         ):
             chosen = [each for each in measures if each.family in families]
             if chosen:
-                pieces += await self._written(
+                pieces += await self._group_by_metric(
                     _samples(rows, chosen, labels, vhosts, CLUSTER), chosen
                 )
         return pieces
 
-    def _waits(self) -> Metric:
-        """A histogram of a message in a second and queue."""
+    def _wait_histogram(self) -> Metric:
+        """Return the histogram of queue wait times, sampled at one message per queue per second."""
         waits = self._api.broker.turn.waits
         metric = Metric(
             "rabbitmq_message_wait_seconds",
-            "How long messages waited in their queues; one in a second is timed of each queue",
+            "Time that messages waited in queues, sampled at one message per queue per second",
             "histogram",
         )
         total = 0
@@ -163,27 +164,29 @@ class Metrics:
         metric.add_sample(f"{metric.name}_sum", {}, waits.seconds)
         return metric
 
-    async def _sums(self) -> list[Metric]:
-        """The metrics of all queues, channels and connections together."""
+    async def _aggregated(self) -> list[Metric]:
+        """Return the metrics aggregated over all queues, channels and connections."""
         found = []
         for command, measures, labels in KINDS:
             rows = await self._api.made_here(command, columns=columns_for(measures, labels))
-            wholes = [0.0] * len(measures)
+            totals = [0.0] * len(measures)
 
-            def add(row: Item, measures: Measures = measures, wholes: list[float] = wholes) -> None:
-                for place, each in enumerate(measures):
+            def add(row: Item, measures: Measures = measures, totals: list[float] = totals) -> None:
+                for index, each in enumerate(measures):
                     value = each.value(row)
-                    whole = wholes[place]
+                    total = totals[index]
                     is_age = each.name.startswith(OLDEST)
-                    wholes[place] = max(whole, value) if is_age else whole + value
+                    totals[index] = max(total, value) if is_age else total + value
 
             await self._api.pace.all(map(add, rows))
-            for each, whole in zip(measures, wholes, strict=True):
-                found.append(_metric(each.name, each.kind, each.what, [({}, whole)]))
+            for each, total in zip(measures, totals, strict=True):
+                found.append(_metric(each.name, each.kind, each.what, [({}, total)]))
         return found
 
-    async def _objects(self, prefix: str, families: list[str], vhosts: list[str]) -> list[bytes]:
-        """A sample for each thing; of all families, or of those that are asked for."""
+    async def _per_object(self, prefix: str, families: list[str], vhosts: list[str]) -> list[bytes]:
+        """Render one sample per object, for all families or, in /metrics/detailed, the given
+        ones.
+        """
         pieces: list[bytes] = []
         wanted = {ALSO.get(each, each) for each in families}
         for command, measures, labels in KINDS:
@@ -191,17 +194,19 @@ class Metrics:
             if not chosen:
                 continue
             rows = await self._api.made_here(command, columns=columns_for(chosen, labels))
-            pieces += await self._written(_samples(rows, chosen, labels, vhosts, prefix), chosen)
+            pieces += await self._group_by_metric(
+                _samples(rows, chosen, labels, vhosts, prefix), chosen
+            )
         return pieces
 
-    async def _written(self, samples: Iterator[bytes], measures: Measures) -> list[bytes]:
-        """All samples of a metric stand together."""
+    async def _group_by_metric(self, samples: Iterator[bytes], measures: Measures) -> list[bytes]:
+        """Collect rendered chunks and group them by metric, as the text format requires."""
         texts = await self._api.pace.all(samples)
         count = len(measures)
-        return [text for place in range(count) for text in texts[place::count]]
+        return [text for index in range(count) for text in texts[index::count]]
 
 
-def _of_node(facts: Item, prefix: str = PREFIX, measures: Measures = NODE) -> list[Metric]:
+def _node_metrics(facts: Item, prefix: str = PREFIX, measures: Measures = NODE) -> list[Metric]:
     return [
         _metric(each.name, each.kind, each.what, [({}, each.value(facts))], prefix)
         for each in measures
@@ -222,16 +227,16 @@ def _churn(facts: Item, prefix: str = PREFIX) -> list[Metric]:
 
 
 def _logins(facts: Item) -> list[Metric]:
-    """The logins of clients, and those of HTTP requests."""
+    """Return the counters of AMQP and HTTP login attempts."""
     counts = {protocol: (sum(each), *each) for protocol, each in facts["logins"].items()}
     return [
         _metric(
             f"auth_attempts{part}",
             COUNTER,
             f"Logins{part.replace('_', ' that ')}",
-            [({"protocol": protocol}, each[place]) for protocol, each in counts.items()],
+            [({"protocol": protocol}, each[index]) for protocol, each in counts.items()],
         )
-        for place, part in enumerate(("", "_succeeded", "_failed"))
+        for index, part in enumerate(("", "_succeeded", "_failed"))
     ]
 
 
@@ -249,33 +254,35 @@ def _exchanges(broker: Broker) -> Iterator[Item]:
 def _samples(
     rows: Iterator[Item], measures: Measures, labels: dict[str, str], vhosts: list[str], prefix: str
 ) -> Iterator[bytes]:
-    """Samples of these metrics as text, in turns, for some rows at a time. There are never many
-    rows: to let go of ten thousand takes too long for clients of the broker."""
+    """Yield one rendered chunk per metric for each small batch of rows.
+
+    Only one batch is alive at a time, because freeing 10,000 rows at once would stall AMQP clients.
+    """
     is_first = True
-    while (some := list(islice(rows, ROWS_A_STEP))) or is_first:
+    while (batch := list(islice(rows, ROWS_A_STEP))) or is_first:
         if vhosts:
-            some = [row for row in some if row["vhost"] in vhosts]
-        named = [{label: _text(row[key]) for label, key in labels.items()} for row in some]
+            batch = [row for row in batch if row["vhost"] in vhosts]
+        named = [{label: _label_value(row[key]) for label, key in labels.items()} for row in batch]
         for each in measures:
-            samples = [(names, each.value(row)) for names, row in zip(named, some, strict=True)]
+            samples = [(names, each.value(row)) for names, row in zip(named, batch, strict=True)]
             text = written(_metric(each.name, each.kind, each.what, samples, prefix))
             yield text if is_first else text.split(b"\n", HEADER_LINES)[HEADER_LINES]
         is_first = False
 
 
-def _text(name: str) -> str:
-    """A name of AMQP may have octets that are no text."""
+def _label_value(name: str) -> str:
+    """Replace the invalid UTF-8 that an AMQP name may contain."""
     return name.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
 
 
 def _metric(
     name: str,
     kind: str,
-    what: str,
+    help_text: str,
     samples: list[Sample],
     prefix: str = PREFIX,
 ) -> Metric:
-    metric = Metric(prefix + name, what, kind)
+    metric = Metric(prefix + name, help_text, kind)
     full = f"{metric.name}_total" if kind == COUNTER else metric.name
     for labels, value in samples:
         metric.add_sample(full, labels, float(value))

@@ -1,7 +1,7 @@
-"""The broker as a whole: overview, nodes, health, definitions.
+"""Handlers for the overview, nodes, health checks and definitions.
 
-Source: RabbitMQ's `rabbit_mgmt_wm_overview`, `_nodes`, `_health_check_*`, `_definitions`, and its
-plug-in's page on the API.
+Sources: RabbitMQ's `rabbit_mgmt_wm_overview`, `_nodes`, `_health_check_*` and `_definitions`, and
+the management plugin's API reference.
 """
 
 from __future__ import annotations
@@ -55,18 +55,18 @@ from amqbroker.server.tls import shown, validities
 from amqbroker.traffic import CHURN, SAMPLE_S
 
 OBJECTS: Final = ("connections", "channels", "consumers")
-# The same on all nodes.
+# Counts that are the same on all nodes and must not be summed.
 SHARED: Final = ("exchanges", "queues")
 EXCHANGES: Final = [
     {"name": name, "description": f"AMQP {name} exchange", "enabled": True}
     for name in EXCHANGE_TYPES
 ]
-# RabbitMQ's limit of Erlang processes. Monitoring tools warn if too large a share is used.
+# RabbitMQ's limit on Erlang processes. Monitoring tools compare `proc_used` against it.
 PROCESSES_MAX: Final = 1_048_576
 HEALTHY: Final[Item] = {"status": "ok"}
 LIVE: Final = "live"
 READY: Final = "ready"
-# Other names of the protocols of listeners, in small letters.
+# Lowercase aliases for the protocol names of listeners.
 PROTOCOLS: Final = {
     **dict.fromkeys(("amqp091", "amqp0.9.1", "amqp0-9-1", "amqp0_9_1"), "amqp"),
     **dict.fromkeys(("amqp10", "amqp1.0", "amqp1-0", "amqp1_0"), "amqp"),
@@ -74,19 +74,19 @@ PROTOCOLS: Final = {
     **dict.fromkeys(("http1", "http1.1", "http_api", "management", "management_ui", "ui"), "http"),
     **dict.fromkeys(("cli", "distribution"), "clustering"),
 }
-# The global parameter with the cluster's name, and the name unless somebody chooses.
+# The global parameter that holds the cluster name, and the default name.
 CLUSTER_NAME: Final = "cluster_name"
 UNNAMED: Final = ServerProperties().cluster_name
 DAYS: Final = {"days": 1, "weeks": 7, "months": 30, "years": 365}
 RULES: Final = ("parameters", "policies")
-# The queue in which the aliveness test puts its message.
+# The queue used by the aliveness test.
 ALIVENESS: Final = "aliveness-test"
 
 
 async def _nodes(
     api: Api, samples: int = 0, vhosts: Sequence[str] = (), minutes: int = 0
 ) -> dict[str, Item]:
-    """The facts of each node that answers, by name."""
+    """Return the statistics of each reachable node, by node name."""
     rows = await api.rows("list_nodes", samples=samples, vhosts=list(vhosts), minutes=minutes)
     return {str(row["name"]): dict(row["facts"]) for row in rows}
 
@@ -110,7 +110,7 @@ def _listeners(nodes: dict[str, Item]) -> list[Item]:
 
 
 def _contexts(listeners: list[Item]) -> list[Item]:
-    """The addresses for browsers."""
+    """Return the HTTP listeners in the format of RabbitMQ's `contexts` field."""
     return [
         {
             "node": each["node"],
@@ -125,7 +125,7 @@ def _contexts(listeners: list[Item]) -> list[Item]:
 
 
 def _with_rates(counts: Item, series: Item) -> Item:
-    """Counts, and beside each its rate."""
+    """Return the counts, each with a `_details` entry that holds its current rate."""
     found: Item = {}
     for name, count in counts.items():
         now, before = series[name][:2]
@@ -135,22 +135,22 @@ def _with_rates(counts: Item, series: Item) -> Item:
 
 
 async def _count(api: Api, command: str, request: Request) -> int:
-    """How many things of a list are in virtual hosts that the user may look into."""
+    """Count the listed objects in the virtual hosts that the user may view."""
     rows = await api.visible(command, request, columns=["vhost"])
     return len(await api.pace.all(True for _ in rows))
 
 
 async def overview(api: Api, request: Request) -> Answer:
-    """Give an overview of all nodes, or of the user's virtual hosts."""
+    """Return cluster-wide totals or, without the monitoring tag, those of the user's vhosts."""
     sees_all = access.has(request.user, access.MONITORING)
     own = [] if sees_all else [name for name in api.broker.vhosts if request.user.may_enter(name)]
     minutes = minutes_wanted(request) if sees_all else 0
     nodes = await _nodes(api, wanted(request), own, minutes)
-    claimed = api.broker.config.server_properties
+    properties = api.broker.config.server_properties
     found: Item = {
-        "management_version": claimed.version,
+        "management_version": properties.version,
         "rates_mode": "basic",
-        "rabbitmq_version": claimed.version,
+        "rabbitmq_version": properties.version,
         "product_name": "amqbroker",
         "product_version": __version__,
         "python_version": sys.version.partition(" ")[0],
@@ -194,13 +194,13 @@ async def overview(api: Api, request: Request) -> Answer:
     totals = list(nodes.values()) if sees_all else vhost_totals(nodes.values(), own)
     found["queue_totals"] = with_totals(sizes, totals)
     if minutes:
-        _look_far_back(request, nodes, found)
+        _use_minute_samples(request, nodes, found)
     return Answer(with_columns(found, request))
 
 
-def _look_far_back(request: Request, nodes: dict[str, Item], found: Item) -> None:
-    """Give an overview samples of more than an hour."""
-    # Older nodes have none.
+def _use_minute_samples(request: Request, nodes: dict[str, Item], found: Item) -> None:
+    """Replace the overview's samples with per-minute ones, for ranges longer than an hour."""
+    # Older nodes have no per-minute samples.
     series = together([facts["minutes"] for facts in nodes.values() if facts.get("minutes")])
     series["deliver_get"] = delivered_in(series)
     with_minutes(request, series, found["message_stats"], "msg_rates")
@@ -208,22 +208,26 @@ def _look_far_back(request: Request, nodes: dict[str, Item], found: Item) -> Non
 
 
 def cluster_label(broker: Broker) -> str:
-    """The name of the cluster: an administrator's, that of server_properties, or its own."""
+    """Return the cluster name to display.
+
+    The global parameter takes precedence, then a name configured in `server_properties`, then
+    `cluster.name`.
+    """
     given = broker.global_parameters.get(CLUSTER_NAME)
     if given is not None:
         return str(json.loads(given))
     config = broker.config
-    claimed = config.server_properties.cluster_name
-    return config.cluster.name if config.cluster.name and claimed == UNNAMED else claimed
+    properties = config.server_properties.cluster_name
+    return config.cluster.name if config.cluster.name and properties == UNNAMED else properties
 
 
 async def cluster_name(api: Api, _request: Request) -> Answer:
-    """Answer with the name of the cluster."""
+    """Return the cluster name."""
     return Answer({"name": cluster_label(api.broker)})
 
 
 async def put_cluster_name(api: Api, request: Request) -> Answer:
-    """Call it something else."""
+    """Set the cluster name."""
     asked = request.document()
     asked.must_have("name")
     await api.run("set_global_parameter", name=CLUSTER_NAME, value=asked.text("name"))
@@ -289,12 +293,12 @@ async def _all_nodes(api: Api) -> list[Item]:
 
 
 async def nodes(api: Api, request: Request) -> Answer:
-    """All nodes of the cluster, those that are down as well."""
+    """List all nodes of the cluster, including those that are down."""
     return Answer(await listed(api.pace, await _all_nodes(api), request))
 
 
 async def node(api: Api, request: Request) -> Answer:
-    """One node."""
+    """Return one node."""
     for each in await _all_nodes(api):
         if each["name"] == request.name("name"):
             return Answer(with_columns(each, request))
@@ -302,7 +306,7 @@ async def node(api: Api, request: Request) -> Answer:
 
 
 async def node_memory(api: Api, request: Request) -> Answer:
-    """Answer with the memory of a node, by purpose."""
+    """Return a breakdown of a node's memory use."""
     facts = (await _nodes(api)).get(request.name("name"))
     if facts is None:
         raise not_found()
@@ -312,12 +316,12 @@ async def node_memory(api: Api, request: Request) -> Answer:
 
 
 async def extensions(_api: Api, _request: Request) -> Answer:
-    """Additions to RabbitMQ's page: there are none."""
+    """List the UI extensions that RabbitMQ plugins would add. There are none."""
     return Answer([])
 
 
 async def feature_flags(api: Api, request: Request) -> Answer:
-    """RabbitMQ's feature flags of what this broker does."""
+    """List the RabbitMQ feature flags for the features that this broker implements."""
     columns = ["name", "state", "stability", "provided_by", "desc", "doc_url"]
     return Answer(
         await listed(api.pace, await api.rows("list_feature_flags", columns=columns), request)
@@ -325,26 +329,26 @@ async def feature_flags(api: Api, request: Request) -> Answer:
 
 
 async def enable_feature_flag(api: Api, request: Request) -> Answer:
-    """Do nothing for a known feature flag, as all are enabled."""
+    """Check that the feature flag exists. All flags are always enabled."""
     await api.run("enable_feature_flag", name=request.name("name"))
     return done()
 
 
 async def deprecated_features(_api: Api, _request: Request) -> Answer:
-    """None is in the way of an upgrade."""
+    """List the deprecated features. There are none."""
     return Answer([])
 
 
 async def auth(_api: Api, _request: Request) -> Answer:
-    """How a page may log in: by a password."""
+    """Report that OAuth is disabled, so that UIs use password login."""
     return Answer({"oauth_enabled": False})
 
 
-# Health.
+# Health checks. Each responds with 503 if it fails.
 
 
-def _failed(reason: str, **more: object) -> ApiError:
-    """503: a check found something."""
+def _check_failed(reason: str, **more: object) -> ApiError:
+    """Return the 503 error for a failed health check."""
     error = ApiError(503, "failed", reason)
     error.document = {"status": "failed", "reason": reason, **more}
     return error
@@ -352,10 +356,10 @@ def _failed(reason: str, **more: object) -> ApiError:
 
 def _alarms(nodes: dict[str, Item]) -> list[Item]:
     return [
-        {"node": name, "resource": what}
+        {"node": name, "resource": resource}
         for name, facts in nodes.items()
-        for what in ("memory", "disk")
-        if facts[f"{what}_alarm"]
+        for resource in ("memory", "disk")
+        if facts[f"{resource}_alarm"]
     ]
 
 
@@ -363,55 +367,55 @@ def _check_faults(nodes: dict[str, Item]) -> None:
     """Raise 503 if one of these nodes needs a restart."""
     for name, facts in nodes.items():
         if facts.get("fault"):
-            raise _failed(f"node {name}: {facts['fault']}")
+            raise _check_failed(f"node {name}: {facts['fault']}")
 
 
 async def probe(api: Api, name: str) -> Answer:
-    """Answer a probe without a password: whether this node is `live`, or `ready`."""
+    """Respond to the unauthenticated `live` or `ready` probe."""
     health = await api.run("health")
     if not health[name]:
-        raise _failed(health["reason"])
+        raise _check_failed(health["reason"])
     return Answer(HEALTHY)
 
 
 async def alarms(api: Api, _request: Request) -> Answer:
-    """Whether no node has an alarm."""
+    """Check that no node has an alarm or needs a restart."""
     nodes = await _nodes(api)
     _check_faults(nodes)
     found = _alarms(nodes)
     if found:
-        raise _failed("There are alarms in effect in the cluster", alarms=found)
+        raise _check_failed("There are alarms in effect in the cluster", alarms=found)
     return Answer(HEALTHY)
 
 
 async def local_alarms(api: Api, _request: Request) -> Answer:
-    """Whether this node has no alarm."""
+    """Check that this node is live and has no alarm."""
     await probe(api, LIVE)
     (row,) = await api.made_here("list_nodes")
     found = _alarms({row["name"]: row["facts"]})
     if found:
-        raise _failed("There are alarms in effect on the node", alarms=found)
+        raise _check_failed("There are alarms in effect on the node", alarms=found)
     return Answer(HEALTHY)
 
 
 async def healthy(api: Api, _request: Request) -> Answer:
-    """Whether this node works, and so do all its virtual hosts."""
+    """Check that this node is live, which implies that all its virtual hosts are running."""
     return await probe(api, LIVE)
 
 
 async def quorum_critical(api: Api, request: Request) -> Answer:
-    """Whether quorum queues can do without this node."""
+    """Check that no quorum queue would lose its quorum if this node stopped."""
     reason = "There are quorum queues that would lose their quorum if the target node is shut down"
-    return await _critical(api, request, QUORUM, reason)
+    return await _check_critical(api, request, QUORUM, reason)
 
 
 async def mirror_sync_critical(api: Api, request: Request) -> Answer:
-    """Whether classic mirrored queues can do without this node."""
+    """Check that no classic mirrored queue has its only in-sync replica on this node."""
     reason = "There are classic mirrored queues without online synchronised mirrors"
-    return await _critical(api, request, CLASSIC, reason)
+    return await _check_critical(api, request, CLASSIC, reason)
 
 
-async def _critical(api: Api, request: Request, kind: str, reason: str) -> Answer:
+async def _check_critical(api: Api, request: Request, kind: str, reason: str) -> Answer:
     status = await api.run("cluster_status")
     if len(status["members"]) < 2:
         return Answer({"status": "ok", "reason": "single node cluster"})
@@ -419,7 +423,7 @@ async def _critical(api: Api, request: Request, kind: str, reason: str) -> Answe
         each for each in (await api.run("endangered_queues"))["queues"] if each["type"] == kind
     ]
     if found:
-        # All count, and those are named that the user may see.
+        # Any such queue fails the check, but only those visible to the user are listed.
         queues = [
             {
                 "readable_name": queue_resource(each["name"], each["vhost"]),
@@ -430,28 +434,28 @@ async def _critical(api: Api, request: Request, kind: str, reason: str) -> Answe
             for each in found
             if access.may_see(request.user, each["vhost"])
         ]
-        raise _failed(reason, queues=queues)
+        raise _check_failed(reason, queues=queues)
     return Answer(HEALTHY)
 
 
 async def port_listener(api: Api, request: Request) -> Answer:
-    """Whether this node listens on a port."""
+    """Check that this node listens on the given port."""
     text = request.name("port")
     if not (text.isascii() and text.isdigit()):
         raise bad_request(f"Invalid port: {text}")
     ports = [each["port"] for each in _own_listeners(api, await _nodes(api))]
     if int(text[:6]) not in ports:
-        raise _failed("No active listener", missing=int(text[:6]), ports=ports)
+        raise _check_failed("No active listener", missing=int(text[:6]), ports=ports)
     return Answer({"status": "ok", "port": int(text)})
 
 
 async def protocol_listener(api: Api, request: Request) -> Answer:
-    """Whether this node listens for a protocol."""
+    """Check that this node has a listener for the given protocol."""
     asked = request.name("protocol").lower()
     protocol = PROTOCOLS.get(asked, asked)
     known = [each["protocol"] for each in _own_listeners(api, await _nodes(api))]
     if protocol not in known:
-        raise _failed("No active listener", missing=protocol, protocols=known)
+        raise _check_failed("No active listener", missing=protocol, protocols=known)
     return Answer({"status": "ok", "protocol": protocol})
 
 
@@ -460,29 +464,31 @@ def _own_listeners(api: Api, nodes: dict[str, Item]) -> list[Item]:
 
 
 async def certificate_expiration(api: Api, request: Request) -> Answer:
-    """Whether the certificates of this node hold for some time."""
+    """Check that this node's certificates do not expire within the given period."""
     text, unit = request.name("within"), request.name("unit")
     if not (text.isascii() and text.isdigit() and len(text) < 5) or unit not in DAYS:
-        raise bad_request(f"within is a number and one of {', '.join(DAYS)}, not {text}/{unit}")
+        raise bad_request(
+            f"the period must be a number and one of {', '.join(DAYS)}, not {text}/{unit}"
+        )
     end = datetime.now(UTC) + timedelta(days=int(text) * DAYS[unit])
     file = api.broker.config.tls.certificate
     if file:
         try:
             pem = await anyio.Path(file).read_text(encoding="ascii", errors="replace")
         except OSError as error:
-            raise _failed(f"{file} cannot be read: {error.strerror}") from None
+            raise _check_failed(f"{file} cannot be read: {error.strerror}") from None
         expired = [
             {"node": api.broker.name, "certfile": file, "certfile_expires_on": shown(until)}
             for _, until in validities(pem)
             if until < end
         ]
         if expired:
-            raise _failed("Certificates expiring", expired=expired)
+            raise _check_failed("Certificates expiring", expired=expired)
     return Answer(HEALTHY)
 
 
 async def aliveness(api: Api, request: Request) -> Answer:
-    """Declare a queue, publish a message and take it."""
+    """Declare a test queue, publish a message to it and fetch the message."""
     await probe(api, LIVE)
     vhost = request.name("vhost")
     user = request.user.qualified_name()
@@ -490,7 +496,7 @@ async def aliveness(api: Api, request: Request) -> Answer:
     body = {"exchange": "", "routing_key": ALIVENESS, "body_base64": "dGVzdF9tZXNzYWdl"}
     await api.run("publish", vhost=vhost, **body)
     if not await api.rows("get", vhost=vhost, name=ALIVENESS, ack=True):
-        raise _failed("the message did not arrive")
+        raise _check_failed("the message did not arrive")
     return Answer(HEALTHY)
 
 
@@ -498,7 +504,7 @@ async def aliveness(api: Api, request: Request) -> Answer:
 
 
 async def definitions(api: Api, request: Request) -> Answer:
-    """All definitions, or those of a virtual host, as a file."""
+    """Export all definitions, or those of one virtual host."""
     wanted_vhost = request.name("vhost")
     found: Item = {}
     lists: dict[str, list[Item]] = {name: [] for name in SECTIONS}
@@ -510,7 +516,7 @@ async def definitions(api: Api, request: Request) -> Answer:
         elif not wanted_vhost:
             lists[section].append(item)
         elif item.get("vhost") == wanted_vhost and section not in ("permissions", "users"):
-            # Rules say where they hold, all else is where the file is imported.
+            # Only policies and parameters keep their `vhost`; the rest can be imported anywhere.
             keys = [key for key in item if key != "vhost" or section in RULES]
             lists[section].append({key: item[key] for key in keys})
     if wanted_vhost:
@@ -522,7 +528,7 @@ async def definitions(api: Api, request: Request) -> Answer:
 
 
 async def import_definitions(api: Api, request: Request) -> Answer:
-    """Make what a file of definitions says."""
+    """Import definitions from a JSON body or an uploaded file."""
     vhost = request.name("vhost")
     if not access.has(request.user):
         raise not_authorised("Not administrator user")
@@ -535,7 +541,7 @@ async def import_definitions(api: Api, request: Request) -> Answer:
 
 
 async def rebalance(api: Api, _request: Request) -> Answer:
-    """Spread the leaders of mirrored queues over the nodes; a single broker has nothing to do."""
+    """Spread the leaders of replicated queues over the nodes. A standalone broker does nothing."""
     if (await api.run("cluster_status"))["members"]:
         await api.run("rebalance")
     return done()

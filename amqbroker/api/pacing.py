@@ -1,4 +1,4 @@
-"""Long work of requests, in slices so short that clients of the broker do not notice it."""
+"""Splits long-running request work into time slices short enough not to delay AMQP clients."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterable
 from typing import Final, TypeVar, final
 
-# An answer to a client takes up to three rounds of the event loop, each with a slice.
+# Replying to an AMQP client takes up to three event-loop iterations, and each may run one slice.
 SLICE_S: Final = 0.0005
 
 T = TypeVar("T")
@@ -15,26 +15,28 @@ T = TypeVar("T")
 
 @final
 class Pace:
-    """Divides the work of all requests at one broker into slices. Each round of the event loop does
-    one slice of one request."""
+    """Schedules the work of all HTTP requests, running one slice per event-loop iteration."""
 
     def __init__(self) -> None:
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def all(self, items: Iterable[T | None]) -> list[T]:
-        """Make a list of these items, which may come from a generator. None is left out, so a
-        generator that leaves out much need not keep anybody waiting."""
+        """Collect the items into a list in time slices, skipping None.
+
+        A generator that filters should yield None for each rejected item, so that a slice can end
+        during a long run of them.
+        """
         found: list[T] = []
-        left = iter(items)
+        remaining = iter(items)
         while True:
-            async with self._turn:
+            async with self._lock:
                 end = time.monotonic() + SLICE_S
-                for item in left:
+                for item in remaining:
                     if item is not None:
                         found.append(item)
                     if time.monotonic() >= end:
                         break
                 else:
                     return found
-                # With the turn in hand: the next one has the next round.
+                # Yield while holding the lock, so that no other slice runs in this iteration.
                 await asyncio.sleep(0)

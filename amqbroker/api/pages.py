@@ -1,4 +1,4 @@
-"""The files of the web page. They are read once, when somebody looks at it."""
+"""Serves the static files of the web UI, which are cached on first use."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ KINDS: Final = {
     "svg": "image/svg+xml",
 }
 INDEX: Final = "index.html"
-# Where RabbitMQ has its program, which others download.
+# The path from which clients download rabbitmqadmin, as with RabbitMQ.
 TOOL: Final = ["cli", "rabbitmqadmin"]
 FOLDER: Final = files("amqbroker.api").joinpath("page")
-# Nothing from elsewhere runs in the page, and nobody shows it in a page of theirs.
+# The UI may load only its own resources, and other sites may not embed it in a frame.
 PAGE_HEADERS: Final = {
     "Cache-Control": "no-cache",
     "Content-Security-Policy": "default-src 'self'; frame-ancestors 'none'; base-uri 'none'",
@@ -28,19 +28,19 @@ PAGE_HEADERS: Final = {
 
 
 def page(path: str) -> Answer:
-    """One file, whatever prefix a proxy has left in front of it. Raises 404."""
+    """Return the static file for a path, ignoring any prefix added by a proxy. Raises 404."""
     parts = path.split("/")
     if parts[-2:] == TOOL:
         program = files("amqbroker.cli").joinpath("rabbitmqadmin.py")
-        return Answer(octets=program.read_bytes(), kind="text/plain; charset=utf-8")
-    # A file is in the folder of the page, or in one of its folders.
+        return Answer(body=program.read_bytes(), content_type="text/plain; charset=utf-8")
+    # Files are at most one directory deep.
     for name in ("/".join(parts[-2:]), parts[-1] or INDEX):
         if name in _names():
-            return Answer(octets=_read(name), kind=KINDS[name.rpartition(".")[2]])
+            return Answer(body=_read(name), content_type=KINDS[name.rpartition(".")[2]])
     if "." in parts[-1]:
         raise ApiError(404, "Object Not Found", "Not Found")
-    # Links on the page begin where it is.
-    return Answer(status=302, headers={"Location": f"{parts[-1]}/"}, octets=b"")
+    # The UI uses relative links, so its URL must end with a slash.
+    return Answer(status=302, headers={"Location": f"{parts[-1]}/"}, body=b"")
 
 
 @cache

@@ -1,6 +1,6 @@
-"""Queues: their lists, and what is done with one of them.
+"""Handlers for listing, inspecting and changing queues.
 
-Source: RabbitMQ's `rabbit_mgmt_wm_queues`, `_queue`, and the page on its API.
+Sources: RabbitMQ's `rabbit_mgmt_wm_queues` and `_queue`, and the management plugin's API reference.
 """
 
 from __future__ import annotations
@@ -24,32 +24,32 @@ from amqbroker.traffic import SAMPLE_S
 
 BASIC: Final = tuple(each.name for each in QUEUE_COLUMNS if each.in_api is InApi.ALWAYS)
 QUEUE: Final = tuple(each.name for each in QUEUE_COLUMNS if each.in_api is not InApi.NEVER)
-# Unacknowledged messages, or blocked groups.
+# The default and maximum `count` when listing unacknowledged messages or blocked groups.
 LISTED: Final = 100
 LISTED_MAX: Final = 1000
-# A list can be narrowed to queues that have one value here.
+# The columns by which the query can filter the list of queues.
 FILTERS: Final = ("type", "state")
-# The column for each value of `?sort=` that `_page` handles.
+# The column for each value of `?sort=` that supports fast pagination.
 SORT_COLUMNS: Final = {
     "": "vhost",
     **{each.sort_key: each.name for each in QUEUE_COLUMNS if each.sort_key},
 }
 
 
-def _queue(row: Item) -> Item:
+def _format_queue(row: Item) -> Item:
     if row["state"] == DOWN:
         row = {name: row[name] for name in row if name not in LEADER_ONLY}
     node = row.pop("leader")
     row["node"] = node
     members, online = row.pop("members"), row.pop("online")
-    mirrors, whole = row.pop("slave_pids"), row.pop("synchronised_slave_pids")
+    mirrors, synchronised = row.pop("slave_pids"), row.pop("synchronised_slave_pids")
     in_sync = row["in_sync"]
     if not in_sync:
         del row["in_sync"]
     if type_named(row["type"]).has_members:
         row.update(leader=node, members=members, online=online)
     elif in_sync:
-        row.update(slave_nodes=mirrors, synchronised_slave_nodes=whole)
+        row.update(slave_nodes=mirrors, synchronised_slave_nodes=synchronised)
         row["recoverable_slaves"] = [each for each in in_sync if each != node]
     if "message_bytes" in row:
         unacked = row["messages_unacknowledged"]
@@ -61,12 +61,12 @@ def _queue(row: Item) -> Item:
 
 
 def _filters(request: Request) -> dict[str, str]:
-    """The type and the state that the query names."""
+    """Return the `type` and `state` filters given in the query."""
     return {name: request.query[name] for name in FILTERS if request.query.get(name)}
 
 
-def _meant(rows: Iterator[Item], request: Request) -> Iterator[Item | None]:
-    """The queues that pass the filters of the query, and None for others."""
+def _apply_filters(rows: Iterator[Item], request: Request) -> Iterator[Item | None]:
+    """Replace the queues that do not match the query's filters with None."""
     wanted = _filters(request).items()
     if not wanted:
         return rows
@@ -74,55 +74,58 @@ def _meant(rows: Iterator[Item], request: Request) -> Iterator[Item | None]:
 
 
 async def queues(api: Api, request: Request) -> Answer:
-    """All queues, or those of a virtual host."""
+    """List all queues, or those of one virtual host."""
     columns = BASIC if request.flag("disable_stats") else QUEUE
-    by = SORT_COLUMNS.get(request.query.get("sort", ""))
-    if by is not None and is_paged(request):
-        return Answer(await _page(api, request, columns, by))
-    rows = _meant(await api.visible("list_queues", request, columns=list(columns)), request)
-    return Answer(await listed(api.pace, (row and _queue(row) for row in rows), request))
+    sort_column = SORT_COLUMNS.get(request.query.get("sort", ""))
+    if sort_column is not None and is_paged(request):
+        return Answer(await _page(api, request, columns, sort_column))
+    rows = _apply_filters(await api.visible("list_queues", request, columns=list(columns)), request)
+    return Answer(await listed(api.pace, (row and _format_queue(row) for row in rows), request))
 
 
-async def _page(api: Api, request: Request, columns: tuple[str, ...], by: str) -> Item:
-    """Sort and search all queues by a few columns. Only those on the page get all their figures,
-    which cost more."""
-    is_meant = name_test(request)
+async def _page(api: Api, request: Request, columns: tuple[str, ...], sort_column: str) -> Item:
+    """Return one page of queues.
+
+    Sorting and filtering use only a few cheap columns. The full statistics are fetched just for the
+    queues on the page.
+    """
+    matches = name_test(request)
 
     def entry(row: Item | None) -> Entry[tuple[str, str]] | None:
         if row is None:
             return None
         key = (str(row["vhost"]), str(row["name"]))
-        if is_meant is not None and not is_meant(key[1]):
+        if matches is not None and not matches(key[1]):
             return Entry(NOWHERE, key)
-        return Entry((rank(row[by]), key), key)
+        return Entry((rank(row[sort_column]), key), key)
 
-    few = list(dict.fromkeys(["vhost", "name", by, *_filters(request)]))
-    rows = _meant(await api.visible("list_queues", request, columns=few), request)
+    key_columns = list(dict.fromkeys(["vhost", "name", sort_column, *_filters(request)]))
+    rows = _apply_filters(await api.visible("list_queues", request, columns=key_columns), request)
     page = await arranged(api.pace, map(entry, rows), request)
     assert isinstance(page, dict), page
     keys, known = page["items"], {}
-    back, step = span(request, "lengths")
+    intervals, step = span(request, "lengths")
     at_ms = int(api.broker.turn.moment) * SAMPLE_S * 1000
-    all_columns = [*columns, *(["ready_samples"] if back else [])]
+    all_columns = [*columns, *(["ready_samples"] if intervals else [])]
     for vhost in dict.fromkeys(vhost for vhost, _ in keys):
-        names = [name for place, name in keys if place == vhost]
+        names = [name for key_vhost, name in keys if key_vhost == vhost]
         for row in await api.rows("list_queues", columns=all_columns, vhost=vhost, names=names):
             samples = row.pop("ready_samples", None)
             if samples and row["state"] != DOWN:
-                row["messages_ready_details"] = details(samples, at_ms, back, step)
-            known[vhost, row["name"]] = _queue(row)
-    # Some may be deleted by now.
+                row["messages_ready_details"] = details(samples, at_ms, intervals, step)
+            known[vhost, row["name"]] = _format_queue(row)
+    # A queue may have been deleted between the two listings.
     items = [with_columns(known[key], request) for key in keys if key in known]
     return {**page, "items": items, "item_count": len(items)}
 
 
 async def queue(api: Api, request: Request) -> Answer:
-    """One queue, with its consumers."""
+    """Return one queue with its consumers."""
     vhost, name = request.name("vhost"), request.name("name")
     rows = await api.rows("list_queues", columns=list(QUEUE), vhost=vhost, name=name)
     if not rows:
         raise not_found()
-    found = _queue(rows[0])
+    found = _format_queue(rows[0])
     found["consumer_details"] = await api.pace.all(
         each if each["queue"]["name"] == name else None
         for each in await consumer_details(api, request)
@@ -134,7 +137,7 @@ async def queue(api: Api, request: Request) -> Answer:
 
 
 async def unacknowledged(api: Api, request: Request) -> Answer:
-    """List messages that consumers have and did not acknowledge yet, the oldest first."""
+    """List a queue's unacknowledged messages, oldest first."""
     vhost, name = request.name("vhost"), request.name("name")
     access.check_name(request.user, "read", "queue", name, vhost)
     count = request.number("count", LISTED, LISTED_MAX)
@@ -142,7 +145,10 @@ async def unacknowledged(api: Api, request: Request) -> Answer:
 
 
 async def blocked_groups(api: Api, request: Request) -> Answer:
-    """List the groups that have blocked messages, the largest first. Keys are message content."""
+    """List a queue's blocked groups, largest first.
+
+    This requires read permission, because group keys are part of the messages.
+    """
     vhost, name = request.name("vhost"), request.name("name")
     access.check_name(request.user, "read", "queue", name, vhost)
     count = request.number("count", LISTED, LISTED_MAX)
@@ -150,44 +156,44 @@ async def blocked_groups(api: Api, request: Request) -> Answer:
 
 
 async def declare_queue(api: Api, request: Request) -> Answer:
-    """Make a queue; 204 if there was one like it."""
-    asked = request.document()
+    """Declare a queue. Respond with 201, or 204 if an equivalent queue exists."""
+    fields = request.document()
     vhost, name = request.name("vhost"), request.name("name")
     is_new = name not in api.broker.vhosts[vhost].queues
-    arguments = asked.table("arguments")
+    arguments = fields.table("arguments")
     await api.run(
         "declare_queue",
         vhost=vhost,
         name=name,
-        durable=asked.flag("durable"),
-        auto_delete=asked.flag("auto_delete"),
+        durable=fields.flag("durable"),
+        auto_delete=fields.flag("auto_delete"),
         arguments=arguments,
         user=request.user.qualified_name(),
-        node=asked.text("node"),
+        node=fields.text("node"),
     )
     return created() if is_new else done()
 
 
 def check_shared(api: Api, vhost: str, name: str) -> None:
-    """Raise 400 if a queue is exclusive to a connection: no request is of that connection."""
+    """Raise 400 if the queue is exclusive, since only its own connection may use it."""
     queue = api.broker.vhosts[vhost].queues.get(name)
     if queue is not None and queue.owner != 0:
         raise bad_request(locked(name, vhost).explanation)
 
 
 async def delete_queue(api: Api, request: Request) -> Answer:
-    """Delete a queue, `if-empty` and `if-unused` if the query says so."""
+    """Delete a queue, honouring the `if-empty` and `if-unused` query parameters."""
     vhost, name = request.name("vhost"), request.name("name")
     access.check_name(request.user, "configure", "queue", name, vhost)
     check_shared(api, vhost, name)
-    answer = await api.run(
+    result = await api.run(
         "delete_queue",
         vhost=vhost,
         name=name,
         if_empty=request.flag("if-empty"),
         if_unused=request.flag("if-unused"),
     )
-    return _dropped(answer, request)
+    return _dropped_response(result, request)
 
 
 async def purge(api: Api, request: Request) -> Answer:
@@ -195,16 +201,16 @@ async def purge(api: Api, request: Request) -> Answer:
     vhost, name = request.name("vhost"), request.name("name")
     access.check_name(request.user, "read", "queue", name, vhost)
     check_shared(api, vhost, name)
-    return _dropped(await api.run("purge_queue", vhost=vhost, name=name), request)
+    return _dropped_response(await api.run("purge_queue", vhost=vhost, name=name), request)
 
 
-def _dropped(answer: Item, request: Request) -> Answer:
-    """RabbitMQ's empty answer, or with `report=true` the number of messages that were dropped."""
-    return Answer(answer) if request.flag("report") else done()
+def _dropped_response(result: Item, request: Request) -> Answer:
+    """Return 204 as RabbitMQ does or, with `report=true`, the number of dropped messages."""
+    return Answer(result) if request.flag("report") else done()
 
 
 async def retry_now(api: Api, request: Request) -> Answer:
-    """Make the delayed messages of a queue ready; how many there were."""
+    """Make a queue's delayed messages ready, and report their number."""
     vhost, name = request.name("vhost"), request.name("name")
     access.check_name(request.user, "read", "queue", name, vhost)
     check_shared(api, vhost, name)
@@ -212,7 +218,7 @@ async def retry_now(api: Api, request: Request) -> Answer:
 
 
 async def change_queue(api: Api, request: Request) -> Answer:
-    """Give a queue the arguments in the body; null removes one."""
+    """Update a queue's arguments from the body. A null value removes the argument."""
     return await _change(
         api,
         request,
@@ -223,12 +229,12 @@ async def change_queue(api: Api, request: Request) -> Answer:
 
 
 async def pause(api: Api, request: Request) -> Answer:
-    """Let the consumers of a queue get nothing."""
+    """Pause delivery from a queue."""
     return await _change(api, request, "pause_queue")
 
 
 async def resume(api: Api, request: Request) -> Answer:
-    """End a pause."""
+    """Resume delivery from a paused queue."""
     return await _change(api, request, "resume_queue")
 
 

@@ -1,8 +1,8 @@
-"""The table of all requests: their paths, the functions that answer them, and the users who may
-ask.
+"""The routing table: each API path with its handlers and the user tag that it requires.
 
-A path is matched part by part; a part in braces stands for a name, which may have any characters
-(`%2F` is a slash in it). A `{vhost}` must be there, and open to the user.
+Paths are matched segment by segment. A segment in braces is a parameter and may contain any
+character, with `%2F` for a slash. A `{vhost}` parameter must name an existing virtual host that the
+user may access.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ from amqbroker.auth.users import ADMINISTRATOR
 
 Handler = Callable[[Api, Request], Awaitable[Answer | Later]]
 
-# What is said to whoever has none of the tags.
+# RabbitMQ's error message for a user who lacks each tag.
 REFUSALS: Final = {
     POLICYMAKER: "Not policymaker user",
     MONITORING: "Not monitor user",
     ADMINISTRATOR: "Not administrator user",
 }
-# Changes in a virtual host that need no permission there: those of an administrator.
+# The tag for changes to a virtual host that need no permissions within it.
 FOR_ADMINISTRATORS: Final = ADMINISTRATOR
 
 
 @final
 class Route:
-    """One path, with what each method does."""
+    """A path pattern, its required user tag, and a handler for each HTTP method."""
 
     def __init__(self, path: str, tag: str, **handlers: Handler) -> None:
         self.parts = path.split("/")
@@ -49,19 +49,19 @@ class Route:
         self.handlers = handlers
 
     def match(self, parts: list[str]) -> dict[str, str] | None:
-        """The names in a path, None if it is another one."""
+        """Return the path parameters, or None if the path does not match."""
         if len(parts) != len(self.parts):
             return None
         names: dict[str, str] = {}
-        for own, given in zip(self.parts, parts, strict=True):
-            if own.startswith("{"):
-                names[own[1:-1]] = given
-            elif own != given:
+        for pattern, given in zip(self.parts, parts, strict=True):
+            if pattern.startswith("{"):
+                names[pattern[1:-1]] = given
+            elif pattern != given:
                 return None
         return names
 
     def check(self, api: Api, request: Request) -> None:
-        """Raise 401 or 404 unless the user may ask this."""
+        """Raise 401 if the user may not make this request, or 404 if the vhost does not exist."""
         user = request.user
         if self.tag != MANAGEMENT and not access.has(user, self.tag):
             raise not_authorised(REFUSALS[self.tag])
@@ -76,8 +76,8 @@ class Route:
             access.check_vhost(user, vhost, changes=request.method != GET)
 
 
-def _lists(path: str, tag: str, handler: Handler) -> list[Route]:
-    """All of a kind, and those of a virtual host."""
+def _list_routes(path: str, tag: str, handler: Handler) -> list[Route]:
+    """Return the routes that list a kind of object in all virtual hosts and in a single one."""
     return [Route(path, tag, GET=handler), Route(f"{path}/{{vhost}}", tag, GET=handler)]
 
 
@@ -123,8 +123,8 @@ ROUTES: Final[list[Route]] = [
     Route("vhosts/{vhost}/connections", MANAGEMENT, GET=connections.connections),
     Route("vhosts/{vhost}/channels", MANAGEMENT, GET=connections.channels),
     # Exchanges, queues, bindings.
-    *_lists("consumers", MANAGEMENT, topology.consumers),
-    *_lists("exchanges", MANAGEMENT, topology.exchanges),
+    *_list_routes("consumers", MANAGEMENT, topology.consumers),
+    *_list_routes("exchanges", MANAGEMENT, topology.exchanges),
     Route(
         "exchanges/{vhost}/{name}",
         MANAGEMENT,
@@ -137,7 +137,7 @@ ROUTES: Final[list[Route]] = [
     Route("exchanges/{vhost}/{name}/publish", MANAGEMENT, POST=messages.publish),
     Route("queue-options", MANAGEMENT, GET=queue_options),
     Route("queues/detailed", MANAGEMENT, GET=queues.queues),
-    *_lists("queues", MANAGEMENT, queues.queues),
+    *_list_routes("queues", MANAGEMENT, queues.queues),
     Route(
         "queues/{vhost}/{name}",
         MANAGEMENT,
@@ -158,8 +158,8 @@ ROUTES: Final[list[Route]] = [
     Route(
         "queues/{vhost}/{name}/move", MANAGEMENT, POST=messages.move, DELETE=messages.cancel_move
     ),
-    *_lists("moves", MANAGEMENT, messages.moves),
-    *_lists("bindings", MANAGEMENT, topology.bindings),
+    *_list_routes("moves", MANAGEMENT, messages.moves),
+    *_list_routes("bindings", MANAGEMENT, topology.bindings),
     Route(_BINDINGS, MANAGEMENT, GET=topology.bindings_between, POST=topology.bind),
     Route(f"{_BINDINGS}/{{properties}}", MANAGEMENT, GET=topology.binding, DELETE=topology.unbind),
     # Virtual hosts, users, permissions.
@@ -198,10 +198,10 @@ ROUTES: Final[list[Route]] = [
         DELETE=rules.delete_topic_permission,
     ),
     # Policies, parameters, limits.
-    *_lists("policies", MANAGEMENT, rules.policies),
+    *_list_routes("policies", MANAGEMENT, rules.policies),
     Route("policies/{vhost}/{name}", MANAGEMENT, GET=rules.policy),
     Route("policies/{vhost}/{name}", POLICYMAKER, PUT=rules.put_policy, DELETE=rules.delete_policy),
-    *_lists("operator-policies", MANAGEMENT, rules.operator_policies),
+    *_list_routes("operator-policies", MANAGEMENT, rules.operator_policies),
     Route(
         "operator-policies/{vhost}/{name}",
         ADMINISTRATOR,
@@ -227,7 +227,7 @@ ROUTES: Final[list[Route]] = [
         PUT=rules.put_global_parameter,
         DELETE=rules.delete_global_parameter,
     ),
-    *_lists("vhost-limits", MANAGEMENT, rules.vhost_limits),
+    *_list_routes("vhost-limits", MANAGEMENT, rules.vhost_limits),
     Route(
         "vhost-limits/{vhost}/{name}",
         ADMINISTRATOR,
@@ -259,13 +259,15 @@ ROUTES: Final[list[Route]] = [
     Route("health/checks/port-listener/{port}", MANAGEMENT, GET=nodes.port_listener),
     Route("health/checks/protocol-listener/{protocol}", MANAGEMENT, GET=nodes.protocol_listener),
 ]
-# HEAD is GET without the document.
+# HEAD is handled as GET without a response body.
 METHODS: Final = (GET, POST, PUT, DELETE)
 
 
 def find(parts: list[str], method: str) -> tuple[Route | None, dict[str, str], list[str]]:
-    """Find the route for a request, with the names in the path. Without one, the list has the
-    methods that the path knows."""
+    """Return the matching route, its path parameters and an empty list.
+
+    If no route matches, return None, no parameters, and the methods that the path does allow.
+    """
     allowed: list[str] = []
     for route in ROUTES:
         names = route.match(parts)

@@ -1,7 +1,7 @@
-"""Virtual hosts, users and what they may do, policies, parameters and limits.
+"""Handlers for virtual hosts, users, permissions, policies, parameters and limits.
 
-Source: RabbitMQ's `rabbit_mgmt_wm_vhost`, `_user`, `_permission`, `_policy`, `_parameter`,
-`_limit`, and its plug-in's page on the API.
+Sources: RabbitMQ's `rabbit_mgmt_wm_vhost`, `_user`, `_permission`, `_policy`, `_parameter` and
+`_limit`, and the management plugin's API reference.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ VHOST_LIMITS: Final = "vhost-limits"
 LIMITS: Final = "limits"
 
 
-def _made(is_new: bool) -> Answer:
+def _put_response(is_new: bool) -> Answer:
     return created() if is_new else done()
 
 
@@ -65,40 +65,40 @@ async def _vhosts(api: Api, request: Request) -> list[Item]:
 
 
 async def vhosts(api: Api, request: Request) -> Answer:
-    """The virtual hosts that the user may see."""
+    """List the virtual hosts that the user may see."""
     return Answer(await listed(api.pace, await _vhosts(api, request), request))
 
 
 async def vhost(api: Api, request: Request) -> Answer:
-    """One virtual host."""
+    """Return one virtual host."""
     return Answer(with_columns((await _vhosts(api, request))[0], request))
 
 
 async def put_vhost(api: Api, request: Request) -> Answer:
-    """Make or change a virtual host. Whoever makes one may do everything in it."""
-    asked, name = request.document(), request.name("name")
+    """Create or update a virtual host. Its creator is granted full permissions in it."""
+    fields, name = request.document(), request.name("name")
     is_new = name not in api.broker.vhosts
     await api.run(
         "add_vhost",
         name=name,
-        description=asked.text("description") if asked.has("description") else None,
-        tags=asked.words("tags") if asked.has("tags") else None,
-        # Definitions have the first name, and older clients send the other.
-        default_queue_type=asked.text("default_queue_type")
-        or asked.text("defaultqueuetype")
+        description=fields.text("description") if fields.has("description") else None,
+        tags=fields.words("tags") if fields.has("tags") else None,
+        # Older clients send the name without underscores.
+        default_queue_type=fields.text("default_queue_type")
+        or fields.text("defaultqueuetype")
         or None,
     )
-    if asked.has("tracing"):
-        await api.run("trace_on" if asked.flag("tracing") else "trace_off", vhost=name)
-    # An external user's permissions come from the back end.
+    if fields.has("tracing"):
+        await api.run("trace_on" if fields.flag("tracing") else "trace_off", vhost=name)
+    # An external user's permissions are managed by the authentication back end.
     if is_new and request.user.source == INTERNAL:
         everything = dict.fromkeys(("configure", "write", "read"), EVERYTHING)
         await api.run("set_permissions", vhost=name, name=request.user.name, **everything)
-    return _made(is_new)
+    return _put_response(is_new)
 
 
 async def delete_vhost(api: Api, request: Request) -> Answer:
-    """Delete a virtual host with all that is in it."""
+    """Delete a virtual host and everything in it."""
     await api.run("delete_vhost", name=request.name("name"))
     return done()
 
@@ -114,33 +114,33 @@ def _user(api: Api, name: str) -> Item:
 
 
 async def users(api: Api, request: Request) -> Answer:
-    """All users."""
+    """List all users."""
     found = [user_item(user) for _, user in sorted(api.broker.users.users.items())]
     return Answer(await listed(api.pace, found, request))
 
 
 async def users_without_permissions(api: Api, request: Request) -> Answer:
-    """List the users who may enter no virtual host."""
-    everybody = sorted(api.broker.users.users.items())
+    """List the users who have no permissions in any virtual host."""
+    all_users = sorted(api.broker.users.users.items())
     return Answer(
         await listed(
-            api.pace, [user_item(user) for _, user in everybody if not user.permissions], request
+            api.pace, [user_item(user) for _, user in all_users if not user.permissions], request
         )
     )
 
 
 async def user(api: Api, request: Request) -> Answer:
-    """One user."""
+    """Return one user."""
     return Answer(with_columns(_user(api, request.name("name")), request))
 
 
 async def put_user(api: Api, request: Request) -> Answer:
-    """Make a user, or give one another password and other tags."""
-    asked, name = request.document(), request.name("name")
-    if "tags" not in asked.found:
+    """Create a user, or update an existing user's password and tags."""
+    fields, name = request.document(), request.name("name")
+    if "tags" not in fields.found:
         raise bad_request("tags_not_present")
-    password, stored = asked.text("password"), asked.text("password_hash")
-    tags = asked.words("tags")
+    password, stored = fields.text("password"), fields.text("password_hash")
+    tags = fields.words("tags")
     is_new = api.broker.users.get(name) is None
     if is_new:
         await api.run(
@@ -156,7 +156,7 @@ async def put_user(api: Api, request: Request) -> Answer:
         await api.run("change_password", name=name, password_hash=stored)
     elif password:
         await api.run("change_password", name=name, password=password)
-    elif asked.has("password_hash"):
+    elif fields.has("password_hash"):
         await api.run("clear_password", name=name)
     await api.run("set_user_tags", name=name, tags=tags)
     return done()
@@ -169,7 +169,7 @@ async def delete_user(api: Api, request: Request) -> Answer:
 
 
 async def delete_users(api: Api, request: Request) -> Answer:
-    """Delete several users; an unknown one does not matter."""
+    """Delete several users, ignoring unknown names."""
     for name in request.document().words("users"):
         if api.broker.users.get(name) is not None:
             await api.run("delete_user", name=name)
@@ -177,7 +177,7 @@ async def delete_users(api: Api, request: Request) -> Answer:
 
 
 async def whoami(_api: Api, request: Request) -> Answer:
-    """Answer with the user who asks."""
+    """Return the authenticated user's name and tags."""
     return Answer({"name": request.user.name, "tags": list(request.user.tags)})
 
 
@@ -185,18 +185,22 @@ async def whoami(_api: Api, request: Request) -> Answer:
 
 
 async def permissions(api: Api, request: Request) -> Answer:
-    """List the permissions of all users, of a virtual host, or of a user."""
-    return Answer(await listed(api.pace, await _allowed(api, request, "list_permissions"), request))
-
-
-async def topic_permissions(api: Api, request: Request) -> Answer:
-    """List the topic permissions of all users, of a virtual host, or of a user."""
+    """List all permissions, or those of one virtual host or user."""
     return Answer(
-        await listed(api.pace, await _allowed(api, request, "list_topic_permissions"), request)
+        await listed(api.pace, await _list_permissions(api, request, "list_permissions"), request)
     )
 
 
-async def _allowed(api: Api, request: Request, command: str) -> list[Item]:
+async def topic_permissions(api: Api, request: Request) -> Answer:
+    """List all topic permissions, or those of one virtual host or user."""
+    return Answer(
+        await listed(
+            api.pace, await _list_permissions(api, request, "list_topic_permissions"), request
+        )
+    )
+
+
+async def _list_permissions(api: Api, request: Request, command: str) -> list[Item]:
     name = request.name("user")
     if name:
         _user(api, name)
@@ -208,47 +212,47 @@ async def _allowed(api: Api, request: Request, command: str) -> list[Item]:
 
 
 async def permission(api: Api, request: Request) -> Answer:
-    """Answer with the permissions of a user in a virtual host."""
-    found = await _allowed(api, request, "list_permissions")
+    """Return a user's permissions in a virtual host."""
+    found = await _list_permissions(api, request, "list_permissions")
     if not found:
         raise not_found()
     return Answer(with_columns(found[0], request))
 
 
 async def put_permission(api: Api, request: Request) -> Answer:
-    """Let a user do something in a virtual host."""
-    asked = request.document()
-    asked.must_have("configure", "write", "read")
+    """Set a user's permissions in a virtual host."""
+    fields = request.document()
+    fields.must_have("configure", "write", "read")
     name, vhost = request.name("user"), request.name("vhost")
     user = api.broker.users.get(name)
     if user is None:
         raise bad_request(f"there is no user '{name}'")
     is_new = vhost not in user.permissions
-    allowed = {each: asked.text(each) for each in ("configure", "write", "read")}
+    allowed = {each: fields.text(each) for each in ("configure", "write", "read")}
     await api.run("set_permissions", vhost=vhost, name=name, **allowed)
-    return _made(is_new)
+    return _put_response(is_new)
 
 
 async def delete_permission(api: Api, request: Request) -> Answer:
-    """Let a user do nothing in a virtual host."""
+    """Revoke a user's permissions in a virtual host."""
     await api.run("clear_permissions", vhost=request.name("vhost"), name=request.name("user"))
     return done()
 
 
 async def put_topic_permission(api: Api, request: Request) -> Answer:
-    """Limit a user to some keys of an exchange."""
-    asked = request.document()
-    asked.must_have("exchange", "write", "read")
+    """Set the routing keys that a user may use with a topic exchange."""
+    fields = request.document()
+    fields.must_have("exchange", "write", "read")
     name, vhost = request.name("user"), request.name("vhost")
     user = api.broker.users.get(name)
     is_new = user is None or vhost not in user.topic_permissions
-    allowed = {each: asked.text(each) for each in ("exchange", "write", "read")}
+    allowed = {each: fields.text(each) for each in ("exchange", "write", "read")}
     await api.run("set_topic_permissions", vhost=vhost, name=name, **allowed)
-    return _made(is_new)
+    return _put_response(is_new)
 
 
 async def delete_topic_permission(api: Api, request: Request) -> Answer:
-    """No limits on the keys of an exchange any more, or of all."""
+    """Remove a user's topic permissions for one exchange, or for all exchanges."""
     vhost, name = request.name("vhost"), request.name("user")
     exchange = request.names.get("exchange")
     await api.run("clear_topic_permissions", vhost=vhost, name=name, exchange=exchange)
@@ -264,58 +268,58 @@ async def _policies(api: Api, request: Request, command: str) -> list[Item]:
     return [row for row in rows if not name or row["name"] == name]
 
 
-def _first(rows: list[Item], request: Request) -> Answer:
+def _first_or_404(rows: list[Item], request: Request) -> Answer:
     if not rows:
         raise not_found()
     return Answer(with_columns(rows[0], request))
 
 
 async def policies(api: Api, request: Request) -> Answer:
-    """All policies, or those of a virtual host."""
+    """List all policies, or those of one virtual host."""
     return Answer(await listed(api.pace, await _policies(api, request, "list_policies"), request))
 
 
 async def operator_policies(api: Api, request: Request) -> Answer:
-    """All operator policies, or those of a virtual host."""
+    """List all operator policies, or those of one virtual host."""
     return Answer(
         await listed(api.pace, await _policies(api, request, "list_operator_policies"), request)
     )
 
 
 async def policy(api: Api, request: Request) -> Answer:
-    """One policy."""
-    return _first(await _policies(api, request, "list_policies"), request)
+    """Return one policy."""
+    return _first_or_404(await _policies(api, request, "list_policies"), request)
 
 
 async def operator_policy(api: Api, request: Request) -> Answer:
-    """One operator policy."""
-    return _first(await _policies(api, request, "list_operator_policies"), request)
+    """Return one operator policy."""
+    return _first_or_404(await _policies(api, request, "list_operator_policies"), request)
 
 
 async def put_policy(api: Api, request: Request) -> Answer:
-    """Make or replace a policy."""
+    """Create or replace a policy."""
     is_new = not await _policies(api, request, "list_policies")
     await api.run("set_policy", **_policy_of(request))
-    return _made(is_new)
+    return _put_response(is_new)
 
 
 async def put_operator_policy(api: Api, request: Request) -> Answer:
-    """Make or replace an operator policy."""
+    """Create or replace an operator policy."""
     is_new = not await _policies(api, request, "list_operator_policies")
     await api.run("set_operator_policy", **_policy_of(request))
-    return _made(is_new)
+    return _put_response(is_new)
 
 
 def _policy_of(request: Request) -> Item:
-    asked = request.document()
-    asked.must_have("pattern", "definition")
+    fields = request.document()
+    fields.must_have("pattern", "definition")
     return {
         "vhost": request.name("vhost"),
         "name": request.name("name"),
-        "pattern": asked.text("pattern"),
-        "definition": asked.table("definition"),
-        "priority": asked.number("priority", 0),
-        "apply_to": asked.text("apply-to", "all"),
+        "pattern": fields.text("pattern"),
+        "definition": fields.table("definition"),
+        "priority": fields.number("priority", 0),
+        "apply_to": fields.text("apply-to", "all"),
     }
 
 
@@ -351,22 +355,22 @@ async def _parameters(api: Api, request: Request) -> list[Item]:
 
 
 async def parameters(api: Api, request: Request) -> Answer:
-    """All parameters, those of a component, or those of it in a virtual host."""
+    """List the runtime parameters, optionally filtered by component and virtual host."""
     return Answer(await listed(api.pace, await _parameters(api, request), request))
 
 
 async def parameter(api: Api, request: Request) -> Answer:
-    """One parameter."""
-    return _first(await _parameters(api, request), request)
+    """Return one runtime parameter."""
+    return _first_or_404(await _parameters(api, request), request)
 
 
-def _value(asked: Fields) -> object:
-    asked.must_have("value")
-    return asked.found["value"]
+def _value(fields: Fields) -> object:
+    fields.must_have("value")
+    return fields.found["value"]
 
 
 async def put_parameter(api: Api, request: Request) -> Answer:
-    """Make or replace a parameter."""
+    """Create or replace a runtime parameter."""
     is_new = not await _parameters(api, request)
     value, vhost = _value(request.document()), request.name("vhost")
     component = request.name("component")
@@ -375,7 +379,7 @@ async def put_parameter(api: Api, request: Request) -> Answer:
     else:
         name = request.name("name")
         await api.run("set_parameter", vhost=vhost, component=component, name=name, value=value)
-    return _made(is_new)
+    return _put_response(is_new)
 
 
 async def delete_parameter(api: Api, request: Request) -> Answer:
@@ -390,24 +394,24 @@ async def delete_parameter(api: Api, request: Request) -> Answer:
 
 
 async def global_parameters(api: Api, request: Request) -> Answer:
-    """All global parameters."""
+    """List all global parameters."""
     return Answer(
         await listed(api.pace, await api.rows("list_global_parameters", columns=[]), request)
     )
 
 
 async def global_parameter(api: Api, request: Request) -> Answer:
-    """One global parameter."""
+    """Return one global parameter."""
     rows = await api.rows("list_global_parameters", columns=[], name=request.name("name"))
-    return _first(rows, request)
+    return _first_or_404(rows, request)
 
 
 async def put_global_parameter(api: Api, request: Request) -> Answer:
-    """Make or replace a global parameter."""
+    """Create or replace a global parameter."""
     name = request.name("name")
     is_new = name not in api.broker.global_parameters
     await api.run("set_global_parameter", name=name, value=_value(request.document()))
-    return _made(is_new)
+    return _put_response(is_new)
 
 
 async def delete_global_parameter(api: Api, request: Request) -> Answer:

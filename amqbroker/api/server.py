@@ -1,7 +1,7 @@
-"""HTTP: from what aiohttp read to an answer, and back.
+"""The aiohttp front end, which authenticates and routes requests and sends the responses.
 
-A request is read only once it is known who sent it, and only up to a limit. Long answers are
-encoded and sent in pieces, so that clients of the broker do not notice them.
+A request body is read only after authentication, and only up to a size limit. Large responses are
+encoded and sent in chunks, so that they do not delay AMQP clients.
 """
 
 from __future__ import annotations
@@ -30,114 +30,116 @@ from amqbroker.api.routes import Handler
 from amqbroker.api.sockets import Misdirected, Sockets
 from amqbroker.server.runner import Runner
 
-# Requests that are carried out at a time; the others wait.
+# The number of requests handled concurrently. Further requests wait.
 AT_ONCE: Final = 16
-# Requests that wait for messages at a time; they do not keep the others from being carried out.
+# The limit on long-polling requests, which do not count towards the concurrency limit.
 WAITING_MAX: Final = 256
-# How long a client may take none of its answer, or say nothing between two requests.
+# The timeout for a client that stops reading a response or is idle between requests.
 SILENCE_S: Final = 30.0
 PIECE_BYTES: Final = 64 * 1024
 HEADERS: Final = {"Cache-Control": "no-cache", "X-Content-Type-Options": "nosniff"}
-# Changes of no definition, which are too many for the log.
+# Frequent requests that change no definitions, and are left out of the audit log.
 UNLOGGED: Final = ("get", "publish", "settle")
-# The request whose body has the user and the password.
+# The path of the form login, whose credentials are in the body.
 LOGIN: Final = ["login"]
-# Paths that need no password, on all listeners.
+# The unauthenticated health probes, served on every HTTP listener.
 PROBES: Final = {f"/health/{name}": name for name in (nodes.LIVE, nodes.READY)}
 
 logger = logging.getLogger("amqbroker")
-# What aiohttp says. Its lines look like all others.
+# The logger for aiohttp, so that its messages use the broker's log format.
 http_logger = logging.getLogger("amqbroker.http")
 
 
-def _is_our_fault(record: logging.LogRecord) -> bool:
-    """A client that hangs up or speaks no HTTP is no event for the log: scanners do so all day."""
+def _is_server_error(record: logging.LogRecord) -> bool:
+    """Filter out errors caused by disconnects and invalid HTTP, which scanners cause constantly."""
     error = record.exc_info[1] if record.exc_info else None
     return not isinstance(error, ConnectionError | HttpProcessingError)
 
 
-http_logger.addFilter(_is_our_fault)
+http_logger.addFilter(_is_server_error)
 
 
 @final
 class HttpServer:
-    """The HTTP API, the web page and the metrics of one broker."""
+    """Serves the HTTP API, the web UI and the metrics of one broker."""
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._api = Api(runner, commands)
         self._logins = Logins(runner.node.broker)
         self._metrics = Metrics(self._api)
-        self._working = asyncio.Semaphore(AT_ONCE)
-        self._waiting = 0
-        self._begun: set[asyncio.Task[Answer | Later]] = set()
+        self._concurrency = asyncio.Semaphore(AT_ONCE)
+        self._long_polls = 0
+        self._handler_tasks: set[asyncio.Task[Answer | Later]] = set()
         config = runner.node.broker.config
         amqp = [each.port for each in (*config.listeners, *config.tls_listeners)]
         self._sockets = Sockets(Misdirected(list(dict.fromkeys(amqp))))
 
     def protocol_for(self, is_metrics: bool) -> Callable[[], asyncio.BaseProtocol]:
-        """A factory for the protocol of each connection of a listener."""
-        answer = self._answer_metrics if is_metrics else self._answer
+        """Return the asyncio protocol factory for an API or metrics listener."""
+        answer = self._handle_metrics if is_metrics else self._handle_api
 
         async def handle(request: web.BaseRequest) -> web.StreamResponse:
             with self._sockets.at_work(request):
                 probe = PROBES.get(request.path.rstrip("/"))
-                return await (self._answer_probe(request, probe) if probe else answer(request))
+                return await (self._handle_probe(request, probe) if probe else answer(request))
 
         return self._sockets.protocol_for(
-            # Whoever waits for something hears by the cancellation when the client leaves.
+            # Cancellation tells a long-polling handler that its client has disconnected.
             web.Server(handle, handler_cancellation=True),
             access_log=None,
             logger=http_logger,
-            # What nobody has allowed yet costs no more than its bytes.
+            # Do not spend time decompressing the body of an unauthenticated request.
             auto_decompress=False,
             keepalive_timeout=SILENCE_S,
             lingering_time=1.0,
         )
 
     async def close(self) -> None:
-        """End all connections."""
+        """Close all connections and cancel the running handlers."""
         await self._sockets.close()
-        for begun in list(self._begun):
-            begun.cancel()
+        for task in list(self._handler_tasks):
+            task.cancel()
 
     # Requests.
 
-    async def _answer_probe(self, request: web.BaseRequest, name: str) -> web.StreamResponse:
-        """Answer at once, however many other requests wait: a busy node is not a dead one."""
+    async def _handle_probe(self, request: web.BaseRequest, name: str) -> web.StreamResponse:
+        """Respond to a probe, bypassing the concurrency limit so that a busy node is not seen as
+        dead.
+        """
         try:
             answer = await nodes.probe(self._api, name)
         except ApiError as error:
             answer = refused(error)
         return await self._send(request, answer, HEADERS)
 
-    async def _answer(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def _handle_api(self, request: web.BaseRequest) -> web.StreamResponse:
         path, _, query = request.raw_path.partition("?")
         parts = [unquote(part, errors="surrogateescape") for part in path.strip("/").split("/")]
         try:
             if "api" not in parts:
                 return await self._send(request, page(path), PAGE_HEADERS)
-            # Whatever a proxy has in front of it.
+            # Ignore any path prefix added by a proxy.
             parts = parts[parts.index("api") + 1 :]
-            answer = await self._carry_out(request, parts, query)
+            answer = await self._dispatch(request, parts, query)
         except ApiError as error:
             answer = refused(error, is_page=FROM_PAGE in request.headers)
         except ConnectionError:
             raise
-        except Exception:  # a bug in one request must not end the broker
+        except Exception:  # A bug in one request must not stop the broker.
             logger.exception(
-                "a bug in the broker ended a request to the HTTP API: please report this line"
+                "an internal error aborted an HTTP API request: please report this as a bug"
             )
             answer = refused(ApiError(500, "internal_error", "see the broker's log"))
         return await self._send(request, answer, HEADERS)
 
-    async def _carry_out(self, request: web.BaseRequest, parts: list[str], query: str) -> Answer:
+    async def _dispatch(self, request: web.BaseRequest, parts: list[str], query: str) -> Answer:
         method = GET if request.method == "HEAD" else request.method
         route, names, allowed = routes.find(parts, method)
         if allowed and method == "OPTIONS":
-            return Answer(headers={"Allow": _methods(allowed)}, octets=b"")
+            return Answer(headers={"Allow": _methods(allowed)}, body=b"")
         check_origin(request)
         if not self._api.runner.node.serves:
-            # A node that joins a cluster does not know the cluster's users yet.
+            # A node that is still joining does not know the cluster's users yet.
             raise ApiError(503, "starting", f"{STARTING}: try again", Retry_After="1")
         host = (request.remote or "").partition("%")[0]
         if parts == LOGIN and method == POST:
@@ -162,83 +164,89 @@ class HttpServer:
             {name.lower(): value for name, value in request.headers.items()},
         )
         route.check(self._api, asked)
-        told = "" if method == GET or parts[-1] in UNLOGGED else f"{method} {'/'.join(parts)}"
-        begun = asyncio.ensure_future(self._work(route.handlers[method], asked, told, host))
-        self._begun.add(begun)
-        begun.add_done_callback(self._begun.discard)
-        # It is carried out even if the client leaves.
-        answer = await asyncio.shield(begun)
-        return await self._wait(answer) if isinstance(answer, Later) else answer
+        audit_text = "" if method == GET or parts[-1] in UNLOGGED else f"{method} {'/'.join(parts)}"
+        task = asyncio.ensure_future(
+            self._run_handler(route.handlers[method], asked, audit_text, host)
+        )
+        self._handler_tasks.add(task)
+        task.add_done_callback(self._handler_tasks.discard)
+        # Finish the operation even if the client disconnects.
+        answer = await asyncio.shield(task)
+        return await self._long_poll(answer) if isinstance(answer, Later) else answer
 
-    async def _work(self, handler: Handler, asked: Request, told: str, host: str) -> Answer | Later:
+    async def _run_handler(
+        self, handler: Handler, asked: Request, audit_text: str, host: str
+    ) -> Answer | Later:
         try:
-            async with self._working:
+            async with self._concurrency:
                 answer = await handler(self._api, asked)
         except ApiError as error:
             return refused(error, is_page=FROM_PAGE in asked.headers)
-        if told:
-            logger.info("HTTP API: %s by user '%s' at %s", told, asked.user.name, host)
+        if audit_text:
+            logger.info("HTTP API: %s by user '%s' at %s", audit_text, asked.user.name, host)
         return answer
 
-    async def _wait(self, later: Later) -> Answer:
-        if self._waiting >= WAITING_MAX:
-            raise ApiError(503, "busy", f"{WAITING_MAX} requests wait for messages: try again")
-        self._waiting += 1
+    async def _long_poll(self, later: Later) -> Answer:
+        if self._long_polls >= WAITING_MAX:
+            raise ApiError(
+                503, "busy", f"{WAITING_MAX} requests are waiting for messages: try again"
+            )
+        self._long_polls += 1
         try:
             return await later.wait()
         finally:
-            self._waiting -= 1
+            self._long_polls -= 1
 
-    async def _answer_metrics(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def _handle_metrics(self, request: web.BaseRequest) -> web.StreamResponse:
         path, _, query = request.raw_path.partition("?")
         asked = parse_qsl(query, keep_blank_values=True)
         try:
-            async with self._working:
-                pieces = await self._metrics.text(path, asked)
+            async with self._concurrency:
+                chunks = await self._metrics.text(path, asked)
         except ApiError as error:
             return await self._send(request, refused(error), HEADERS)
-        return await self._send_pieces(request, 200, HEADERS, pieces, self._metrics.kind)
+        return await self._send_chunks(request, 200, HEADERS, chunks, self._metrics.kind)
 
-    # Answers.
+    # Responses.
 
     async def _send(
         self, request: web.BaseRequest, answer: Answer, headers: dict[str, str]
     ) -> web.StreamResponse:
         headers = {**headers, **answer.headers}
         if answer.octets is not None:
-            pieces = [answer.octets]
+            chunks = [answer.octets]
         elif answer.status in (201, 204):
-            pieces = []
+            chunks = []
         else:
-            pieces = await encoded_in_steps(self._api.pace, answer.document)
-        return await self._send_pieces(request, answer.status, headers, pieces, answer.kind)
+            chunks = await encoded_in_steps(self._api.pace, answer.document)
+        return await self._send_chunks(request, answer.status, headers, chunks, answer.kind)
 
-    async def _send_pieces(
+    async def _send_chunks(
         self,
         request: web.BaseRequest,
         status: int,
         headers: dict[str, str],
-        pieces: list[bytes],
-        kind: str,
+        chunks: list[bytes],
+        content_type: str,
     ) -> web.StreamResponse:
-        size = sum(map(len, pieces))
-        if pieces:
-            headers = {**headers, "Content-Type": kind}
+        size = sum(map(len, chunks))
+        if chunks:
+            headers = {**headers, "Content-Type": content_type}
         if size <= PIECE_BYTES or request.method == "HEAD":
-            return web.Response(status=status, headers=headers, body=b"".join(pieces))
+            return web.Response(status=status, headers=headers, body=b"".join(chunks))
         response = web.StreamResponse(status=status, headers=headers)
         response.content_length = size
         try:
             await response.prepare(request)
-            for piece in _packed(pieces):
+            for chunk in _coalesce(chunks):
                 async with asyncio.timeout(SILENCE_S):
-                    await response.write(piece)
-                # A client that reads at once would keep the others waiting.
+                    await response.write(chunk)
+                # write() does not yield to the event loop if the client keeps up.
                 await asyncio.sleep(0)
         except TimeoutError:
             if request.transport is not None:
                 request.transport.abort()
-            raise ConnectionResetError("the client does not read its answer") from None
+            raise ConnectionResetError("the client is not reading the response") from None
         return response
 
 
@@ -247,38 +255,37 @@ def _methods(allowed: list[str]) -> str:
 
 
 def refused(error: ApiError, *, is_page: bool = False) -> Answer:
-    """An error as the API says it, or the web page."""
+    """Convert an error into a response, using the plain wording for the web UI."""
     reason = error.plain if is_page else error.reason
     document = error.document or {"error": error.error, "reason": reason}
     return Answer(document, error.status, error.headers)
 
 
 def check_origin(request: web.BaseRequest) -> None:
-    """Refuse what a page of another site sends with the passwords that a browser remembers.
-    Raises 403."""
+    """Raise 403 for a cross-origin request, which could carry the browser's saved credentials."""
     if request.headers.get("Sec-Fetch-Site", "none") in ("cross-site", "same-site"):
-        raise ApiError(403, "forbidden", "requests from pages of other sites are refused")
+        raise ApiError(403, "forbidden", "cross-origin requests are refused")
 
 
-def _packed(pieces: list[bytes]) -> Iterator[bytes]:
-    """The same bytes in pieces that are worth a system call."""
-    packed: list[bytes] = []
+def _coalesce(chunks: list[bytes]) -> Iterator[bytes]:
+    """Join small chunks into ones that are large enough to be worth a system call."""
+    pending: list[bytes] = []
     size = 0
-    for piece in pieces:
-        packed.append(piece)
-        size += len(piece)
+    for chunk in chunks:
+        pending.append(chunk)
+        size += len(chunk)
         if size >= PIECE_BYTES:
-            yield b"".join(packed)
-            packed.clear()
+            yield b"".join(pending)
+            pending.clear()
             size = 0
-    yield b"".join(packed)
+    yield b"".join(pending)
 
 
 async def encoded_in_steps(pace: Pace, document: object) -> list[bytes]:
-    """A document as JSON, a long list in pieces."""
+    """Encode a document as JSON chunks. A list is encoded item by item, in time slices."""
     if not isinstance(document, list) or not document:
         return [encoded(document)]
     items = await pace.all(
-        (b"," if place else b"[") + encoded(item) for place, item in enumerate(document)
+        (b"," if index else b"[") + encoded(item) for index, item in enumerate(document)
     )
     return [*items, b"]"]

@@ -1,7 +1,7 @@
-"""The connections of HTTP clients.
+"""Tracks and limits HTTP connections.
 
-There are only so many. A connection without a request makes room for a new one. If all have
-requests, the new one is refused.
+At the limit, an idle connection is closed to admit a new one. If every connection is busy with a
+request, the new one is refused.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any, Final, final
 from aiohttp import web
 
 CONNECTIONS_MAX: Final = 512
-# Refused connections that are still open, and how long they may be.
+# The most refused connections that may be open at a time, and how long each stays open.
 REFUSED_MAX: Final = 512
 REFUSED_S: Final = 1.0
 BUSY: Final = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
@@ -26,44 +26,46 @@ logger = logging.getLogger("amqbroker")
 
 @final
 class Misdirected:
-    """Clients that speak AMQP to a port for HTTP. They only see a closed connection, so a line in
-    the log names the right port."""
+    """Warns about AMQP clients that connect to an HTTP port.
+
+    Such a client sees only a closed connection, so the warning names the correct port.
+    """
 
     def __init__(self, amqp_ports: list[int]) -> None:
         self._ports = " or ".join(map(str, amqp_ports)) or "none"
         self._silent_until = 0.0
 
     def came(self, transport: asyncio.BaseTransport) -> None:
-        """One more; one line a second is enough."""
+        """Log a warning about this client, at most once per second."""
         now = time.monotonic()
         if now < self._silent_until:
             return
         self._silent_until = now + 1.0
-        client, own = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
+        client, local = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
         logger.warning(
-            "a client at %s speaks AMQP to port %s, which is for HTTP: the port for AMQP is %s",
+            "a client at %s speaks AMQP to port %s, which is for HTTP: the AMQP port is %s",
             client[0] if client else "an unknown address",
-            own[1] if own else "?",
+            local[1] if local else "?",
             self._ports,
         )
 
 
 @final
 class HttpConnection(web.RequestHandler):
-    """A client of a port for HTTP."""
+    """An aiohttp connection handler that detects AMQP clients."""
 
     def __init__(self, server: web.Server, misdirected: Misdirected, **settings: Any) -> None:
         super().__init__(server, **settings)
         self._misdirected = misdirected
-        self._is_known = False
+        self._is_protocol_checked = False
 
     def data_received(self, data: bytes) -> None:
-        """Take bytes. The first ones tell whether the client has the right port."""
-        if not self._is_known:
-            self._is_known = True
+        """Pass input to aiohttp, unless the connection starts with an AMQP protocol header."""
+        if not self._is_protocol_checked:
+            self._is_protocol_checked = True
             if data.startswith(b"AMQP") and self.transport is not None:
                 self._misdirected.came(self.transport)
-                # It waits for an answer in AMQP.
+                # The client would not understand an HTTP error response.
                 self.transport.close()
                 return
         super().data_received(data)
@@ -71,24 +73,24 @@ class HttpConnection(web.RequestHandler):
 
 @final
 class Sockets:
-    """The connections of all listeners for HTTP."""
+    """The connections of all HTTP listeners."""
 
     def __init__(self, misdirected: Misdirected) -> None:
         self._misdirected = misdirected
         self._servers: list[web.Server] = []
-        # Those with a request that is being carried out.
+        # The connections with a request in progress.
         self._busy: set[asyncio.BaseProtocol] = set()
         self._refused: set[Refusal] = set()
 
     def protocol_for(
         self, server: web.Server, **settings: Any
     ) -> Callable[[], asyncio.BaseProtocol]:
-        """A factory for the protocol of each connection of a listener, with aiohttp's settings."""
+        """Return a listener's asyncio protocol factory. `settings` are passed to aiohttp."""
         self._servers.append(server)
         loop = asyncio.get_running_loop()
 
         def connection() -> asyncio.BaseProtocol:
-            if self._has_room():
+            if self._make_room():
                 return HttpConnection(server, self._misdirected, loop=loop, **settings)
             return Refusal(self._refused)
 
@@ -96,7 +98,7 @@ class Sockets:
 
     @contextmanager
     def at_work(self, request: web.BaseRequest) -> Iterator[None]:
-        """Meanwhile the connection of this request makes room for no other."""
+        """Mark the request's connection as busy, so that it is not closed to admit another."""
         self._busy.add(request.protocol)
         try:
             yield
@@ -104,14 +106,14 @@ class Sockets:
             self._busy.discard(request.protocol)
 
     async def close(self) -> None:
-        """End all connections."""
+        """Close all connections."""
         for server in self._servers:
             await server.shutdown(0.1)
         for refusal in list(self._refused):
             refusal.end()
 
-    def _has_room(self) -> bool:
-        """Whether there may be one more. The oldest one without a request goes for it."""
+    def _make_room(self) -> bool:
+        """Return whether a new connection fits, closing the oldest idle one if necessary."""
         transports = {
             connection: connection.transport
             for server in self._servers
@@ -129,17 +131,20 @@ class Sockets:
 
 @final
 class Refusal(asyncio.Protocol):
-    """A client that is one too many. It gets an answer to its request, which is not read. To close
-    at once would reset the connection, and the client would not see the answer."""
+    """The protocol for a connection over the limit, which gets a 503 without its request being
+    parsed.
+
+    Closing immediately would reset the connection before the client could read the response.
+    """
 
     def __init__(self, refused: set[Refusal]) -> None:
         self._refused = refused
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._has_answer = False
+        self._has_responded = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The client has a moment to ask."""
+        """Give the client a short time to send its request."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         if len(self._refused) >= REFUSED_MAX:
@@ -149,22 +154,21 @@ class Refusal(asyncio.Protocol):
         self._timer = asyncio.get_running_loop().call_later(REFUSED_S, self.end)
 
     def data_received(self, _data: bytes) -> None:
-        """Answer the first bytes, and drop the others."""
+        """Respond to the first bytes with a 503, and discard all further input."""
         transport = self._transport
-        if transport is None or transport.is_closing() or self._has_answer:
+        if transport is None or transport.is_closing() or self._has_responded:
             return
-        self._has_answer = True
+        self._has_responded = True
         transport.write(BUSY)
         if transport.can_write_eof():
             transport.write_eof()
 
     def connection_lost(self, _error: Exception | None) -> None:
-        """The client has its answer, or had time for it."""
         self._refused.discard(self)
         if self._timer is not None:
             self._timer.cancel()
 
     def end(self) -> None:
-        """Close it."""
+        """Abort the connection."""
         if self._transport is not None:
             self._transport.abort()

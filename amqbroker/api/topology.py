@@ -1,7 +1,7 @@
-"""Exchanges, bindings and consumers.
+"""Handlers for exchanges, bindings and consumers.
 
-Source: RabbitMQ's `rabbit_mgmt_wm_exchanges`, `_bindings`, `_consumers`, and the page on
-its API.
+Sources: RabbitMQ's `rabbit_mgmt_wm_exchanges`, `_bindings` and `_consumers`, and the management
+plugin's API reference.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from amqbroker.api.http import (
 )
 from amqbroker.api.lists import listed
 
-# How the default exchange is called where a name cannot be empty.
+# The name of the default exchange in URLs, where a name cannot be empty.
 DEFAULT: Final = "amq.default"
 
 EXCHANGE: Final = (
@@ -39,12 +39,12 @@ CONSUMER: Final = (
     *("arguments", "exclusive", "prefetch_count", "user", "channel_name", "idle_reason"),
     *("messages_unacknowledged", "user_provided_name"),
 )
-# What RabbitMQ has as null where a list of ours has an empty text.
+# The columns in which RabbitMQ's API has null where our listings have an empty string.
 NULLS: Final = ("policy", "operator_policy", "exclusive_consumer_tag", "single_active_consumer_tag")
 
 
 def shown(row: Item) -> Item:
-    """A row with null for what is not there, and without figures of what nobody used."""
+    """Adapt a row to RabbitMQ's API: use null for unset names and omit empty `message_stats`."""
     for name in NULLS:
         if row.get(name) == "":
             row[name] = None
@@ -64,19 +64,19 @@ def _exchange(row: Item) -> Item:
 
 
 async def exchanges(api: Api, request: Request) -> Answer:
-    """All exchanges, or those of a virtual host."""
+    """List all exchanges, or those of one virtual host."""
     rows = await api.visible("list_exchanges", request, columns=list(EXCHANGE))
     return Answer(await listed(api.pace, map(_exchange, rows), request))
 
 
 def exchange_name(request: Request, part: str = "name") -> str:
-    """The exchange that a part of the path names."""
+    """Return the exchange name in a path parameter, mapping `amq.default` to ""."""
     name = request.name(part)
     return "" if name == DEFAULT else name
 
 
 async def exchange(api: Api, request: Request) -> Answer:
-    """One exchange."""
+    """Return one exchange."""
     vhost, name = request.name("vhost"), exchange_name(request)
     rows = await api.rows("list_exchanges", columns=list(EXCHANGE), vhost=vhost, name=name)
     if not rows:
@@ -87,26 +87,26 @@ async def exchange(api: Api, request: Request) -> Answer:
 
 
 async def declare_exchange(api: Api, request: Request) -> Answer:
-    """Make an exchange; 204 if there was one like it."""
-    asked = request.document()
+    """Declare an exchange. Respond with 201, or 204 if an equivalent exchange exists."""
+    fields = request.document()
     vhost, name = request.name("vhost"), request.name("name")
     is_new = name not in api.broker.vhosts[vhost].exchanges
     await api.run(
         "declare_exchange",
         vhost=vhost,
         name=name,
-        type=asked.text("type", "direct"),
-        durable=asked.flag("durable"),
-        auto_delete=asked.flag("auto_delete"),
-        internal=asked.flag("internal"),
-        arguments=asked.table("arguments"),
+        type=fields.text("type", "direct"),
+        durable=fields.flag("durable"),
+        auto_delete=fields.flag("auto_delete"),
+        internal=fields.flag("internal"),
+        arguments=fields.table("arguments"),
         user=request.user.qualified_name(),
     )
     return created() if is_new else done()
 
 
 async def delete_exchange(api: Api, request: Request) -> Answer:
-    """Delete an exchange, `if-unused` if the query says so."""
+    """Delete an exchange, honouring the `if-unused` query parameter."""
     vhost, name = request.name("vhost"), request.name("name")
     if name not in api.broker.vhosts[vhost].exchanges:
         raise not_found()
@@ -124,13 +124,12 @@ async def delete_exchange(api: Api, request: Request) -> Answer:
 
 
 def properties_key(key: str, arguments: object) -> str:
-    """The key of a binding, different for all bindings between the same ends. It can be a part of a
-    path."""
+    """Return a URL-safe id that is unique among bindings with the same source and destination."""
     text = quote(key, safe="").replace("~", "%7E")
     if not arguments:
         return text or "~"
-    octets = json.dumps(arguments, sort_keys=True).encode()
-    return f"{text}~{hashlib.sha256(octets).hexdigest()[:8]}"
+    encoded = json.dumps(arguments, sort_keys=True).encode()
+    return f"{text}~{hashlib.sha256(encoded).hexdigest()[:8]}"
 
 
 def _binding(row: Item) -> Item:
@@ -147,7 +146,7 @@ def _binding(row: Item) -> Item:
 
 
 async def _bindings(api: Api, request: Request, **wanted: str) -> Iterator[Item | None]:
-    """The bindings with these ends, and None for others."""
+    """Return an iterator of bindings, with None in place of those that do not match `wanted`."""
     name = wanted.get("destination")
     rows = await api.visible("list_bindings", request, columns=list(BINDING), name=name)
     return (
@@ -157,12 +156,12 @@ async def _bindings(api: Api, request: Request, **wanted: str) -> Iterator[Item 
 
 
 async def bindings(api: Api, request: Request) -> Answer:
-    """All bindings, or those of a virtual host."""
+    """List all bindings, or those of one virtual host."""
     return Answer(await listed(api.pace, await _bindings(api, request), request))
 
 
 async def bindings_of_queue(api: Api, request: Request) -> Answer:
-    """List the bindings that bring messages to a queue."""
+    """List the bindings whose destination is this queue."""
     name = request.name("name")
     if name not in api.broker.vhosts[request.name("vhost")].queues:
         raise not_found()
@@ -171,30 +170,32 @@ async def bindings_of_queue(api: Api, request: Request) -> Answer:
 
 
 async def bindings_from(api: Api, request: Request) -> Answer:
-    """List the bindings from an exchange."""
+    """List the bindings whose source is this exchange."""
     return Answer(
         await listed(
-            api.pace, await _bindings(api, request, source=_known_exchange(api, request)), request
+            api.pace,
+            await _bindings(api, request, source=_existing_exchange(api, request)),
+            request,
         )
     )
 
 
 async def bindings_to(api: Api, request: Request) -> Answer:
-    """List the bindings that bring messages to an exchange."""
-    name = _known_exchange(api, request)
+    """List the bindings whose destination is this exchange."""
+    name = _existing_exchange(api, request)
     found = await _bindings(api, request, destination=name, destination_type="exchange")
     return Answer(await listed(api.pace, found, request))
 
 
-def _known_exchange(api: Api, request: Request) -> str:
+def _existing_exchange(api: Api, request: Request) -> str:
     name = exchange_name(request)
     if name not in api.broker.vhosts[request.name("vhost")].exchanges:
         raise not_found()
     return name
 
 
-def _ends(api: Api, request: Request) -> dict[str, str]:
-    """Source and destination in the path. Raises 404 if one is not there."""
+def _binding_endpoints(api: Api, request: Request) -> dict[str, str]:
+    """Return the source and destination named in the path. Raises 404 if either is missing."""
     vhost = api.broker.vhosts[request.name("vhost")]
     kind = {"q": "queue", "e": "exchange"}.get(request.name("kind"))
     if kind is None:
@@ -210,33 +211,37 @@ def _ends(api: Api, request: Request) -> dict[str, str]:
 async def bindings_between(api: Api, request: Request) -> Answer:
     """List the bindings between an exchange and a destination."""
     return Answer(
-        await listed(api.pace, await _bindings(api, request, **_ends(api, request)), request)
+        await listed(
+            api.pace, await _bindings(api, request, **_binding_endpoints(api, request)), request
+        )
     )
 
 
 async def bind(api: Api, request: Request) -> Answer:
-    """Bind; the answer says where the binding is now."""
-    asked = request.document()
-    vhost, ends = request.name("vhost"), _ends(api, request)
-    key, arguments = asked.text("routing_key"), asked.table("arguments")
+    """Create a binding, and return its URL in the Location header."""
+    fields = request.document()
+    vhost, endpoints = request.name("vhost"), _binding_endpoints(api, request)
+    key, arguments = fields.text("routing_key"), fields.table("arguments")
     await api.run(
         "bind",
         vhost=vhost,
-        source=ends["source"],
-        destination=ends["destination"],
-        destination_kind=ends["destination_type"],
+        source=endpoints["source"],
+        destination=endpoints["destination"],
+        destination_kind=endpoints["destination_type"],
         routing_key=key,
         arguments=arguments,
         user=request.user.qualified_name(),
     )
-    names = (vhost, "e", request.name("source"), request.name("kind"), ends["destination"])
+    names = (vhost, "e", request.name("source"), request.name("kind"), endpoints["destination"])
     path = "/".join(quote(name, safe="") for name in names)
     return created(f"../../../../{path}/{properties_key(key, arguments)}")
 
 
-async def _one_binding(api: Api, request: Request) -> Item:
+async def _find_binding(api: Api, request: Request) -> Item:
     wanted = request.name("properties")
-    for each in await api.pace.all(await _bindings(api, request, **_ends(api, request))):
+    for each in await api.pace.all(
+        await _bindings(api, request, **_binding_endpoints(api, request))
+    ):
         key = str(each["properties_key"])
         if wanted in (key, unquote(key)):
             return each
@@ -244,13 +249,13 @@ async def _one_binding(api: Api, request: Request) -> Item:
 
 
 async def binding(api: Api, request: Request) -> Answer:
-    """One binding."""
-    return Answer(with_columns(await _one_binding(api, request), request))
+    """Return one binding."""
+    return Answer(with_columns(await _find_binding(api, request), request))
 
 
 async def unbind(api: Api, request: Request) -> Answer:
-    """The end of one binding."""
-    found = await _one_binding(api, request)
+    """Delete a binding."""
+    found = await _find_binding(api, request)
     await api.run(
         "unbind",
         vhost=request.name("vhost"),
@@ -268,7 +273,7 @@ async def unbind(api: Api, request: Request) -> Answer:
 
 
 def channel_details(name: str, node: str, user: object) -> Item:
-    """The details of a channel that its name tells, `host:port -> host:port (number)`."""
+    """Build `channel_details` by parsing a channel name, `host:port -> host:port (number)`."""
     connection, _, number = name.removesuffix(")").rpartition(" (")
     host, _, port = connection.partition(" -> ")[0].rpartition(":")
     return {
@@ -283,7 +288,7 @@ def channel_details(name: str, node: str, user: object) -> Item:
 
 
 async def consumer_details(api: Api, request: Request) -> Iterator[Item]:
-    """Consumers with what is known of their channels."""
+    """Return an iterator of the visible consumers, each with the details of its channel."""
 
     def details(row: Item) -> Item:
         name, user = str(row.pop("channel_name")), row.pop("user")
@@ -298,5 +303,5 @@ async def consumer_details(api: Api, request: Request) -> Iterator[Item]:
 
 
 async def consumers(api: Api, request: Request) -> Answer:
-    """All consumers, or those of a virtual host."""
+    """List all consumers, or those of one virtual host."""
     return Answer(await listed(api.pace, await consumer_details(api, request), request))

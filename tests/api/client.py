@@ -1,4 +1,4 @@
-"""The HTTP API, as a test asks it."""
+"""A minimal HTTP API client for tests."""
 
 import http.client
 import json
@@ -10,7 +10,7 @@ import pika
 
 
 class Answer:
-    """A response that was read."""
+    """A fully read HTTP response."""
 
     def __init__(self, response):
         self.status = response.status
@@ -19,7 +19,7 @@ class Answer:
 
 
 class Api:
-    """Of a running broker, for one user."""
+    """A client for a running broker's API, logged in as a user whose password equals the name."""
 
     def __init__(self, running, user="guest"):
         self.running = running
@@ -27,11 +27,11 @@ class Api:
         self.login = "Basic " + b64encode(f"{user}:{user}".encode()).decode()
 
     def as_user(self, name):
-        """The same for somebody else."""
+        """Return a client for the same broker, logged in as another user."""
         return Api(self.running, name)
 
     def open(self, method, path, body=None, **headers):
-        """One request, on a connection of its own."""
+        """Send one request on a new connection and return the response."""
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=10)
         if body is not None and not isinstance(body, bytes):
             body = json.dumps(body)
@@ -41,28 +41,28 @@ class Api:
             return Answer(response)
 
     def ask(self, method, path, body=None, **headers):
-        """The status, and the document if there is one."""
+        """Send an API request and return the status and the JSON body, or None if it is empty."""
         answer = self.open(method, f"/api/{path}", body, **headers)
         return answer.status, json.loads(answer.text) if answer.text else None
 
     def get(self, path):
-        """What is there."""
+        """GET a path, assert status 200, and return the JSON body."""
         status, document = self.ask("GET", path)
         assert status == 200, (path, status, document)
         return document
 
     def put(self, path, body):
-        """Make it."""
+        """PUT a body, assert status 201 or 204, and return the status."""
         status, document = self.ask("PUT", path, body)
         assert status in (201, 204), (path, status, document)
         return status
 
     def connect(self, vhost="/"):
-        """A client of the broker."""
+        """Open an AMQP connection to the broker."""
         parameters = pika.URLParameters(self.running.url_of(vhost=vhost))
         return pika.BlockingConnection(parameters)
 
 
 def path(*names):
-    """A path of names that may have any characters."""
+    """Join names into a URL path, percent-encoding each one."""
     return "/".join(quote(name, safe="") for name in names)

@@ -1,4 +1,4 @@
-"""A broker with its HTTP API, and users of every kind."""
+"""Fixtures for a broker with the HTTP API enabled and one user per tag."""
 
 import pytest
 
@@ -23,23 +23,23 @@ USERS = [
 
 @pytest.fixture(scope="module")
 def running():
-    """One broker for all tests of a file: they name things of their own."""
-    places = {"listeners": ["127.0.0.1:0"], "metrics_listeners": ["127.0.0.1:0"]}
+    """A broker shared by all tests in a module, so tests must use distinct object names."""
+    listeners = {"listeners": ["127.0.0.1:0"], "metrics_listeners": ["127.0.0.1:0"]}
     with broker(
-        users=USERS, vhosts=[{"name": "/"}, {"name": "closed"}], management=places
+        users=USERS, vhosts=[{"name": "/"}, {"name": "closed"}], management=listeners
     ) as found:
         yield found
 
 
 @pytest.fixture
 def api(running):
-    """The API as an administrator asks it."""
+    """An API client logged in as an administrator."""
     return Api(running)
 
 
 @pytest.fixture
 def metrics_url(api):
-    """Where Prometheus reads."""
+    """The base URL of the metrics listener."""
     listeners = api.get("overview")["listeners"]
     (port,) = (each["port"] for each in listeners if each["protocol"] == "http/prometheus")
     return f"http://127.0.0.1:{port}"

@@ -1,4 +1,4 @@
-"""The statuses with which the API answers commands that were refused."""
+"""The mapping from command errors to HTTP status codes."""
 
 from amqbroker.admin.registry import CommandError
 from amqbroker.api.api import refusal

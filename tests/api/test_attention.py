@@ -1,4 +1,4 @@
-"""Queues that an operator should look at first."""
+"""`GET /api/attention` lists the queues that need an operator's attention."""
 
 
 def test_queues_without_a_consumer_are_named_to_those_who_may_see_them(api):

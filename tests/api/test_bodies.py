@@ -1,4 +1,4 @@
-"""Bodies of requests: how long they may be, and how they may be packed."""
+"""Size limits, timeouts and compression of request bodies."""
 
 import json
 import socket

@@ -1,4 +1,4 @@
-"""Queues that are paused and changed by HTTP while clients use them, and users who may do so."""
+"""Pausing and changing queues over HTTP while they are in use, and the permissions required."""
 
 from contextlib import suppress
 

@@ -1,4 +1,4 @@
-"""The columns that a request wants."""
+"""Field selection with the `columns` query parameter."""
 
 import pytest
 

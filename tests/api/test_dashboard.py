@@ -1,4 +1,4 @@
-"""Grafana's dashboards, RabbitMQ's and ours: each metric and label that they name is served."""
+"""Every metric and label used by our Grafana dashboards and by RabbitMQ's is served."""
 
 import json
 import re

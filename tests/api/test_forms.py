@@ -1,4 +1,4 @@
-"""Files in forms."""
+"""Parsing file uploads from multipart forms."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Addresses that cannot be had, and when HTTP is imported."""
+"""HTTP listeners: unavailable addresses, and the lazy import of the HTTP stack."""
 
 import socket
 import subprocess

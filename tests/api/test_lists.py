@@ -1,4 +1,4 @@
-"""Orders, pages, names and columns of lists."""
+"""Sorting, pagination, name filters and column selection in lists."""
 
 import asyncio
 import json

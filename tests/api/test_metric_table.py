@@ -1,4 +1,4 @@
-"""The rules of config/alerts.yaml fire on the metrics that real nodes serve, by promtool."""
+"""promtool checks that the rules in config/alerts.yaml fire on metrics from real nodes."""
 
 import json
 import re

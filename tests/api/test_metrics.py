@@ -1,4 +1,4 @@
-"""Metrics, as Prometheus reads them."""
+"""The Prometheus metrics endpoints."""
 
 import time
 import urllib.request

@@ -1,7 +1,7 @@
-"""Programs that watch brokers: the requests that they make, and the fields that they read.
+"""The requests that monitoring tools make, and the fields that they read.
 
-KEDA's RabbitMQ scaler, rabbitmq_exporter and Telegraf's input are written in Go, which reads `1.0`
-as no whole number: so types count, too.
+KEDA's RabbitMQ scaler, rabbitmq_exporter and Telegraf's input are written in Go, which refuses to
+decode `1.0` as an integer, so the JSON types matter too.
 """
 
 import json

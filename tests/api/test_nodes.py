@@ -1,4 +1,4 @@
-"""The broker as a whole, and its connections."""
+"""The endpoints for the overview, nodes and connections."""
 
 import urllib.request
 

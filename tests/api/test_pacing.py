@@ -1,4 +1,4 @@
-"""Long work in slices: others get their turns, and all of it is done."""
+"""Time-sliced work runs to completion and lets other tasks run in between."""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""Queues: pages of a long list, and one of them from its beginning to its end."""
+"""The queue endpoints: pagination of long lists, and the life cycle of a queue."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""HTTP itself: who is let in, what is refused, and how quickly."""
+"""The HTTP server: authentication, rejected requests and responsiveness."""
 
 import json
 import socket

@@ -1,4 +1,4 @@
-"""Connections of HTTP clients: there are only so many, and who has none yet gets one or is told."""
+"""The HTTP connection limit: a new client either replaces an idle one or gets a 503."""
 
 import re
 import socket
@@ -49,7 +49,7 @@ def test_with_a_request_on_each_connection_the_next_one_is_told_so(api):
 
 def test_amqp_on_a_port_for_http_is_a_line_in_the_log(tmp_path):
     with broker_process(tmp_path, management={"listeners": ["127.0.0.1:0"]}) as process:
-        page = process.expect_log("web page and HTTP API on ")
+        page = process.expect_log("web UI and HTTP API on ")
         port = int(re.search(r"127\.0\.0\.1:(\d+)", page)[1])
         for _ in range(2):
             with socket.create_connection(("127.0.0.1", port), timeout=15) as client:

@@ -1,4 +1,4 @@
-"""Workers that only speak HTTP: they wait for messages, and settle them by tokens."""
+"""HTTP-only workers that long-poll for messages and settle them by token."""
 
 import http.client
 import json
@@ -57,7 +57,7 @@ def test_a_worker_waits_and_acknowledges(api, queue):
     status, refusal = api.ask("POST", f"{queue}/settle", asked)
     assert (status, refusal["reason"]) == (
         404,
-        "these messages were settled before, or are back in their queue",
+        "these messages were already settled or requeued",
     )
     assert api.get(queue)["messages"] == 0
 
@@ -98,7 +98,7 @@ def test_who_looks_waits_too(api, queue):
     assert (status, message["payload"]) == (200, "hello")
     asked = {**ASKED, "ackmode": "ack_requeue_true", "wait_s": 301}
     status, refusal = api.ask("POST", f"{queue}/get", asked)
-    assert (status, refusal["reason"]) == (400, "wait_s is a number from 0 to 300, not 301")
+    assert (status, refusal["reason"]) == (400, "wait_s must be a number from 0 to 300, not 301")
 
 
 def test_a_client_that_left_takes_nothing(api, queue):
@@ -131,13 +131,13 @@ def test_many_may_wait_while_others_work(api, queue):
 @pytest.mark.parametrize(
     ("wrong", "reason"),
     [
-        ({"ackmode": "never"}, "ackmode is one of ack_requeue_false"),
-        ({"return_after_s": "soon"}, "return_after_s is to be a whole number"),
-        ({"return_after_s": 0}, "return_after_s is a number from 1 to 86,400, not 0"),
-        ({"wait_s": 301}, "wait_s is a number from 0 to 300, not 301"),
-        ({"wait_s": -1}, "wait_s is a number from 0 to 300, not -1"),
-        ({"count": 1001}, "count is a number from 1 to 1,000, not 1001"),
-        ({"ackmode": "ack_requeue_true"}, "return_after_s is for the ackmode manual"),
+        ({"ackmode": "never"}, "ackmode must be one of ack_requeue_false"),
+        ({"return_after_s": "soon"}, "return_after_s must be a whole number"),
+        ({"return_after_s": 0}, "return_after_s must be a number from 1 to 86,400, not 0"),
+        ({"wait_s": 301}, "wait_s must be a number from 0 to 300, not 301"),
+        ({"wait_s": -1}, "wait_s must be a number from 0 to 300, not -1"),
+        ({"count": 1001}, "count must be a number from 1 to 1,000, not 1001"),
+        ({"ackmode": "ack_requeue_true"}, "return_after_s requires ackmode manual"),
     ],
 )
 def test_what_cannot_be_is_said(api, queue, wrong, reason):
@@ -151,7 +151,7 @@ def test_what_is_missing_is_said(api, queue):
     status, refusal = api.ask("POST", f"{queue}/settle", {"tokens": ["a"]})
     assert (status, refusal["reason"]) == (400, "key_missing: outcome")
     status, refusal = api.ask("POST", f"{queue}/settle", {"tokens": ["a"], "outcome": "eat"})
-    assert (status, refusal["reason"]) == (400, "outcome is one of ack, requeue, reject")
+    assert (status, refusal["reason"]) == (400, "outcome must be one of ack, requeue, reject")
     assert api.ask("POST", "queues/%2F/none/get", {**MANUAL, "wait_s": 60})[0] == 404
 
 
