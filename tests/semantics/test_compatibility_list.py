@@ -11,7 +11,7 @@ from amqbroker.errors import REPLY_NAMES, REPLY_SUCCESS
 HERE = Path(__file__).parent
 DOCUMENT = HERE.parents[1] / "docs" / "internals" / "COMPATIBILITY.md"
 LAST_FACT = 247
-STATES = {"holds", "differs on purpose", "not yet"}
+STATES = {"matches", "differs on purpose", "not yet"}
 CODE_ROW = re.compile(r"^\| `(\d+)` \| ([\w-]+) \| .+ \|([^|]*)\|$", re.MULTILINE)
 ROW = re.compile(r"^\| (\d+) \| (.+) \| ([^|]+) \|([^|]*)\|$", re.MULTILINE)
 
