@@ -1,7 +1,7 @@
-"""The configuration: a frozen tree, read from text.
+"""The broker's configuration: an immutable tree of settings.
 
-`Config()` is the broker without any configuration; `load` reads a file's text, the environment and
-options into one. Nothing here touches files or the process's environment: the caller hands both in.
+`Config()` holds the defaults. `load` builds a `Config` from the contents of a file, environment
+variables and options. This package reads neither files nor `os.environ`; the caller passes both in.
 """
 
 from amqbroker.config.addresses import parse_listener

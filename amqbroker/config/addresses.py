@@ -1,4 +1,4 @@
-"""Addresses to listen on: how they are written, and which of them meet."""
+"""Parsing of listener addresses, and detection of conflicts between them."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ _HOST: Final = re.compile(r"\[(?P<ipv6>[0-9A-Fa-f:.%\w]+)\]|(?P<name>[^\s:\[\]/]
 
 
 def parse_listener(text: str, default_port: int = DEFAULT_PORT) -> Listener | None:
-    """The address that `host:port`, `[ipv6]:port` or a host alone names, if it names one."""
+    """Parse `host:port`, `[ipv6]:port` or a bare host. Return None if the syntax is invalid."""
     match = _HOST.match(text)
     if match is None:
         return None
     host = match["ipv6"] or match["name"]
     if host.isdigit():
-        return None  # a port alone; the system would take it for an address
+        return None  # a bare port number, which the OS would interpret as an IPv4 address
     if host.count(":") == 1:
-        return None  # a list with one address; an IPv6 address has more colons
+        return None  # `[host:port]` is a YAML list; an IPv6 address has more colons
     rest = text[match.end() :]
     if not rest:
         return Listener(host, default_port)
@@ -31,8 +31,10 @@ def parse_listener(text: str, default_port: int = DEFAULT_PORT) -> Listener | No
 
 
 def overlap(one: Listener, other: Listener) -> bool:
-    """Whether two listeners want the same port of the same address, as far as that can be told
-    without asking for names."""
+    """Return whether two listeners would bind the same address and port.
+
+    Host names are compared as strings, without a DNS lookup.
+    """
     if one.port != other.port or not one.port:
         return False
     if one.host == other.host:

@@ -1,4 +1,4 @@
-"""Compares two configurations, and finds the settings that a running broker can take over."""
+"""Comparison of configurations, and changes to the configuration of a running broker."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from amqbroker.config.model import Amount, Cluster, Config, Listener, Management
 
 
 def _settings(section: Struct, path: str = "") -> Iterator[tuple[str, object]]:
-    """Every setting in a section, with its path."""
+    """Yield the dotted path and value of every setting in a section, recursively."""
     for key in section.__struct_fields__:
         value = getattr(section, key)
         if isinstance(value, Struct) and not isinstance(value, Listener | Amount):
@@ -22,7 +22,7 @@ def _settings(section: Struct, path: str = "") -> Iterator[tuple[str, object]]:
             yield path + key, value
 
 
-# What is made or opened once, at the start.
+# Settings that are read only at startup.
 NEEDS_RESTART: Final = (
     *(path for path, _ in _settings(Cluster(), "cluster.")),
     *(path for path, _ in _settings(Management(), "management.")),
@@ -38,52 +38,56 @@ NEEDS_RESTART: Final = (
 
 
 def changed_settings(before: Config, after: Config) -> list[str]:
-    """The paths of all settings that differ, in order: `limits.frame_max`, `users`."""
+    """Return the sorted paths of the settings that differ, such as `limits.frame_max`."""
     old = dict(_settings(before))
     return sorted(path for path, value in _settings(after) if old[path] != value)
 
 
 def taken_over(before: Config, after: Config) -> Config:
-    """The new configuration, but with what needs a restart as it was."""
-    taken: Struct = after
+    """Return `after`, with the settings that need a restart kept at their values in `before`."""
+    result: Struct = after
     for path in NEEDS_RESTART:
-        taken = _with(taken, before, path)
-    assert isinstance(taken, Config)
-    return taken
+        result = _copy_setting(result, before, path)
+    assert isinstance(result, Config)
+    return result
 
 
-def _with(section: Struct, other: Struct, path: str) -> Struct:
-    """The section with one setting of another."""
+def _copy_setting(section: Struct, other: Struct, path: str) -> Struct:
+    """Return a copy of `section` with the setting at `path` taken from `other`."""
     key, _, rest = path.partition(".")
     value = getattr(other, key)
     if rest:
-        value = _with(getattr(section, key), value, rest)
+        value = _copy_setting(getattr(section, key), value, rest)
     return msgspec.structs.replace(section, **{key: value})
 
 
 def with_alarm_limit(config: Config, section: str, key: str, limit: str) -> Config:
-    """The same, with another `memory.high_watermark` or `disk.free_limit`, as a file would have it.
-    Raises ConfigError."""
-    given = load(options={section: {key: limit}})
-    changed = _with(config, given, f"{section}.{key}")
+    """Return a copy of `config` with a new `memory.high_watermark` or `disk.free_limit`.
+
+    `limit` uses the syntax of the configuration file. Raises ConfigError if it is invalid.
+    """
+    parsed = load(options={section: {key: limit}})
+    changed = _copy_setting(config, parsed, f"{section}.{key}")
     assert isinstance(changed, Config)
     return changed
 
 
 def with_channel_max(config: Config, count: int) -> Config:
-    """The same, with another `limits.channel_max`. Raises ConfigError."""
-    changed = _with(config, load(options={"limits": {"channel_max": count}}), "limits.channel_max")
+    """Return a copy of `config` with a new `limits.channel_max`, or raise ConfigError."""
+    changed = _copy_setting(
+        config, load(options={"limits": {"channel_max": count}}), "limits.channel_max"
+    )
     assert isinstance(changed, Config)
     return changed
 
 
 def with_data_dir(config: Config, data_dir: str) -> Config:
-    """The same, on another data folder."""
+    """Return a copy of `config` with a new data directory."""
     return msgspec.structs.replace(config, data_dir=data_dir)
 
 
 def with_log_level(config: Config, level: str) -> Config:
-    """The same, with another level of the log. ValueError if there is none of this name."""
+    """Return a copy of `config` with a new log level. Raises ValueError for an unknown level."""
     try:
         log = msgspec.convert({"level": level, "format": config.log.format}, type(config.log))
     except msgspec.ValidationError as error:

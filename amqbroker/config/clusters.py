@@ -1,4 +1,4 @@
-"""Checks of the section `cluster` that its types cannot make."""
+"""Validation of the `cluster` section, for the rules that its types cannot express."""
 
 from __future__ import annotations
 
@@ -10,35 +10,35 @@ from typing import Final
 from amqbroker.config.addresses import overlap, parse_listener
 from amqbroker.config.model import Cluster, Config, NodeListener, NodeTls
 
-# The cluster's name is part of a path in ZooKeeper.
-_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
-_NODE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
-# Who overhears nodes may try secrets for as long as they like.
+# The cluster name is restricted because it becomes part of a ZooKeeper path.
+_CLUSTER_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
+_NODE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
+# An eavesdropper on a node handshake can brute-force a short secret offline.
 SECRET_SIZE_MIN: Final = 16
 
 
 def cluster_problems(config: Config) -> Iterator[tuple[str, str]]:
-    """The key of each setting that cannot be used, and what is wrong with it."""
+    """Yield (key, error message) for each invalid setting in the `cluster` section."""
     cluster = config.cluster
     if not cluster.name:
         return
-    if not _NAME.fullmatch(cluster.name):
-        yield "name", f"letters, digits, - _ and . are needed, not {cluster.name!r}"
+    if not _CLUSTER_NAME.fullmatch(cluster.name):
+        yield "name", f"expected only letters, digits and -_. characters, got {cluster.name!r}"
     if not cluster.node:
-        yield "node", "a name is needed for this node, another one for each"
-    elif not _NODE.fullmatch(cluster.node):
-        yield "node", f"letters, digits, - _ . and @ are needed, not {cluster.node!r}"
+        yield "node", "each node requires a unique name"
+    elif not _NODE_NAME.fullmatch(cluster.node):
+        yield "node", f"expected only letters, digits and -_.@ characters, got {cluster.node!r}"
     if not cluster.secret and not cluster.tls.certificate:
-        yield "secret", "a secret that all nodes share is needed, or certificates (cluster.tls)"
+        yield "secret", "a shared secret is required unless cluster.tls has a certificate"
     elif 0 < len(cluster.secret) < SECRET_SIZE_MIN:
-        yield "secret", f"{SECRET_SIZE_MIN} characters or more are needed"
+        yield "secret", f"must be at least {SECRET_SIZE_MIN} characters long"
     yield from _address_problems(config)
     yield from _tls_problems("tls", cluster.tls)
     yield from _zookeeper_problems(cluster)
 
 
 def address_of(cluster: Cluster, port: int) -> str:
-    """The address for other nodes of this node, which listens on this port."""
+    """Return the address to advertise to other nodes, given the port that this node listens on."""
     address = parse_listener(cluster.address or str(cluster.bind), port)
     assert address is not None, cluster.address
     return str(NodeListener(address.host, address.port or port))
@@ -48,36 +48,36 @@ def _address_problems(config: Config) -> Iterator[tuple[str, str]]:
     bind, text = config.cluster.bind, config.cluster.address
     for listener in (*config.listeners, *config.tls_listeners):
         if overlap(bind, listener):
-            yield "bind", f"'{bind}' is for nodes only, and clients are to come to '{listener}'"
+            yield "bind", f"'{bind}' overlaps with the client listener '{listener}'"
     address = parse_listener(text or str(bind), bind.port)
     if address is None:
-        yield "address", f"host:port (such as 10.0.0.1:{bind.port}) is needed, not {text!r}"
-    elif _is_any(address.host):
-        yield "address", f"other nodes cannot connect to {address.host}: name this machine's own"
+        yield "address", f"expected host:port (such as 10.0.0.1:{bind.port}), got {text!r}"
+    elif _is_wildcard(address.host):
+        yield "address", f"other nodes cannot connect to {address.host}: use this machine's address"
 
 
 def _tls_problems(key: str, tls: NodeTls) -> Iterator[tuple[str, str]]:
     if tls.certificate and not tls.ca_certificates:
         yield (
             f"{key}.ca_certificates",
-            "the name of a PEM file is needed, with the authorities of the other side",
+            "a PEM file of trusted CA certificates is required",
         )
 
 
 def _zookeeper_problems(cluster: Cluster) -> Iterator[tuple[str, str]]:
     zookeeper = cluster.zookeeper
     if not zookeeper.hosts:
-        yield "zookeeper.hosts", "the addresses of ZooKeeper's servers are needed"
+        yield "zookeeper.hosts", "at least one ZooKeeper server is required"
     if bool(zookeeper.user) != bool(zookeeper.password):
         missing = "password" if zookeeper.user else "user"
-        yield f"zookeeper.{missing}", "a user has a name and a password: this one is missing"
+        yield f"zookeeper.{missing}", "user and password must be set together"
     if ":" in zookeeper.user:
-        yield "zookeeper.user", "ZooKeeper has no users with a colon in their names"
+        yield "zookeeper.user", "ZooKeeper user names cannot contain a colon"
     yield from _tls_problems("zookeeper.tls", zookeeper.tls)
 
 
-def _is_any(host: str) -> bool:
-    """Whether it stands for all addresses of a machine."""
+def _is_wildcard(host: str) -> bool:
+    """Return whether `host` is a wildcard address, such as 0.0.0.0."""
     try:
         return ip_address(host).is_unspecified
     except ValueError:

@@ -1,4 +1,4 @@
-"""A configuration as plain values, for people to look at: without what nobody may see."""
+"""Conversion of a configuration to plain values for display, with secrets redacted."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from amqbroker.redaction import without_secrets
 
 
 def shown(config: Config) -> dict[str, object]:
-    """All settings as the file has them; passwords and their hashes are hidden."""
+    """Return all settings in the layout of the configuration file, with secrets redacted."""
     tree = msgspec.to_builtins(config)
     assert isinstance(tree, dict), tree
     for name in ("listeners", "tls_listeners"):
@@ -20,9 +20,9 @@ def shown(config: Config) -> dict[str, object]:
     tree["cluster"]["zookeeper"]["hosts"] = [str(host) for host in config.cluster.zookeeper.hosts]
     tree["memory"]["high_watermark"] = _amount(config.memory.high_watermark)
     tree["disk"]["free_limit"] = _amount(config.disk.free_limit)
-    hidden = without_secrets(tree)
-    assert isinstance(hidden, dict)
-    return hidden
+    redacted = without_secrets(tree)
+    assert isinstance(redacted, dict)
+    return redacted
 
 
 def _address(listener: Listener) -> object:

@@ -1,9 +1,10 @@
-"""Settings from environment variables: what each is called, and the tree that it stands for.
+"""Settings from environment variables.
 
-`AMQBROKER_<SECTION>_<KEY>` for keys in a section, `AMQBROKER_<KEY>` for the others. The variables
-by which RabbitMQ's container image names the first user and virtual host are read, too.
-
+A key in a section is set by `AMQBROKER_<SECTION>_<KEY>`, and a top-level key by `AMQBROKER_<KEY>`.
 `AMQBROKER_DEFAULT_<SECTION>_<KEY>` changes only the default, so the file overrides it.
+
+The `RABBITMQ_DEFAULT_` variables of RabbitMQ's container image, which set the initial user and
+virtual host, are supported too.
 """
 
 from __future__ import annotations
@@ -28,27 +29,30 @@ RABBITMQ_VARIABLES: Final[dict[str, tuple[str, ...]]] = {
     "RABBITMQ_DEFAULT_PASS": ("first_start", "password"),
     "RABBITMQ_DEFAULT_VHOST": ("first_start", "vhost"),
 }
-# How close a variable is to a known name that was probably meant.
-_LIKENESS: Final = 0.8
-# Kubernetes sets these for services whose names begin with `amqbroker`.
-_OF_KUBERNETES: Final = re.compile(
+# Minimum difflib similarity for suggesting a known name in place of a misspelled one.
+_SIMILARITY_MIN: Final = 0.8
+# Variables that Kubernetes injects for services whose names begin with `amqbroker`.
+_KUBERNETES_VARIABLE: Final = re.compile(
     r".*_SERVICE_(HOST|PORT(_\w+)?)|.*_PORT(_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)?"
 )
-# These are for setup.py.
-_OF_THE_BUILD: Final = ("AMQBROKER_OPT_LEVEL", "AMQBROKER_PURE", "AMQBROKER_REQUIRE_COMPILED")
+# Variables that setup.py reads at build time.
+_BUILD_VARIABLES: Final = ("AMQBROKER_OPT_LEVEL", "AMQBROKER_PURE", "AMQBROKER_REQUIRE_COMPILED")
 
 
 def environment_variables() -> dict[str, tuple[str, ...]]:
-    """The name of every environment variable that is read, and the path of its key."""
-    return {name: path for name, (path, _) in _known().items()}
+    """Map each `AMQBROKER_` variable name to the path of the setting that it controls."""
+    return {name: path for name, (path, _) in _settings_by_variable().items()}
 
 
 def from_environment(
     environ: Mapping[str, str], problems: list[Problem], prefix: str = PREFIX, where: str = ""
 ) -> Tree:
-    """The tree of all variables that are settings. Empty ones count as if they were not there, and
-    unknown ones may be another program's."""
-    known = _known(prefix)
+    """Build a settings tree from the variables that start with `prefix`.
+
+    Empty variables count as unset. Unknown ones are ignored, because they may belong to another
+    program.
+    """
+    known = _settings_by_variable(prefix)
     tree: Tree = Table(where)
     for name, value in environ.items():
         if not name.startswith(prefix) or not value:
@@ -56,66 +60,74 @@ def from_environment(
         if name not in known:
             continue
         path, kind = known[name]
-        found = _value(name, value, kind, problems)
+        found = _parse_value(name, value, kind, problems)
         if found is not None:
-            tree = merged(tree, _at(path, name, found))
+            tree = merged(tree, _nest_under(path, name, found))
     return tree
 
 
 def from_rabbitmq(environ: Mapping[str, str], where: str) -> Tree:
-    """The settings that the variables of RabbitMQ's container image stand for. A `guest` that is
-    named there may come from anywhere, as in that image."""
+    """Build a settings tree from the variables of RabbitMQ's container image.
+
+    As in that image, setting RABBITMQ_DEFAULT_USER to `guest` allows `guest` to connect remotely.
+    """
     tree: Tree = Table(where)
     for name, path in RABBITMQ_VARIABLES.items():
         if value := environ.get(name):
-            tree = merged(tree, _at(path, name, Leaf(name, value, value)))
+            tree = merged(tree, _nest_under(path, name, Leaf(name, value, value)))
     if environ.get(RABBITMQ_USER) in Config().loopback_users:
-        tree = merged(tree, _at(("loopback_users",), RABBITMQ_USER, Sequence(RABBITMQ_USER, [])))
+        tree = merged(
+            tree, _nest_under(("loopback_users",), RABBITMQ_USER, Sequence(RABBITMQ_USER, []))
+        )
     return tree
 
 
 def unknown_variables(environ: Mapping[str, str]) -> list[Problem]:
-    """Variables that look like settings and have no effect. They may be another program's."""
-    known = [*_known(), *_known(DEFAULT_PREFIX)]
+    """Return a warning for each variable that looks like a setting but has no effect.
+
+    These are not errors, because the variable may belong to another program.
+    """
+    known = [*_settings_by_variable(), *_settings_by_variable(DEFAULT_PREFIX)]
     return [
-        Problem(name, f"unknown variable: it has no effect{_mistake_in(name, known)}")
+        Problem(name, f"unknown variable: it has no effect{_suggestion(name, known)}")
         for name, value in environ.items()
         if value
         and name.startswith((PREFIX, RABBITMQ_PREFIX))
-        and name not in (*known, *RABBITMQ_VARIABLES, *_OF_THE_BUILD)
-        and not _OF_KUBERNETES.fullmatch(name)
+        and name not in (*known, *RABBITMQ_VARIABLES, *_BUILD_VARIABLES)
+        and not _KUBERNETES_VARIABLE.fullmatch(name)
     ]
 
 
-def _known(prefix: str = PREFIX) -> dict[str, tuple[tuple[str, ...], inspect.Type]]:
-    """The path and the type of each setting, by the name of its variable."""
+def _settings_by_variable(prefix: str = PREFIX) -> dict[str, tuple[tuple[str, ...], inspect.Type]]:
+    """Map each variable name to the path and type of its setting."""
     return {
-        prefix + "_".join(path).upper(): (path, kind) for path, kind in _keys(shape_of(Config), ())
+        prefix + "_".join(path).upper(): (path, kind)
+        for path, kind in _leaf_settings(shape_of(Config), ())
     }
 
 
-def _keys(
+def _leaf_settings(
     kind: inspect.Type, path: tuple[str, ...]
 ) -> Iterator[tuple[tuple[str, ...], inspect.Type]]:
-    """Every key that has a value and no keys of its own."""
+    """Yield the path and type of every setting below `kind`, descending into sections."""
     if not isinstance(kind, inspect.StructType) or issubclass(kind.cls, Listener | Amount):
         yield path, kind
         return
     for field in kind.fields:
-        yield from _keys(field.type, (*path, field.name))
+        yield from _leaf_settings(field.type, (*path, field.name))
 
 
-def _mistake_in(name: str, known: list[str]) -> str:
-    """The name that was probably meant by an unknown one."""
+def _suggestion(name: str, known: list[str]) -> str:
+    """Return a hint about the variable that was probably intended, or an empty string."""
     words = {key.removeprefix(PREFIX): key for key in known}
-    close = get_close_matches(name.removeprefix(PREFIX), words, 1, _LIKENESS)
+    close = get_close_matches(name.removeprefix(PREFIX), words, 1, _SIMILARITY_MIN)
     if close and name.startswith(PREFIX):
         return f"; did you mean {words[close[0]]}?"
     keys = [key for key in known if key.startswith(f"{name}_")]
-    return f"; each key has its own: {', '.join(keys)}" if keys else ""
+    return f"; use one variable per key: {', '.join(keys)}" if keys else ""
 
 
-def _at(path: tuple[str, ...], name: str, tree: Tree) -> Tree:
+def _nest_under(path: tuple[str, ...], name: str, tree: Tree) -> Tree:
     for key in reversed(path):
         table = Table(name)
         table.put(key, name, tree)
@@ -123,12 +135,12 @@ def _at(path: tuple[str, ...], name: str, tree: Tree) -> Tree:
     return tree
 
 
-def _value(name: str, value: str, kind: inspect.Type, problems: list[Problem]) -> Tree | None:
+def _parse_value(name: str, value: str, kind: inspect.Type, problems: list[Problem]) -> Tree | None:
     if isinstance(kind, inspect.VarTupleType) and not _is_yaml(value, kind.item_type):
         words = [word.strip() for word in value.split(",")]
         return Sequence(name, [Leaf(name, word, word) for word in words if word])
     if isinstance(kind, inspect.VarTupleType | inspect.DictType):
-        # Most brokers need no YAML parser.
+        # Imported lazily, so that a broker without YAML settings starts faster.
         from amqbroker.config.yaml_tree import from_yaml
 
         return from_yaml(value, name, problems)
@@ -136,11 +148,11 @@ def _value(name: str, value: str, kind: inspect.Type, problems: list[Problem]) -
 
 
 def _is_yaml(value: str, kind: inspect.Type) -> bool:
-    """Whether a list is written as in the file, `[a, "b"]`, and not as words between commas."""
+    """Return whether a list value is in YAML syntax, `[a, "b"]`, rather than comma-separated."""
     if not isinstance(kind, inspect.StructType):
         return value.strip().startswith("[")
     if not issubclass(kind.cls, Listener):
         return True
-    # `[::1]` is an address.
+    # A leading bracket may also begin an IPv6 address, such as `[::1]`.
     first = value.partition(",")[0].strip()
     return first.startswith("[") and parse_listener(first) is None

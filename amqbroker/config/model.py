@@ -1,11 +1,11 @@
-"""Every setting there is, with its default, its range and its unit.
+"""The configuration schema: every setting with its type, default and range.
 
-Invariants: the whole tree is frozen, and `Config()` is valid. A field's name is its key in the
-file; the field's range is in its type, so that reading and documentation cannot disagree. Names end
-in their unit. config/amqbroker.yaml shows every key with its meaning, and a test keeps the two in
-step.
+The whole tree is immutable, and `Config()` is valid. A field's name is its key in the file, and
+ends in its unit if it has one. Ranges are part of the types, so validation and documentation share
+one source. config/amqbroker.yaml documents every key, and a test checks that it matches this
+module.
 
-Defaults are RabbitMQ 3.13's wherever it has the same setting.
+Settings that also exist in RabbitMQ 3.13 have the same defaults.
 """
 
 from __future__ import annotations
@@ -18,28 +18,28 @@ from msgspec import Meta, Struct, field, inspect
 
 DEFAULT_PORT: Final = 5672
 DEFAULT_TLS_PORT: Final = 5671
-# RabbitMQ's nodes meet on this one, too.
+# The same port that RabbitMQ uses between nodes.
 DEFAULT_NODE_PORT: Final = 25_672
-# RabbitMQ's management and Prometheus plug-ins have these.
+# The ports of RabbitMQ's management and Prometheus plugins.
 DEFAULT_HTTP_PORT: Final = 15_672
 DEFAULT_METRICS_PORT: Final = 15_692
 
-# Sizes may be written as "64MiB" as well as in bytes; `load` looks for this mark.
+# Marks an integer setting that also accepts a size with a unit, such as "64MiB".
 SIZE: Final = {"size": True}
 
-# A file or a folder. `load` puts the home folder in the place of a `~` at its beginning.
+# Marks a file or directory path, in which `load` expands a leading `~` to the home directory.
 PATH: Final = {"path": True}
 Path = Annotated[str, Meta(extra=PATH)]
 
-# Of an Amount: the largest share of the machine's memory that makes sense.
+# Metadata key of an `Amount` setting: its upper limit, as a multiple of the machine's memory.
 SHARE_MAX: Final = "share_max"
 
-# What the first start of a data folder makes, if the configuration names none.
+# The virtual host created in a new data directory if the configuration specifies none.
 DEFAULT_VHOST: Final = "/"
 
-# The protocol lets a client insist on 4096 (AMQP 0-9-1 section 1.4.1, frame-min-size).
+# The smallest frame size that a client may negotiate (AMQP 0-9-1 section 1.4.1, frame-min-size).
 FRAME_SIZE_BYTES_MIN: Final = 4096
-# frame-max is a 32-bit number on the wire, but one frame is one piece of memory: 128 MiB is plenty.
+# The protocol allows a 32-bit frame-max, but each frame is buffered whole, so cap it at 128 MiB.
 FRAME_SIZE_BYTES_MAX: Final = 134_217_728
 # RabbitMQ's hard cap on message size.
 MESSAGE_SIZE_BYTES_CAP: Final = 536_870_912
@@ -51,9 +51,10 @@ EXTERNAL: Final = "EXTERNAL"
 
 
 class Listener(Struct, frozen=True):
-    """An address to listen on, written `host:port` or `[ipv6]:port`. Port 0 takes any free port.
+    """An address to listen on, written as `host:port` or `[ipv6]:port`. Port 0 picks a free port.
 
-    Or a table of `address` and `mechanisms`; none are those of all listeners of the kind.
+    The file may also give a mapping with `address` and `mechanisms`. If `mechanisms` is empty, the
+    listener offers the default SASL mechanisms for its type (plain or TLS).
     """
 
     host: str
@@ -65,25 +66,25 @@ class Listener(Struct, frozen=True):
 
 
 class TlsListener(Listener, frozen=True):
-    """An address for TLS."""
+    """A listener for AMQP over TLS."""
 
     port: int = DEFAULT_TLS_PORT
 
 
 class NodeListener(Listener, frozen=True):
-    """An address for other nodes of a cluster."""
+    """A listener for connections from other cluster nodes."""
 
     port: int = DEFAULT_NODE_PORT
 
 
 class HttpListener(Listener, frozen=True):
-    """An address for the HTTP API and the web page."""
+    """A listener for the HTTP API and the web UI."""
 
     port: int = DEFAULT_HTTP_PORT
 
 
 class MetricsListener(Listener, frozen=True):
-    """An address for Prometheus."""
+    """A listener for Prometheus metrics."""
 
     port: int = DEFAULT_METRICS_PORT
 
@@ -95,31 +96,32 @@ class ZooKeeperServer(Listener, frozen=True):
 
 
 class ListenerTable(Struct, frozen=True, forbid_unknown_fields=True):
-    """A listener as it is written when it has more than an address."""
+    """The long form of a listener in the file: a mapping instead of a plain address."""
 
     address: str
     mechanisms: tuple[Mechanism, ...] = ()
 
 
 class Amount(Struct, frozen=True):
-    """An amount of memory or of disk: bytes, or a share of the machine's memory.
+    """An amount of memory or disk space, either in bytes or relative to the machine's memory.
 
-    Written as a size (`512MiB`), or as a number with a decimal point (`0.4`).
+    It is written as a size (`512MiB`) or as a fraction (`0.4`).
     """
 
     bytes: int = 0
     share: float | None = None
 
     def of(self, memory_bytes: int) -> int:
-        """The bytes, on a machine with so much memory."""
+        """Return the amount in bytes on a machine with `memory_bytes` of memory."""
         return self.bytes if self.share is None else int(self.share * memory_bytes)
 
 
 class Tls(Struct, frozen=True, forbid_unknown_fields=True):
-    """The settings of all TLS listeners; PEM files by name.
+    """Settings shared by all TLS listeners. Certificates and keys are paths to PEM files.
 
-    Without a `key` it is in the certificate's file. `certificate_name` says which of a client
-    certificate's names is the user that logs in with EXTERNAL. Empty `ciphers` are Python's choice.
+    If `key` is empty, the private key is read from the certificate file. `certificate_name` selects
+    the field of a client certificate that provides the user name for EXTERNAL login. If `ciphers`
+    is empty, Python's defaults apply.
     """
 
     certificate: Path = ""
@@ -136,9 +138,9 @@ class Tls(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Permission(Struct, frozen=True, forbid_unknown_fields=True):
-    """The permissions of a user in one virtual host.
+    """A user's permissions in one virtual host.
 
-    Regular expressions on names; an empty one allows nothing.
+    Each is a regular expression matched against resource names. An empty one allows nothing.
     """
 
     configure: str = ""
@@ -147,9 +149,10 @@ class Permission(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class TopicPermission(Struct, frozen=True, forbid_unknown_fields=True):
-    """The permissions of a user for one topic exchange.
+    """A user's permissions for one topic exchange.
 
-    Regular expressions on routing keys and binding keys; an empty one allows nothing.
+    Each is a regular expression matched against routing or binding keys. An empty one allows
+    nothing.
     """
 
     write: str = ""
@@ -157,12 +160,11 @@ class TopicPermission(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class User(Struct, frozen=True, forbid_unknown_fields=True):
-    """One user, with either a password or a hash of one; with neither, only a certificate lets the
-    user in (EXTERNAL).
+    """A user with a password or a password hash. A user with neither needs a client certificate.
 
-    `permissions` goes from virtual host to what is allowed there; no entry means no access.
-    `topic_permissions` goes from virtual host and exchange to what is allowed; no entry means no
-    restriction. 0 means no limit.
+    `permissions` is keyed by virtual host, and a missing entry denies access. `topic_permissions`
+    is keyed by virtual host and then by exchange, and a missing entry imposes no restriction. A
+    limit of 0 means unlimited.
     """
 
     name: str
@@ -178,9 +180,9 @@ class User(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Vhost(Struct, frozen=True, forbid_unknown_fields=True):
-    """One virtual host; 0 means no limit.
+    """A virtual host. A limit of 0 means unlimited.
 
-    `default_queue_type` is that of queues that are declared without one.
+    `default_queue_type` applies to queues declared without a type.
     """
 
     name: str
@@ -194,7 +196,7 @@ class Vhost(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Limits(Struct, frozen=True, forbid_unknown_fields=True):
-    """The limits that the broker offers in connection.tune, and those that it sets for clients."""
+    """Limits on clients, including those that the broker proposes in connection.tune."""
 
     frame_max: Annotated[
         int, Meta(ge=FRAME_SIZE_BYTES_MIN, le=FRAME_SIZE_BYTES_MAX, extra=SIZE)
@@ -214,7 +216,7 @@ class Limits(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Store(Struct, frozen=True, forbid_unknown_fields=True):
-    """How durable messages are kept."""
+    """Settings of the journal that stores durable messages."""
 
     journal_file_size_bytes: Annotated[int, Meta(ge=65_536, le=4_294_967_296, extra=SIZE)] = (
         67_108_864
@@ -227,8 +229,9 @@ class Store(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Memory(Struct, frozen=True, forbid_unknown_fields=True):
-    """The memory that messages may take, and the memory of the process at which publishers are
-    blocked."""
+    """The memory budget for messages, and the process memory use at which publishers are
+    blocked.
+    """
 
     high_watermark: Annotated[Amount, Meta(extra={SHARE_MAX: 1})] = Amount(share=0.4)
     queue_bytes_max: Annotated[int, Meta(ge=1_048_576, le=1_099_511_627_776, extra=SIZE)] = (
@@ -237,20 +240,22 @@ class Memory(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class DeadLetters(Struct, frozen=True, forbid_unknown_fields=True):
-    """How dead letters are made."""
+    """Dead-lettering settings."""
 
     published_history: Literal["ignored", "believed"] = "believed"
 
 
 class Disk(Struct, frozen=True, forbid_unknown_fields=True):
-    """How much the disk must still take, or publishers are blocked."""
+    """The minimum free disk space, below which publishers are blocked."""
 
     free_limit: Annotated[Amount, Meta(extra={SHARE_MAX: 100})] = Amount(50_000_000)
 
 
 class FirstStart(Struct, frozen=True, forbid_unknown_fields=True):
-    """The virtual host that the first start of a data folder makes where `vhosts` is empty, and the
-    administrator that it makes where `users` is empty."""
+    """The administrator and virtual host to create in a new data directory.
+
+    The user is created only if `users` is empty, and the virtual host only if `vhosts` is empty.
+    """
 
     user: str = "guest"
     password: str = "guest"
@@ -258,15 +263,15 @@ class FirstStart(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Definitions(Struct, frozen=True, forbid_unknown_fields=True):
-    """A file of definitions, RabbitMQ's or ours, that every start imports; empty for none."""
+    """An optional definitions file, from RabbitMQ or amqbroker, to import at every start."""
 
     file: Path = ""
 
 
 class ServerProperties(Struct, frozen=True, forbid_unknown_fields=True):
-    """The properties of the broker in connection.start.
+    """The server properties sent in connection.start.
 
-    Celery and kombu choose their behaviour by `product` and `version`; hence the defaults.
+    The defaults imitate RabbitMQ because Celery and kombu adapt to `product` and `version`.
     """
 
     product: str = "RabbitMQ"
@@ -276,8 +281,10 @@ class ServerProperties(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class NodeTls(Struct, frozen=True, forbid_unknown_fields=True):
-    """The certificate by which a node is known, and the authorities that it believes; PEM files.
-    Without a `certificate` there is no TLS."""
+    """A node's own certificate and the certificate authorities that it trusts, as PEM files.
+
+    TLS between nodes is disabled if `certificate` is empty.
+    """
 
     certificate: Path = ""
     key: Path = ""
@@ -286,8 +293,7 @@ class NodeTls(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ZooKeeper(Struct, frozen=True, forbid_unknown_fields=True):
-    """The servers of ZooKeeper, and the login there. With `ca_certificates` the connections use
-    TLS."""
+    """ZooKeeper servers and credentials. Setting `tls.ca_certificates` enables TLS."""
 
     hosts: tuple[ZooKeeperServer, ...] = ()
     user: str = ""
@@ -296,10 +302,10 @@ class ZooKeeper(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Cluster(Struct, frozen=True, forbid_unknown_fields=True):
-    """The cluster that this broker is a node of; none without a `name`.
+    """Cluster membership. The broker runs standalone if `name` is empty.
 
-    Other nodes come to `bind`, and are told `address`; an empty one is the same. `copies` is how
-    many nodes have the messages of a classic queue without a policy that says so.
+    The node listens for other nodes on `bind` and advertises `address`, which defaults to `bind`.
+    `copies` is the number of replicas of a durable classic queue, unless a policy overrides it.
     """
 
     name: str = ""
@@ -313,9 +319,10 @@ class Cluster(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Management(Struct, frozen=True, forbid_unknown_fields=True):
-    """The HTTP API with its web page, and the metrics; without addresses there is none.
+    """Listeners for the HTTP API, the web UI and metrics. An empty list disables that listener
+    type.
 
-    `tls_listeners` have the certificate of the section `tls`.
+    `tls_listeners` use the certificate from the `tls` section.
     """
 
     listeners: tuple[HttpListener, ...] = (HttpListener("127.0.0.1"),)
@@ -324,17 +331,17 @@ class Management(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Log(Struct, frozen=True, forbid_unknown_fields=True):
-    """The level and the format of the log on standard error."""
+    """The level and format of the log, which is written to standard error."""
 
     level: Literal["debug", "info", "warning", "error"] = "info"
     format: Literal["text", "json"] = "text"
 
 
 class Config(Struct, frozen=True, forbid_unknown_fields=True):
-    """The whole configuration. An empty `data_dir` leaves the choice to the command line.
+    """The complete configuration. If `data_dir` is empty, the CLI chooses the directory.
 
-    Without `users`, `vhosts` and `definitions`, the first start of a data folder makes `guest` and
-    `/`; whom they name is what they say at every start.
+    Without `users`, `vhosts` and `definitions`, a new data directory gets the user `guest` and the
+    virtual host `/`. Configured users and virtual hosts are reset to their settings at every start.
     """
 
     listeners: tuple[Listener, ...] = (Listener("127.0.0.1"),)
@@ -358,6 +365,6 @@ class Config(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 @cache
-def shape_of(table: type[Struct]) -> inspect.Type:
-    """The keys of a table and their types. To find them takes milliseconds, so it is done once."""
-    return inspect.type_info(table)
+def shape_of(struct: type[Struct]) -> inspect.Type:
+    """Return the fields and types of a struct. Cached, because introspection takes milliseconds."""
+    return inspect.type_info(struct)

@@ -1,4 +1,4 @@
-"""Text out of files as people save them."""
+"""Decoding of user-supplied files, tolerating byte order marks and Markdown code fences."""
 
 from __future__ import annotations
 
@@ -6,34 +6,36 @@ import re
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from typing import Final
 
-# PowerShell's `>` writes UTF-16, some editors put a mark before UTF-8.
-_MARKS: Final = {BOM_UTF8: "utf-8", BOM_UTF16_LE: "utf-16-le", BOM_UTF16_BE: "utf-16-be"}
-# The lines around an example on a page. No YAML begins like this.
+# PowerShell's `>` writes UTF-16, and some editors add a byte order mark to UTF-8.
+_ENCODINGS_BY_BOM: Final = {BOM_UTF8: "utf-8", BOM_UTF16_LE: "utf-16-le", BOM_UTF16_BE: "utf-16-be"}
+# A Markdown code fence, copied along with an example. Valid YAML never starts with one.
 _FENCE: Final = re.compile(r"^```\w*[ \t\r]*$", re.MULTILINE)
 
 
 def has_fences(text: str) -> bool:
-    """Whether the text was copied with the lines around it."""
+    """Return whether the text starts with a Markdown code fence."""
     return text.lstrip().startswith("```")
 
 
 def without_fences(text: str) -> str:
-    """The same text without such lines; all others keep their numbers."""
+    """Blank out Markdown code fences, preserving the line numbers."""
     return _FENCE.sub("", text) if has_fences(text) else text
 
 
-def text_of(octets: bytes) -> str:
-    """The text of a file in UTF-8, or in what its byte-order mark says. ValueError if it is in
-    another encoding."""
+def text_of(data: bytes) -> str:
+    """Decode a file as UTF-8, or in the encoding that its byte order mark indicates.
+
+    Raises ValueError if the data is not valid in that encoding.
+    """
     encoding = "utf-8"
-    for mark, marked in _MARKS.items():
-        if octets.startswith(mark):
-            octets, encoding = octets[len(mark) :], marked
+    for bom, bom_encoding in _ENCODINGS_BY_BOM.items():
+        if data.startswith(bom):
+            data, encoding = data[len(bom) :], bom_encoding
     try:
-        return octets.decode(encoding)
+        return data.decode(encoding)
     except UnicodeDecodeError as error:
-        line = octets[: error.start].count(b"\n") + 1
+        line = data[: error.start].count(b"\n") + 1
         raise ValueError(
-            f"line {line} is not {encoding.upper()} text (byte 0x{octets[error.start]:02X}): save "
+            f"line {line} is not {encoding.upper()} text (byte 0x{data[error.start]:02X}): save "
             "the file as UTF-8"
         ) from None

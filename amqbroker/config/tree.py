@@ -1,9 +1,9 @@
-"""Settings before they are checked: values that know where they were written.
+"""Unvalidated settings, as a tree in which every value records its source location.
 
-Three sources become the same tree: the file's text (yaml_tree.py), environment variables, and
-options given as plain Python values; `merged` lays one over another. Nothing is judged here. A leaf
-keeps the text that was written, so that `version: 3.13` and `name: no` can be the texts that they
-look like.
+The YAML file (yaml_tree.py), environment variables and options given as Python values are each
+converted to such a tree, and `merged` overlays one tree on another. A leaf keeps its original
+spelling, so that `version: 3.13` and `name: no` can be read as strings, not as a float and a
+boolean.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Mapping
 
 
 class Problem:
-    """One thing that is wrong: where it was written, and what would be right."""
+    """A configuration error or warning, with its source location."""
 
     def __init__(self, where: str, text: str) -> None:
         self.where = where
@@ -23,7 +23,7 @@ class Problem:
 
 
 class ConfigError(Exception):
-    """A configuration that cannot be used: every problem of it, in the order of the file."""
+    """The configuration is invalid. `problems` lists all errors, in file order."""
 
     def __init__(self, problems: list[Problem]) -> None:
         super().__init__("\n".join(map(str, problems)))
@@ -31,7 +31,7 @@ class ConfigError(Exception):
 
 
 class Leaf:
-    """One value. `text` is how it was written; None for a null or an option that is no text."""
+    """A scalar value. `text` is its original spelling, or None for a null or non-string option."""
 
     def __init__(self, where: str, value: object, text: str | None) -> None:
         self.where = where
@@ -40,7 +40,7 @@ class Leaf:
 
 
 class Sequence:
-    """A list of trees."""
+    """A list of subtrees."""
 
     def __init__(self, where: str, items: list[Tree]) -> None:
         self.where = where
@@ -48,7 +48,7 @@ class Sequence:
 
 
 class Table:
-    """Keys and their trees; `key_where` says where each key stands."""
+    """A mapping from keys to subtrees. `key_where` holds the source location of each key."""
 
     def __init__(self, where: str) -> None:
         self.where = where
@@ -56,7 +56,7 @@ class Table:
         self.key_where: dict[str, str] = {}
 
     def put(self, key: str, where: str, value: Tree) -> None:
-        """Set one key."""
+        """Set the value and the source location of `key`."""
         self.items[key] = value
         self.key_where[key] = where
 
@@ -65,7 +65,7 @@ Tree = Leaf | Sequence | Table
 
 
 def from_options(value: object, where: str) -> Tree:
-    """The tree of plain Python values: mappings, lists, texts, numbers."""
+    """Build a tree from plain Python values: mappings, lists, strings and numbers."""
     if isinstance(value, Mapping):
         table = Table(where)
         for key, item in value.items():
@@ -77,9 +77,10 @@ def from_options(value: object, where: str) -> Tree:
 
 
 def merged(under: Tree, over: Tree) -> Tree:
-    """`over` laid upon `under`: tables key by key, anything else as a whole.
+    """Overlay `over` on `under`. Tables are merged key by key, and other values are replaced.
 
-    What should be a table and is none stays, for its mistake to be told.
+    If `over` is a table and `under` is a list or a non-null scalar, `under` is kept so that
+    validation reports it.
     """
     if not isinstance(over, Table) or (isinstance(under, Leaf) and under.value is None):
         return over
@@ -88,6 +89,6 @@ def merged(under: Tree, over: Tree) -> Tree:
     table = Table(under.where)
     for source in (under, over):
         for key, value in source.items.items():
-            before = table.items.get(key)
-            table.put(key, source.key_where[key], merged(before, value) if before else value)
+            existing = table.items.get(key)
+            table.put(key, source.key_where[key], merged(existing, value) if existing else value)
     return table

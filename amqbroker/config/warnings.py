@@ -1,4 +1,4 @@
-"""Warnings of settings that their author may not have meant. The broker starts all the same."""
+"""Warnings about settings that are valid but probably unintended. They do not prevent startup."""
 
 from __future__ import annotations
 
@@ -8,25 +8,25 @@ from amqbroker.config.model import Config
 from amqbroker.config.text import has_fences
 from amqbroker.config.tree import Problem
 
-# The start of the placeholder in config/cluster.yaml.
+# The prefix of the placeholder secret in config/cluster.yaml.
 EXAMPLE_SECRET_PREFIX: Final = "change me"
 
 
 def remarks(config: Config, text: str, source: str) -> list[Problem]:
-    """Each with its place; `text` is that of the file, if there is one."""
-    found: list[Problem] = []
+    """Return the warnings for a configuration. `text` is the content of its file, if any."""
+    warnings: list[Problem] = []
     if source and not text.strip():
-        found.append(Problem(source, "the file is empty: all settings have their defaults"))
+        warnings.append(Problem(source, "the file is empty: all settings have their defaults"))
     if has_fences(text):
-        found.append(Problem(source, "lines with ``` belong to a page, not to YAML: left out"))
+        warnings.append(Problem(source, "ignoring Markdown code fences (```)"))
     for user in config.users:
         if user.password == "":
-            text = f"the user {user.name!r} has an empty password, and so cannot log in with one"
-            found.append(Problem(source, text))
+            text = f"the user {user.name!r} has an empty password, so password login is disabled"
+            warnings.append(Problem(source, text))
     if config.cluster.secret.startswith(EXAMPLE_SECRET_PREFIX):
         text = (
             "cluster.secret is the published example, so anyone could join the cluster: "
             "generate a secret with `openssl rand -hex 32`"
         )
-        found.append(Problem(source or "AMQBROKER_CLUSTER_SECRET", text))
-    return found
+        warnings.append(Problem(source or "AMQBROKER_CLUSTER_SECRET", text))
+    return warnings

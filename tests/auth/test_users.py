@@ -37,7 +37,7 @@ def test_a_refusal_is_403_with_the_name() -> None:
 
 
 def test_a_hash_that_is_none_is_refused() -> None:
-    with pytest.raises(ValueError, match="no password hash"):
+    with pytest.raises(ValueError, match="invalid password hash"):
         make("c2VjcmV0")
 
 

@@ -1,4 +1,4 @@
-"""How addresses are written, and which of them meet."""
+"""Parsing of listener addresses, and detection of overlaps."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The differences between two configurations."""
+"""Comparing configurations, and applying changes without a restart."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The section `cluster`."""
+"""Loading and validation of the `cluster` section."""
 
 from __future__ import annotations
 
@@ -37,49 +37,52 @@ def test_a_cluster_is_read_from_a_file_and_from_variables() -> None:
 @pytest.mark.parametrize(
     ("changes", "problem"),
     [
-        ({"name": "a/b"}, "cluster.name: letters, digits, - _ and . are needed, not 'a/b'"),
-        ({"node": ""}, "cluster.node: a name is needed for this node, another one for each"),
-        ({"node": "a b"}, "cluster.node: letters, digits, - _ . and @ are needed, not 'a b'"),
+        (
+            {"name": "a/b"},
+            "cluster.name: expected only letters, digits and -_. characters, got 'a/b'",
+        ),
+        ({"node": ""}, "cluster.node: each node requires a unique name"),
+        (
+            {"node": "a b"},
+            "cluster.node: expected only letters, digits and -_.@ characters, got 'a b'",
+        ),
         (
             {"secret": ""},
-            "cluster.secret: a secret that all nodes share is needed, or certificates "
-            "(cluster.tls)",
+            "cluster.secret: a shared secret is required unless cluster.tls has a certificate",
         ),
-        ({"secret": "short"}, "cluster.secret: 16 characters or more are needed"),
+        ({"secret": "short"}, "cluster.secret: must be at least 16 characters long"),
         (
             {"bind": {"address": "a"}},
-            "cluster.bind: host:port (such as 127.0.0.1:25672, 0.0.0.0:25672 or [::1]:25672) is "
-            "needed, not a table",
+            "cluster.bind: expected host:port (such as 127.0.0.1:25672, 0.0.0.0:25672 or "
+            "[::1]:25672), got a mapping",
         ),
         (
             {"bind": "127.0.0.1:5672"},
-            "cluster.bind: '127.0.0.1:5672' is for nodes only, and clients are to come to "
-            "'127.0.0.1:5672'",
+            "cluster.bind: '127.0.0.1:5672' overlaps with the client listener '127.0.0.1:5672'",
         ),
         (
             {"bind": "0.0.0.0"},
-            "cluster.address: other nodes cannot connect to 0.0.0.0: name this machine's own",
+            "cluster.address: other nodes cannot connect to 0.0.0.0: use this machine's address",
         ),
         (
             {"address": "a:b"},
-            "cluster.address: host:port (such as 10.0.0.1:25672) is needed, not 'a:b'",
+            "cluster.address: expected host:port (such as 10.0.0.1:25672), got 'a:b'",
         ),
         (
             {"tls": {"certificate": "a.pem"}},
-            "cluster.tls.ca_certificates: the name of a PEM file is needed, with the authorities "
-            "of the other side",
+            "cluster.tls.ca_certificates: a PEM file of trusted CA certificates is required",
         ),
         (
             {"zookeeper": {}},
-            "cluster.zookeeper.hosts: the addresses of ZooKeeper's servers are needed",
+            "cluster.zookeeper.hosts: at least one ZooKeeper server is required",
         ),
         (
             {"zookeeper": {"hosts": ["a"], "user": "u"}},
-            "cluster.zookeeper.password: a user has a name and a password: this one is missing",
+            "cluster.zookeeper.password: user and password must be set together",
         ),
         (
             {"zookeeper": {"hosts": ["a"], "user": "u:v", "password": "p"}},
-            "cluster.zookeeper.user: ZooKeeper has no users with a colon in their names",
+            "cluster.zookeeper.user: ZooKeeper user names cannot contain a colon",
         ),
     ],
 )

@@ -1,4 +1,4 @@
-"""A configuration for people to look at."""
+"""Displaying a configuration with its secrets redacted."""
 
 from __future__ import annotations
 

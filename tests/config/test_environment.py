@@ -1,4 +1,4 @@
-"""Settings from environment variables, and variables that are none."""
+"""Settings from environment variables, and warnings about unknown variables."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def test_variables_without_an_effect_are_named() -> None:
         "AMQBROKER_COLOUR: unknown variable: it has no effect",
         "RABBITMQ_DEFAULT_PASS_FILE: unknown variable: it has no effect",
         "AMQBROKER_LOG_LEVL: unknown variable: it has no effect; did you mean AMQBROKER_LOG_LEVEL?",
-        "AMQBROKER_LOG: unknown variable: it has no effect; each key has its own: "
+        "AMQBROKER_LOG: unknown variable: it has no effect; use one variable per key: "
         "AMQBROKER_LOG_LEVEL, AMQBROKER_LOG_FORMAT",
     ]
 

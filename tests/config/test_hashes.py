@@ -1,4 +1,4 @@
-"""The password hashes that are accepted."""
+"""Validation of password hashes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The settings that are accepted, the order of the sources, and the texts for mistakes."""
+"""Loading a configuration: accepted values, precedence of sources, and error messages."""
 
 from __future__ import annotations
 
@@ -80,10 +80,11 @@ def test_every_problem_is_told_at_once() -> None:
     assert problems(text, {"AMQBROKER_LOG_FORMAT": "xml"}) == [
         "f.yaml:1: unknown key 'listners'; did you mean 'listeners'?",
         "f.yaml:3: limits: unknown key 'frame_maks'; did you mean 'frame_max'?",
-        "f.yaml:4: limits.heartbeat_s: a whole number from 0 to 65535 is needed, not '60s'",
-        "f.yaml:5: store: a table with the keys journal_file_size_bytes, settle_delay_ms,"
-        " journal_pending_bytes_max, small_writes is needed, not '1'",
-        "AMQBROKER_LOG_FORMAT: log.format: one of json, text is needed, not 'xml'",
+        "f.yaml:4: limits.heartbeat_s: expected an integer from 0 to 65535, got '60s'",
+        "f.yaml:5: store: expected a mapping with the keys journal_file_size_bytes, "
+        "settle_delay_ms,"
+        " journal_pending_bytes_max, small_writes, got '1'",
+        "AMQBROKER_LOG_FORMAT: log.format: expected one of json, text, got 'xml'",
     ]
 
 
@@ -92,78 +93,77 @@ def test_every_problem_is_told_at_once() -> None:
     [
         (
             "limits: {frame_max: 100}",
-            "limits.frame_max: a whole number from 4096 to 134217728"
-            " (bytes, or a size such as 64MiB) is needed, not '100'",
+            "limits.frame_max: expected an integer from 4096 to 134217728"
+            " (bytes, or a size such as 64MiB), got '100'",
         ),
         (
             "limits: {heartbeat_s: yes}",
-            "limits.heartbeat_s: a whole number from 0 to 65535 is needed, not 'yes'",
+            "limits.heartbeat_s: expected an integer from 0 to 65535, got 'yes'",
         ),
         (
             "limits: {heartbeat_s: 1kB}",
-            "limits.heartbeat_s: a whole number from 0 to 65535 is needed, not '1kB'",
+            "limits.heartbeat_s: expected an integer from 0 to 65535, got '1kB'",
         ),
         (
             "log: {level: warn}",
-            "log.level: one of debug, error, info, warning is needed, not 'warn';"
+            "log.level: expected one of debug, error, info, warning, got 'warn';"
             " did you mean 'warning'?",
         ),
         (
             "server_properties: {product: }",
-            "server_properties.product: a text is needed, not nothing",
+            "server_properties.product: expected a string, got no value",
         ),
-        ("data_dir: [a]", "data_dir: a text is needed, not a list"),
+        ("data_dir: [a]", "data_dir: expected a string, got a list"),
         (
             "loopback_users: guest",
-            "loopback_users: a list ([one, two], or one item a line behind a dash) is needed,"
-            " not 'guest'",
+            "loopback_users: expected a list ([one, two], or one `- item` per line), got 'guest'",
         ),
         (
             "server_properties: {extra: [a]}",
-            "server_properties.extra: a table (one `name: value` a line) is needed, not a list",
+            "server_properties.extra: expected a mapping (one `name: value` per line), got a list",
         ),
         (
             'listeners: [":5672"]',
-            "listeners[0]: host:port (such as 127.0.0.1:5672, 0.0.0.0:5672 or [::1]:5672)"
-            " is needed, not ':5672'",
+            "listeners[0]: expected host:port (such as 127.0.0.1:5672, 0.0.0.0:5672 or [::1]:5672)"
+            ", got ':5672'",
         ),
-        ("listeners: [a:1, a:1]", "listeners[1]: 'a:1' is there twice"),
+        ("listeners: [a:1, a:1]", "listeners[1]: 'a:1' appears twice"),
         ("vhosts: [{max_queues: 1}]", "vhosts[0]: the key 'name' is missing"),
-        ("vhosts: [{name: /}, {name: /}]", "vhosts[1]: '/' is there twice"),
+        ("vhosts: [{name: /}, {name: /}]", "vhosts[1]: '/' appears twice"),
         (
             "vhosts: [{name: a}]\nfirst_start: {vhost: b}",
-            "first_start.vhost: vhosts does not name 'b'",
+            "first_start.vhost: vhosts does not include 'b'",
         ),
         (
             "users: [{name: a}]",
-            "users[0]: either password or password_hash is needed, not both",
+            "users[0]: exactly one of password and password_hash is required",
         ),
         (
             "users: [{name: a, password_hash: AAAA}]",
-            "users[0].password_hash: no password hash:"
-            " RabbitMQ's (base64 of 20, 36 or 68 bytes) or $argon2id$... is needed",
+            "users[0].password_hash: invalid password hash: expected base64 of 20, 36 or "
+            "68 bytes (RabbitMQ) or $argon2id$...",
         ),
         (
             "users: [{name: a, password: b, permissions: {/: {read: '['}}}]",
-            "users[0].permissions['/'].read: not a regular expression:"
+            "users[0].permissions['/'].read: invalid regular expression:"
             " missing terminating ] for character class at character 1",
         ),
         (
             "vhosts: [{name: prod}]\nusers: [{name: a, password: b, permissions: {prd: {}}}]",
-            "users[0].permissions: there is no virtual host 'prd'; did you mean 'prod'?",
+            "users[0].permissions: unknown virtual host 'prd'; did you mean 'prod'?",
         ),
         (
             "users: [{name: a, password: b, topic_permissions: {prod: {x: {write: a}}}}]",
-            "users[0].topic_permissions: there is no virtual host 'prod'",
+            "users[0].topic_permissions: unknown virtual host 'prod'",
         ),
         (
             "users: [{name: a, password: b, topic_permissions: {/: {x: {write: '*'}}}}]",
-            "users[0].topic_permissions['/']['x'].write: not a regular expression:"
+            "users[0].topic_permissions['/']['x'].write: invalid regular expression:"
             " quantifier does not follow a repeatable item at character 1",
         ),
         (
             "vhosts: [{name: /, default_queue_type: stream}]",
-            "vhosts[0].default_queue_type: one of classic, quorum is needed, not 'stream'",
+            "vhosts[0].default_queue_type: expected one of classic, quorum, got 'stream'",
         ),
     ],
 )
@@ -174,14 +174,16 @@ def test_a_mistake_is_told_with_what_would_be_right(text: str, problem: str) -> 
 
 def test_a_file_that_is_no_table_is_one_problem() -> None:
     (problem,) = problems("- a\n")
-    assert problem.startswith("f.yaml:1: a table with the keys listeners, ")
+    assert problem.startswith("f.yaml:1: expected a mapping with the keys listeners, ")
 
 
 def test_options_hide_no_mistake_around_them() -> None:
     """What they say of a table does not make one of something else."""
     options: dict[str, object] = {"log": {"level": "debug"}}
-    assert problems("a\n", options=options)[0].startswith("f.yaml:1: a table with the keys ")
-    text = "f.yaml:1: log: a table with the keys level, format is needed, not 'info'"
+    assert problems("a\n", options=options)[0].startswith(
+        "f.yaml:1: expected a mapping with the keys "
+    )
+    text = "f.yaml:1: log: expected a mapping with the keys level, format, got 'info'"
     assert problems("log: info\n", options=options) == [text]
     assert problems("log: info\n", environ={"AMQBROKER_LOG_LEVEL": "debug"}) == [text]
     assert load("log:\n", options=options).log.level == "debug"
@@ -189,10 +191,10 @@ def test_options_hide_no_mistake_around_them() -> None:
 
 def test_options_are_checked_like_a_file() -> None:
     assert problems(options={"limits": {"channel_max": -1}}) == [
-        "option: limits.channel_max: a whole number from 0 to 65535 is needed, not -1"
+        "option: limits.channel_max: expected an integer from 0 to 65535, got -1"
     ]
     assert problems(options={"limits": {"channel_max": True}}) == [
-        "option: limits.channel_max: a whole number from 0 to 65535 is needed, not True"
+        "option: limits.channel_max: expected an integer from 0 to 65535, got True"
     ]
 
 
@@ -247,22 +249,22 @@ def test_tls_listeners_are_read() -> None:
     [
         (
             "tls_listeners: [localhost]",
-            "tls.certificate: tls_listeners need the name of a PEM file with the broker's"
-            " certificate",
+            "tls.certificate: tls_listeners require a PEM file with the broker's certificate",
         ),
         (
             'tls_listeners: [":1"]',
-            "tls_listeners[0]: host:port (such as 127.0.0.1:5671, 0.0.0.0:5671 or [::1]:5671)"
-            " is needed, not ':1'",
+            "tls_listeners[0]: expected host:port (such as 127.0.0.1:5671, 0.0.0.0:5671 "
+            "or [::1]:5671)"
+            ", got ':1'",
         ),
         (
             "tls_listeners: [{address: [a]}]",
-            "tls_listeners[0].address: a text is needed, not a list",
+            "tls_listeners[0].address: expected a string, got a list",
         ),
         (
             "tls_listeners: [{address: 'a:b'}]",
-            "tls_listeners[0].address: host:port (such as 127.0.0.1:5671, 0.0.0.0:5671 or"
-            " [::1]:5671) is needed, not 'a:b'",
+            "tls_listeners[0].address: expected host:port (such as 127.0.0.1:5671, 0.0.0.0:5671 or"
+            " [::1]:5671), got 'a:b'",
         ),
         (
             "listeners: [{mechanisms: [PLAIN]}]",
@@ -270,51 +272,51 @@ def test_tls_listeners_are_read() -> None:
         ),
         (
             "listeners: [{address: a, mechanisms: [PLAYN]}]",
-            "listeners[0].mechanisms[0]: one of AMQPLAIN, EXTERNAL, PLAIN is needed, not 'PLAYN';"
+            "listeners[0].mechanisms[0]: expected one of AMQPLAIN, EXTERNAL, PLAIN, got 'PLAYN';"
             " did you mean 'PLAIN'?",
         ),
         (
             "listeners: [{address: a, mechanisms: [EXTERNAL]}]",
-            "listeners[0].mechanisms: EXTERNAL goes by a client's certificate: it is only for"
-            " tls_listeners",
+            "listeners[0].mechanisms: EXTERNAL requires a client certificate, so only "
+            "tls_listeners support it",
         ),
         (
             WITH_TLS + ", mechanisms: [EXTERNAL]}",
-            "tls.mechanisms: EXTERNAL goes by a client's certificate: tls.client_certificates:"
-            " optional (or required) is needed",
+            "tls.mechanisms: EXTERNAL requires a client certificate: "
+            "set tls.client_certificates to optional or required",
         ),
         (
             WITH_TLS + ", mechanisms: [EXTERNAL], client_certificates: optional,"
             " ca_certificates: b.pem}",
-            "tls.mechanisms: EXTERNAL alone shuts out clients without a certificate:"
-            " tls.client_certificates: required is needed",
+            "tls.mechanisms: with only EXTERNAL, clients without a certificate cannot log in: "
+            "set tls.client_certificates to required",
         ),
         (
             CERTIFICATE + "}\ntls_listeners: [{address: a, mechanisms: [EXTERNAL]}]",
-            "tls_listeners[0].mechanisms: EXTERNAL goes by a client's certificate:"
-            " tls.client_certificates: optional (or required) is needed",
+            "tls_listeners[0].mechanisms: EXTERNAL requires a client certificate: "
+            "set tls.client_certificates to optional or required",
         ),
-        (WITH_TLS + ", mechanisms: []}", "tls.mechanisms: without a mechanism nobody can log in"),
+        (WITH_TLS + ", mechanisms: []}", "tls.mechanisms: at least one mechanism is required"),
         (
             WITH_TLS + ", client_certificates: required}",
-            "tls.ca_certificates: the name of a PEM file is needed, with the authorities of"
-            " client certificates",
+            "tls.ca_certificates: a PEM file of trusted CAs is required to verify client "
+            "certificates",
         ),
         (
             WITH_TLS + ", client_certificates: yes}",
-            "tls.client_certificates: one of none, optional, required is needed, not 'yes'",
+            "tls.client_certificates: expected one of none, optional, required, got 'yes'",
         ),
         (
             WITH_TLS + "}\nlisteners: [a:1]\ntls_listeners: [a:1]",
-            "'tls_listeners' is there twice; first at f.yaml:1",
+            "'tls_listeners' appears twice; first at f.yaml:1",
         ),
         (
             CERTIFICATE + "}\nlisteners: [a:1]\ntls_listeners: [a:1]",
-            "tls_listeners[0]: 'a:1' is there twice",
+            "tls_listeners[0]: 'a:1' appears twice",
         ),
         (
             WITH_TLS + "}\nusers: [{name: ann}]",
-            "users[0]: either password or password_hash is needed, not both",
+            "users[0]: exactly one of password and password_hash is required",
         ),
     ],
 )
@@ -376,15 +378,15 @@ def test_other_amounts_are_refused(text: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load(f"memory:\n  high_watermark: {text}\n", "f")
     assert (
-        "f:2: memory.high_watermark: bytes, a size such as 512MiB, or a share of the machine's "
-        "memory from 0.0 to 1.0 is needed, not "
+        "f:2: memory.high_watermark: expected bytes, a size such as 512MiB, or a fraction "
+        "of the machine's memory from 0.0 to 1.0, got "
     ) in str(caught.value)
 
 
 @pytest.mark.parametrize("number", [1, 40, 512])
 def test_an_amount_of_a_few_bytes_is_a_mistake(number: int) -> None:
     """A share, a percentage or megabytes were meant."""
-    expected = f" is needed, not {number}: that would be {number} bytes"
+    expected = f", got {number}: that would be {number} bytes"
     with pytest.raises(ConfigError, match=re.escape(expected)):
         load(options={"memory": {"high_watermark": number}})
 
@@ -393,14 +395,14 @@ def test_the_disk_may_be_larger_than_memory() -> None:
     assert load("disk: {free_limit: 2.5}").disk.free_limit == Amount(share=2.5)
     with pytest.raises(ConfigError, match=r"from 0\.0 to 100\.0"):
         load("disk: {free_limit: 100.5}")
-    with pytest.raises(ConfigError, match="is needed, not '2': that would be 2 bytes"):
+    with pytest.raises(ConfigError, match=", got '2': that would be 2 bytes"):
         load("disk: {free_limit: 2}")
 
 
 @pytest.mark.parametrize("text", ["60_", "6__0", "_60", "60s"])
 def test_what_is_no_number_is_a_problem(text: str) -> None:
     assert problems(f"limits: {{heartbeat_s: {text}}}") == [
-        f"f.yaml:1: limits.heartbeat_s: a whole number from 0 to 65535 is needed, not '{text}'"
+        f"f.yaml:1: limits.heartbeat_s: expected an integer from 0 to 65535, got '{text}'"
     ]
 
 
@@ -445,7 +447,7 @@ def test_a_path_may_begin_at_home() -> None:
     assert config.definitions.file == "/home/ann"
     assert load("server_properties: {product: ~/a}").server_properties.product == "~/a"
     assert problems("data_dir: ~/amq") == [
-        "f.yaml:1: data_dir: a path without ~ is needed, as HOME is not set, not '~/amq'"
+        "f.yaml:1: data_dir: expected a path without ~ (HOME is not set), got '~/amq'"
     ]
 
 
@@ -454,11 +456,11 @@ def test_a_path_may_begin_at_home() -> None:
     [
         (
             '["127.0.0.1:5672", "0.0.0.0:5672"]',
-            "listeners[1]: '0.0.0.0:5672' and '127.0.0.1:5672' overlap: leave one of them out",
+            "listeners[1]: '0.0.0.0:5672' and '127.0.0.1:5672' overlap: remove one of them",
         ),
         (
             '["[::]:5672"]\ntls_listeners: ["[::1]:5672"]\ntls: {certificate: a}',
-            "tls_listeners[0]: '[::1]:5672' and '[::]:5672' overlap: leave one of them out",
+            "tls_listeners[0]: '[::1]:5672' and '[::]:5672' overlap: remove one of them",
         ),
     ],
 )
@@ -490,4 +492,4 @@ def test_the_data_folder_alone_may_be_wrong_or_not_named() -> None:
     assert data_dir_of(b"log: {", "f.yaml", {}, {}) == ""
     with pytest.raises(ConfigError) as caught:
         data_dir_of(b"data_dir: [a]\nlog: 1\n", "f.yaml", {}, {})
-    assert str(caught.value) == "f.yaml:1: data_dir: a text is needed, not a list"
+    assert str(caught.value) == "f.yaml:1: data_dir: expected a string, got a list"

@@ -1,4 +1,4 @@
-"""Numbers, sizes and shares as people write them."""
+"""Parsing of integers, sizes and fractions."""
 
 from __future__ import annotations
 

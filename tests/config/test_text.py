@@ -1,4 +1,4 @@
-"""Files in the encodings that people save."""
+"""Decoding of files in different encodings."""
 
 from __future__ import annotations
 

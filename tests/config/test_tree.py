@@ -1,4 +1,4 @@
-"""How sources are laid over each other."""
+"""Merging of settings trees from several sources."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Warnings of settings that their author may not have meant."""
+"""Warnings about settings that are valid but probably unintended."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ def test_an_empty_file() -> None:
 def test_the_lines_around_an_example() -> None:
     text = "```yaml\nlog:\n  level: debug\n```\n"
     assert load(text).log.level == "debug"
-    assert said(text) == ["a.yaml: lines with ``` belong to a page, not to YAML: left out"]
+    assert said(text) == ["a.yaml: ignoring Markdown code fences (```)"]
 
 
 def test_an_empty_password() -> None:
     text = 'users: [{name: ann, password: ""}]'
     assert said(text) == [
-        "a.yaml: the user 'ann' has an empty password, and so cannot log in with one"
+        "a.yaml: the user 'ann' has an empty password, so password login is disabled"
     ]
 
 

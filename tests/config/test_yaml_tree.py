@@ -1,4 +1,4 @@
-"""The places of values in YAML, and texts that are no YAML."""
+"""Source locations of YAML values, and errors for invalid YAML."""
 
 from __future__ import annotations
 
@@ -35,15 +35,15 @@ def test_a_leaf_keeps_what_was_written() -> None:
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        ("a: 1\nb: [1\n", "f.yaml:3: not YAML: "),
-        ("a: 1\nb:\t- x: {\n", "f.yaml:2: not YAML: "),
-        ("a: \x07\n", "f.yaml: not YAML: "),
-        ("a: 1\n---\nb: 2\n", "f.yaml:2: not YAML: "),
-        ("a: 1\n\na: 2\n", "f.yaml:3: 'a' is there twice; first at f.yaml:1"),
-        ("[a]: 1\n", "f.yaml:1: a key must be a word"),
+        ("a: 1\nb: [1\n", "f.yaml:3: invalid YAML: "),
+        ("a: 1\nb:\t- x: {\n", "f.yaml:2: invalid YAML: "),
+        ("a: \x07\n", "f.yaml: invalid YAML: "),
+        ("a: 1\n---\nb: 2\n", "f.yaml:2: invalid YAML: "),
+        ("a: 1\n\na: 2\n", "f.yaml:3: 'a' appears twice; first at f.yaml:1"),
+        ("[a]: 1\n", "f.yaml:1: a key must be a string"),
         ("a: &a [*a]\n", "f.yaml:1: a value cannot contain itself"),
         ("a: &a\n  <<: *a\n", "f.yaml:1: a value cannot contain itself"),
-        ("a: {<<: [{b: 1}, 2]}\n", "f.yaml:1: << needs a table, or a list of tables"),
+        ("a: {<<: [{b: 1}, 2]}\n", "f.yaml:1: << requires a mapping or a list of mappings"),
     ],
 )
 def test_what_is_wrong_with_the_text_is_a_problem_with_its_line(text: str, problem: str) -> None:

@@ -72,9 +72,9 @@ def test_a_user_exists_once(house: Plain) -> None:
 def test_what_is_no_hash_is_refused(house: Plain) -> None:
     broker = house.broker
     house.add("ann")
-    with pytest.raises(ManagementError, match="no password hash"):
+    with pytest.raises(ManagementError, match="invalid password hash"):
         users.add_user(broker, "bob", "secret")
-    with pytest.raises(ManagementError, match="no password hash"):
+    with pytest.raises(ManagementError, match="invalid password hash"):
         users.change_password(broker, "ann", "secret")
     assert broker.users.get("bob") is None
     assert may_log_in(house, "ann", "ann-pw")

@@ -1,7 +1,7 @@
-"""The names that users build on, a line each: commands, options, settings, columns, HTTP.
+"""The public interface, one line per item: commands, options, settings, columns and HTTP paths.
 
-A line that goes or changes can break somebody's scripts, files or code; a new one cannot. This
-prints the lines of a release:
+Removing or changing a line can break users' scripts, files or code; adding one cannot. To record a
+release:
 
     python -m tests.promises.surface > tests/promises/surface-VERSION.txt
 """
@@ -30,19 +30,19 @@ from tests.cli.commands import invoke
 
 PROJECT = Path(__file__).parents[2] / "pyproject.toml"
 NOT_SO = "?!"
-# Paths of the HTTP API whose answers are looked at.
+# HTTP API paths whose response fields are recorded.
 SHOWN = (
     *("overview", "nodes", "connections", "channels", "consumers", "exchanges", "queues"),
     *("bindings", "vhosts", "users", "permissions", "policies", "parameters", "global-parameters"),
     *("topic-permissions", "operator-policies", "whoami", "definitions", "extensions"),
     *("feature-flags", "queues/%2F/q", "exchanges/%2F/e", "vhosts/%2F"),
 )
-# What takes any text, or is written in several ways, and so says nothing of what it takes.
+# Settings whose errors do not list their valid values: free-form, or with several syntaxes.
 ANY_TEXT = ("listeners", "tls_listeners", "users", "vhosts", "data_dir")
 
 
 def surface() -> list[str]:
-    """All lines, sorted."""
+    """Return all lines of the public interface, sorted."""
     lines = {*package(), *commands(cli.main, "amqbroker"), *names()}
     with testing.broker() as running:
         lines.update(settings(running), fields(running), asked(running))
@@ -54,7 +54,7 @@ def surface() -> list[str]:
 
 
 def package() -> Iterator[str]:
-    """What installing it brings."""
+    """Yield the lines for the package metadata."""
     project = tomllib.loads(PROJECT.read_text())["project"]
     yield f"package python {project['requires-python']}"
     for extra in project["optional-dependencies"]:
@@ -67,7 +67,7 @@ def package() -> Iterator[str]:
 
 
 def names() -> Iterator[str]:
-    """What the documents tell people to import, and what pytest finds."""
+    """Yield the documented Python names and the names that the pytest plugin provides."""
     yield f"import amqbroker.__version__ {type(amqbroker.__version__).__name__}"
     for name in ("broker", "Broker"):
         yield f"import amqbroker.testing.{name}{inspect.signature(getattr(testing, name))}"
@@ -84,14 +84,17 @@ def names() -> Iterator[str]:
 
 
 def signatures(signature: inspect.Signature) -> list[inspect.Signature]:
-    """A signature with and without its optional keyword-only parameters, which break no caller."""
+    """Return a signature with and without its optional keyword-only parameters.
+
+    Adding such a parameter breaks no caller.
+    """
     parameters = signature.parameters.values()
     kept = [p for p in parameters if p.kind != p.KEYWORD_ONLY or p.default is p.empty]
     return list(dict.fromkeys([signature, signature.replace(parameters=kept)]))
 
 
 def commands(command: click.Command, path: str) -> Iterator[str]:
-    """A command and those below it, with their arguments and options, kinds and defaults."""
+    """Yield a command and its subcommands, with the types and defaults of their parameters."""
     yield f"command {path}"
     context = click.Context(command, info_name=path)
     place = 0
@@ -119,10 +122,10 @@ def commands(command: click.Command, path: str) -> Iterator[str]:
 
 
 def settings(running: testing.Broker) -> Iterator[str]:
-    """Keys of the configuration, their defaults, what they take, and their variables."""
+    """Yield the configuration keys with their defaults, valid values and environment variables."""
     wrong: dict[str, object] = {}
     tree = json.loads(invoke(running, "environment", "--json").stdout)
-    # What this broker has of its own.
+    # Replace the values that are specific to this test broker.
     tree |= {"data_dir": "", "listeners": [str(listener) for listener in load().listeners]}
     for path, default in leaves(tree):
         yield f"config {path} default {json.dumps(default)}"
@@ -135,21 +138,21 @@ def settings(running: testing.Broker) -> Iterator[str]:
             wrong.setdefault(section, {})[key] = value  # type: ignore[index]
         elif path not in ANY_TEXT:
             wrong[path] = value
-    for name, needed in re.findall(r"^\S+: (\S+): (.* is needed)", mistakes(wrong), re.M):
-        yield f"config {name} takes {needed}"
+    for name, expected in re.findall(r"^\S+: (\S+): expected (.*), got ", mistakes(wrong), re.M):
+        yield f"config {name} takes {expected} is needed"
     unknown = {"zzz": 1}
     user = {"name": "a", "password": "b", "permissions": {"/": unknown}, **unknown}
     user["topic_permissions"] = {"/": {"e": unknown}}
     probe = {"vhosts": [{"name": "/", **unknown}], "users": [user], **unknown}
     probe["listeners"] = [{"address": "a:1", **unknown}]
-    keys = re.compile(r"^\S+: (?:(\S+): )?unknown key 'zzz'; the keys here are (.*)", re.M)
+    keys = re.compile(r"^\S+: (?:(\S+): )?unknown key 'zzz'; valid keys: (.*)", re.M)
     for name, known in keys.findall(mistakes(probe)):
         for key in known.split(", "):
             yield f"config key {name or '(top)'} {key}"
 
 
 def leaves(value: object, path: str = "") -> Iterator[tuple[str, object]]:
-    """Every value that is no table, or an empty one, with its path."""
+    """Yield the dotted path and value of every leaf. An empty mapping counts as a leaf."""
     if isinstance(value, dict) and value:
         for key, item in value.items():
             yield from leaves(item, f"{path}.{key}" if path else key)
@@ -158,7 +161,7 @@ def leaves(value: object, path: str = "") -> Iterator[tuple[str, object]]:
 
 
 def mistakes(tree: dict[str, object]) -> str:
-    """What a configuration file with this in it is told."""
+    """Return the error messages for a configuration file with this content."""
     try:
         load(json.dumps(tree), "file")
     except ConfigError as error:
@@ -167,7 +170,7 @@ def mistakes(tree: dict[str, object]) -> str:
 
 
 def is_read(variable: str) -> bool:
-    """Whether an environment variable has a meaning."""
+    """Return whether the broker reads this environment variable."""
     try:
         return load(environ={variable: NOT_SO}) != Config()
     except ConfigError as error:
@@ -175,7 +178,7 @@ def is_read(variable: str) -> bool:
 
 
 def fields(running: testing.Broker) -> Iterator[str]:
-    """The fields of the status and of exported definitions."""
+    """Yield the fields of the status and of exported definitions."""
     invoke(running, "add_user", "seen", "seen")
     invoke(running, "set_permissions", "seen", ".*", ".*", ".*")
     for name, command in {
@@ -187,7 +190,7 @@ def fields(running: testing.Broker) -> Iterator[str]:
 
 
 def paths(value: object, path: str = "") -> Iterator[str]:
-    """The names of fields in JSON; an item of a list stands for all."""
+    """Yield the paths of the fields in a JSON value, without list indexes."""
     if isinstance(value, dict) and value:
         for key, item in value.items():
             yield from paths(item, f"{path}.{key}" if path else key)
@@ -199,7 +202,7 @@ def paths(value: object, path: str = "") -> Iterator[str]:
 
 
 def asked(running: testing.Broker) -> Iterator[str]:
-    """The commands of the control socket, and the columns of lists."""
+    """Yield the commands of the control socket and the columns of list commands."""
     with ControlClient(Path(running.config.data_dir), 10) as client:
         for name in client.ask("ping", {})["result"]["commands"]:  # type: ignore[index]
             yield f"control {name}"
@@ -215,7 +218,7 @@ def asked(running: testing.Broker) -> Iterator[str]:
 
 
 def http(api: Api) -> Iterator[str]:
-    """Paths of the HTTP API, the fields of its answers while there is a client, and metrics."""
+    """Yield the HTTP API's paths, its response fields with a client connected, and the metrics."""
     for route in ROUTES:
         for method in route.handlers:
             yield f"http {method} /api/{'/'.join(route.parts)} {route.tag}"
@@ -239,7 +242,7 @@ def http(api: Api) -> Iterator[str]:
 
 
 def metrics(text: str) -> Iterator[str]:
-    """The names of these metrics, each with its labels."""
+    """Yield the name and labels of each metric in a Prometheus response."""
     for line in text.splitlines():
         found = re.match(r"([a-z_:0-9]+)(?:\{(.*)\})? ", line)
         if found and not line.startswith("#"):

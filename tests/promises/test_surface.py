@@ -1,4 +1,4 @@
-"""Whatever a release offered is there in every later one."""
+"""The public interface of every earlier release still exists."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .surface import surface
 
 RELEASED = sorted(Path(__file__).parent.glob("surface-*.txt"))
 
-# Released lines that went because they were wrong, and why that breaks nobody.
+# Released lines that were removed because they were wrong, each with the reason why that is safe.
 CORRECTED = {
     'config dead_letters.published_history default "ignored"': (
         "clients that publish a message again rely on its x-death header, to count attempts"
@@ -33,6 +33,22 @@ CORRECTED = {
     },
 }
 
+# The accepted values of a setting are recorded in the words of its error message. This maps the
+# wording of earlier releases to the current one.
+REWORDED = {
+    "takes a whole number": "takes an integer",
+    "or a share of the machine's memory": "or a fraction of the machine's memory",
+    "or one item a line behind a dash": "or one `- item` per line",
+    "takes a table (one `name: value` a line)": "takes a mapping (one `name: value` per line)",
+}
+
+
+def reworded(line: str) -> str:
+    """Return a released line in the current wording."""
+    for old, new in REWORDED.items():
+        line = line.replace(old, new)
+    return line
+
 
 @pytest.fixture(scope="module")
 def offered() -> set[str]:
@@ -40,7 +56,7 @@ def offered() -> set[str]:
 
 
 def is_still_taken(line: str) -> bool:
-    """Whether this is what a setting takes, in other words: it has the same choices and limits."""
+    """Return whether a setting still accepts the choices or limits that a released line lists."""
     found = re.fullmatch(r"config (\w+)\.(\w+) takes (one of )?(.*) is needed", line)
     if found is None:
         return False
@@ -64,7 +80,7 @@ def test_what_was_released_is_still_there(release: Path, offered: set[str]) -> N
     gone = [
         line
         for line in release.read_text().splitlines()
-        if line not in kept and not is_still_taken(line)
+        if reworded(line) not in kept and not is_still_taken(line)
     ]
     assert not gone, "\n".join(["put this back, or say in CORRECTED why it was wrong:", *gone])
 
