@@ -1,7 +1,7 @@
-"""The parts that benchmarks share: a broker of their own, amqload, and figures from /proc.
+"""Shared benchmark helpers: a private broker, the amqload load generator and /proc statistics.
 
-The broker runs as a user runs it, `python -m amqbroker` in a process of its own. It is the
-installed one; without any, the one of this repository.
+The broker runs in its own process as `python -m amqbroker`, just as users run it. The installed
+package is used if there is one, and otherwise this repository.
 """
 
 from __future__ import annotations
@@ -29,14 +29,16 @@ READY = re.compile(r" ready on (\S+?):(\d+)[, ]")
 
 
 class Installed:
-    """Which amqbroker a Python has, or the checkout `source`; `build` is compiled or
-    interpreted."""
+    """The amqbroker installed for a Python interpreter, or the checkout at `source`.
+
+    `build` is "compiled" or "interpreted".
+    """
 
     def __init__(self, python: str = sys.executable, source: Path | None = None) -> None:
-        # It is run from other folders; a link, as in a virtual environment, is not followed.
+        # Absolute, because it runs from other directories. Resolving symlinks would escape a venv.
         self.python = os.path.abspath(python) if os.sep in python else python
         self.environment = dict(os.environ)
-        # An installed broker has its bytecode: a start must not compile it again.
+        # Allow cached bytecode, as in a real installation, so that startup does not recompile.
         self.environment.pop("PYTHONDONTWRITEBYTECODE", None)
         if source is not None:
             self.environment["PYTHONPATH"] = str(source.resolve())
@@ -44,7 +46,7 @@ class Installed:
         if not shown and source is None:
             self.environment["PYTHONPATH"] = str(ROOT)
             shown = self._ask_version()
-        # An interpreted one says more on the next line.
+        # An interpreted build prints an additional line.
         found = re.match(r"amqbroker (\S+) \((\w+)\)(\n|$)", shown)
         if found is None:
             sys.exit(f"{python} -m amqbroker --version says {shown!r}: is this version installed?")
@@ -52,7 +54,7 @@ class Installed:
 
     @classmethod
     def at(cls, path: Path, python: str) -> Installed:
-        """The broker of a checkout, run by this Python, or of a virtual environment."""
+        """Return the broker at `path`: a virtual environment, or a checkout run by `python`."""
         if (path / "amqbroker").is_dir():
             return cls(python, path)
         if not (path / "bin" / "python").exists():
@@ -60,7 +62,7 @@ class Installed:
         return cls(str(path / "bin" / "python"))
 
     def _ask_version(self) -> str:
-        """What it calls itself; not from this folder, or the sources in it would come first."""
+        """Return the `--version` output. Runs elsewhere so that local sources are not imported."""
         done = subprocess.run(
             [self.python, "-m", "amqbroker", "--version"],
             cwd="/",
@@ -76,9 +78,9 @@ class Installed:
 
 
 class Broker:
-    """One run of the broker on a port of its own, data in `folder`/data, its log in `folder`/log.
+    """A broker process on its own port, with its data in `folder`/data and its log in `folder`/log.
 
-    `arguments` come last on its command line. Leaving the block ends the process, by its pid.
+    `arguments` are appended to its command line. Leaving the `with` block terminates the process.
     """
 
     def __init__(
@@ -106,7 +108,7 @@ class Broker:
         self.pid = self._process.pid
 
     def look_ready(self) -> bool:
-        """Whether the log says that it serves; from then on `port` is known."""
+        """Return whether the log reports that the broker is ready, and if so set `port`."""
         found = READY.search(self.log.read_text())
         if found is not None:
             self.ready_at = time.monotonic()
@@ -118,18 +120,18 @@ class Broker:
         return False
 
     def wait_ready(self) -> Broker:
-        """Return when it serves."""
+        """Block until the broker is ready."""
         while not self.look_ready():
             time.sleep(0.001)
         return self
 
     @property
     def address(self) -> str:
-        """Where it listens."""
+        """The listener address, as `host:port`."""
         return f"127.0.0.1:{self.port}"
 
     def control(self, *words: str) -> None:
-        """Have `amqbroker ctl` do something; ends the program if it cannot."""
+        """Run an `amqbroker ctl` command, and abort the benchmark if it fails."""
         subprocess.run(
             [self._installed.python, "-m", "amqbroker", "ctl", "--data-dir", self.data, *words],
             cwd="/",
@@ -139,12 +141,12 @@ class Broker:
         )
 
     def rss_kib(self) -> int:
-        """How much memory the process holds."""
+        """Return the resident memory of the process, in KiB."""
         found = re.search(r"VmRSS:\s+(\d+) kB", Path(f"/proc/{self.pid}/status").read_text())
         return int(found[1]) if found else 0
 
     def open_sockets(self) -> int:
-        """How many sockets the process has, its listener among them."""
+        """Return the number of open sockets, including listeners."""
         count = 0
         for name in os.listdir(f"/proc/{self.pid}/fd"):
             try:
@@ -154,7 +156,7 @@ class Broker:
         return count
 
     def stop(self) -> None:
-        """End it as a service manager does."""
+        """Stop the broker with SIGTERM, as a service manager would."""
         self._process.terminate()
         try:
             self._process.wait(STOP_S)
@@ -186,7 +188,7 @@ def build_amqload(folder: Path) -> Path:
 
 
 def run_amqload(amqload: Path, address: str, *options: str) -> dict[str, float]:
-    """One run of the load generator; ends the program if a message was lost."""
+    """Run the load generator once, and abort the benchmark if a message was lost."""
     done = subprocess.run(
         [str(amqload), "--uri", address, *options], capture_output=True, text=True, check=False
     )
@@ -197,19 +199,19 @@ def run_amqload(amqload: Path, address: str, *options: str) -> dict[str, float]:
 
 
 def percentile(values: Iterable[float], share: float) -> float:
-    """The value below which `share` of them are."""
+    """Return the value below which the fraction `share` of the values lie."""
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, int(share * len(ordered)))]
 
 
 def median(values: Iterable[float]) -> float:
-    """The middle one; of none, not a number."""
+    """Return the median, or NaN if there are no values."""
     found = list(values)
     return statistics.median(found) if found else float("nan")
 
 
 def table(heads: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
-    """A markdown table, aligned so that it can be read as it is."""
+    """Format a Markdown table with aligned columns."""
     lines = [list(heads), *(list(row) for row in rows)]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     lines.insert(1, ["-" * width for width in widths])
@@ -217,20 +219,20 @@ def table(heads: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
 
 
 def parser_of(description: str | None) -> argparse.ArgumentParser:
-    """An option parser with what all benchmarks that start a broker share."""
+    """Return an argument parser with the options common to benchmarks that start a broker."""
     parser = argparse.ArgumentParser(
         description=description, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument(
         "--python",
         default=sys.executable,
-        help="measure the broker that is installed for this Python (%(default)s)",
+        help="Python interpreter whose installed broker to measure (%(default)s)",
     )
-    parser.add_argument("--json", action="store_true", help="print JSON, not a table")
+    parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
     return parser
 
 
 def machine_line() -> str:
-    """The machine, in half a line."""
+    """Return a short description of the CPU."""
     found = run_workloads.machine()
     return f"{found['model'] or 'unknown processor'}, {found['processors']} cores"

@@ -1,6 +1,6 @@
-"""A client for the benchmarks: frames as bytes, and a socket that publishes one by one.
+"""A minimal benchmark client that sends pre-encoded frames over a blocking socket.
 
-Frames are made before a clock starts, so that the broker is what gets measured.
+Frames are encoded before timing starts, so that only the broker is measured.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ OPEN_STEPS: tuple[tuple[int, base.Frame, type[base.Frame]], ...] = (
 
 
 def method(channel: int, value: base.Frame) -> bytes:
-    """A method frame."""
+    """Encode a method frame."""
     return frame.marshal(value, channel)
 
 
@@ -41,7 +41,7 @@ def publish(
     persistent: bool,
     headers: FieldTable | None = None,
 ) -> bytes:
-    """A basic.publish with its content, in three frames."""
+    """Encode a basic.publish and its content as three frames."""
     properties = commands.Basic.Properties(delivery_mode=2 if persistent else 1, headers=headers)
     return (
         frame.marshal(commands.Basic.Publish(0, exchange, key), 1)
@@ -56,7 +56,7 @@ class Client:
     """One connection with channel 1 open, over a blocking socket."""
 
     def __init__(self, port: int, host: str = "127.0.0.1") -> None:
-        # The last publish that `await_confirms` has seen the confirm of.
+        # The sequence number of the last confirm that `await_confirms` has read.
         self.confirmed = 0
         self._socket = socket.create_connection((host, port), timeout=TIMEOUT_S)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -68,16 +68,16 @@ class Client:
                 self._receive()
 
     def call(self, value: base.Frame) -> base.Frame:
-        """Send a method on channel 1, and return the answer."""
+        """Send a method on channel 1 and return the reply."""
         self._socket.sendall(method(1, value))
         return self._receive()
 
     def send(self, frames: bytes) -> None:
-        """Send frames that are not answered, or whose answers `skip` reads."""
+        """Send frames without reading replies. Use `skip` to discard any."""
         self._socket.sendall(frames)
 
     def skip(self, quiet_s: float) -> None:
-        """Read and forget what comes, until nothing has come for so long."""
+        """Discard incoming data until the socket has been idle for `quiet_s` seconds."""
         self._socket.settimeout(quiet_s)
         with contextlib.suppress(TimeoutError):
             while self._socket.recv(1_048_576):
@@ -85,7 +85,7 @@ class Client:
         self._socket.settimeout(TIMEOUT_S)
 
     def drop(self) -> None:
-        """Close the socket without a word."""
+        """Close the socket without the AMQP closing handshake."""
         self._socket.close()
 
     def _receive_any(self) -> object:
@@ -110,14 +110,16 @@ class Client:
         return data
 
     def queue_depth(self, name: str) -> int:
-        """How many messages wait in a queue."""
+        """Return the number of ready messages in a queue."""
         answer = self.call(commands.Queue.Declare(0, name, passive=True))
         assert isinstance(answer, commands.Queue.DeclareOk)
         return int(answer.message_count)
 
     def find_queue(self, name: str) -> int:
-        """As `queue_depth`, or -1 if there is no such queue; the channel is a new one then, and
-        in confirm mode."""
+        """Like `queue_depth`, but return -1 if the queue does not exist.
+
+        In that case the channel is reopened in confirm mode.
+        """
         self._socket.sendall(method(1, commands.Queue.Declare(0, name, passive=True)))
         answer = self._receive_any()
         if isinstance(answer, commands.Queue.DeclareOk):
@@ -130,8 +132,10 @@ class Client:
         return -1
 
     def time_confirms(self, frames: bytes, count: int) -> list[float]:
-        """Publish one message after another, each when the one before was confirmed; seconds each
-        took. The channel must be in confirm mode."""
+        """Publish `count` messages, waiting for each confirm, and return the latencies in seconds.
+
+        The channel must be in confirm mode.
+        """
         taken = []
         for _ in range(count):
             started = time.perf_counter()
@@ -141,7 +145,7 @@ class Client:
         return taken
 
     def await_confirms(self, last: int) -> None:
-        """Read confirms until this publish has one. Raises SystemExit for a refusal."""
+        """Read confirms up to sequence number `last`. Raises SystemExit on a nack."""
         while self.confirmed < last:
             answer = self._receive()
             if not isinstance(answer, commands.Basic.Ack):

@@ -1,11 +1,11 @@
-"""The cost of a queue that fills up: microseconds and bytes a message, and the longest halt.
+"""Measure a growing queue: microseconds and bytes per message, and the longest pause.
 
     python benchmarks/backlog.py
     python benchmarks/backlog.py --messages 200000 --json
 
-A node in memory without consumers takes transient messages in reads of 500, once with Python's
-garbage collector as it comes and once with the broker's settings, each in a process of its own. A
-halt is the longest time that one read took: the collector looks through the whole queue meanwhile.
+An in-memory node without consumers receives transient messages, 500 per read. This runs in two
+processes: one with Python's default garbage collector settings and one with the broker's. The
+longest pause is the slowest read, during which the collector traverses the whole queue.
 """
 
 from __future__ import annotations
@@ -68,8 +68,8 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--messages", type=int, default=500_000, help="in the queue (%(default)s)")
-    parser.add_argument("--json", action="store_true", help="print JSON, not a table")
+    parser.add_argument("--messages", type=int, default=500_000, help="queue length (%(default)s)")
+    parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
     options = parser.parse_args()
     # Each in a fresh process, for the sake of the memory.
     cases = [(setting, size, options.messages) for size in SIZES for setting in SETTINGS]

@@ -1,22 +1,22 @@
-"""The cost of a cluster of three nodes, the time until it is formed, and whether its nodes agree.
+"""Measure a three-node cluster: cost per message, time to join, and consistency between nodes.
 
-    make bench ARGS="cluster"                                   everything
-    make bench ARGS="cluster --messages --workloads W1"         one thing alone
+    make bench ARGS="cluster"                                   all measurements
+    make bench ARGS="cluster --messages --workloads W1"         a single measurement
     make bench ARGS="cluster --coordinator-away 60"
 
-For each of these it starts a real ZooKeeper (Debian's package) and nodes a, b and c on loopback,
-with their data in a temporary folder:
+Each measurement starts a real ZooKeeper (Debian's package) and the nodes a, b and c on loopback,
+with their data in a temporary directory:
 
---messages          processor time of all nodes for each message, and messages a second. The queues
-                    are on node a; the clients are there, on another node, or on two others.
---clients           clients that come at once to all nodes, each with an exclusive queue bound to
-                    one fanout exchange: the time until all are ready.
---join              a node joins one that has many queues and bindings: the time from its exec until
-                    it serves, and its resident memory.
---coordinator-away  clients publish with confirms and consume, each on another node than the queue,
-                    while ZooKeeper is killed and comes back: what was lost, and the longest wait.
---agree             a change is answered by one node, and another node is asked at once whether it
-                    holds, while other clients change other things.
+  --messages          Total CPU time per message, and throughput. The queues are on node a. The
+                      clients are on that node, on another node, or on the two other nodes.
+  --clients           Time until many simultaneous clients, spread over all nodes, have each bound
+                      an exclusive queue to the same fanout exchange.
+  --join              Time from exec until ready, and resident memory, of a node that joins a
+                      cluster with many queues and bindings.
+  --coordinator-away  Lost messages and longest wait while ZooKeeper is killed and restarted.
+                      Clients publish with confirms and consume on nodes other than the queue's.
+  --agree             Whether a change acknowledged by one node is immediately visible on another,
+                      while other clients make unrelated changes.
 """
 
 from __future__ import annotations
@@ -346,11 +346,19 @@ def measure_agreement(installed: Installed, changes: int) -> Result:
 def parse_options() -> argparse.Namespace:
     """The command line; without a choice, everything."""
     parser = parser_of(__doc__)
-    parser.add_argument("--messages", action="store_true", help="what a message costs")
-    parser.add_argument("--workloads", default="W1,W3,W6", help="for --messages (%(default)s)")
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each (%(default)s)")
-    parser.add_argument("--clients", type=int, metavar="COUNT", help="that come at once")
-    parser.add_argument("--join", type=int, metavar="QUEUES", help="with ten bindings each")
+    parser.add_argument("--messages", action="store_true", help="measure the cost per message")
+    parser.add_argument(
+        "--workloads", default="W1,W3,W6", help="workloads for --messages (%(default)s)"
+    )
+    parser.add_argument(
+        "--seconds", type=float, default=5.0, help="duration of each run (%(default)s)"
+    )
+    parser.add_argument(
+        "--clients", type=int, metavar="COUNT", help="number of simultaneous clients"
+    )
+    parser.add_argument(
+        "--join", type=int, metavar="QUEUES", help="number of queues, with ten bindings each"
+    )
     parser.add_argument("--coordinator-away", type=float, metavar="SECONDS")
     parser.add_argument("--agree", type=int, metavar="CHANGES")
     options = parser.parse_args()

@@ -1,13 +1,12 @@
-"""Ten thousand connections at once: memory, how fast they open, and whether the others notice.
+"""Measure 10,000 open connections: memory, connection rate, and the effect on other clients.
 
     python benchmarks/connections.py
     python benchmarks/connections.py --connections 1000 --json
 
-Starts the installed broker, and has amqload open connections with a channel each and hold them.
-Before, and while all are open, a client publishes one message after another, each when the one
-before was confirmed: transient ones, and persistent ones, which wait for the disk. "CPU" is the
-broker's processor time. Each end of each connection is an open file: `ulimit -n` must allow some
-more than the number of connections.
+Starts the installed broker, and uses amqload to open and hold connections with one channel each.
+Before and while they are open, a client measures the confirm latency of transient and persistent
+messages, one at a time. "CPU" is the broker's CPU time. Each end of a connection uses a file
+descriptor, so `ulimit -n` must be somewhat higher than the number of connections.
 """
 
 from __future__ import annotations
@@ -100,7 +99,7 @@ def main() -> int:
     """Measure and report."""
     parser = parser_of(__doc__)
     parser.add_argument("--connections", type=int, default=10_000)
-    parser.add_argument("--probes", type=int, default=2000, help="confirmed publishes of each kind")
+    parser.add_argument("--probes", type=int, default=2000, help="latency probes per message type")
     parser.add_argument("--hold", type=float, default=20.0, help="seconds to hold the connections")
     options = parser.parse_args()
     raise_file_limit(options.connections)

@@ -1,11 +1,11 @@
-"""The cost of a mirrored queue when a cluster has many already.
+"""Measure the cost of declaring a replicated queue in a cluster that already has many.
 
     python benchmarks/declarations.py
     python benchmarks/declarations.py --queues 500,2000 --declarations 100
 
-Three nodes with a real ZooKeeper (Debian's package) are filled with quorum queues, by an import of
-definitions, up to each of these numbers of queues. Then a client declares more, one by one. Both
-columns in milliseconds are the processor time of all nodes for each queue.
+Starts three nodes and a real ZooKeeper (Debian's package). For each count in --queues, a
+definitions import brings the cluster up to that many quorum queues, and a client then declares
+more, one at a time. Both millisecond columns show the total CPU time of all nodes per queue.
 """
 
 from __future__ import annotations
@@ -81,8 +81,10 @@ def measure(installed: Installed, sizes: list[int], declarations: int) -> list[d
 def main() -> int:
     """Measure and report."""
     parser = parser_of(__doc__)
-    parser.add_argument("--queues", default=QUEUES, help="growing numbers, %(default)s")
-    parser.add_argument("--declarations", type=int, default=500, help="%(default)s at each number")
+    parser.add_argument("--queues", default=QUEUES, help="ascending queue counts (%(default)s)")
+    parser.add_argument(
+        "--declarations", type=int, default=500, help="declarations per count (%(default)s)"
+    )
     options = parser.parse_args()
     if not is_installed():
         sys.exit("Debian's package zookeeper is needed")

@@ -1,16 +1,16 @@
-"""The cost of a message through real sockets, and the time until it arrives.
+"""Measure the CPU cost and latency of messages over real sockets.
 
     python benchmarks/end_to_end.py                                     all workloads
     python benchmarks/end_to_end.py --workloads W1,W7 --runs 5
-    python benchmarks/end_to_end.py --beside rabbitmq=127.0.0.1:5673    in turns with another broker
+    python benchmarks/end_to_end.py --beside rabbitmq=127.0.0.1:5673    compare with another broker
 
-Starts the installed broker on a free port, afresh for each workload, and loads it with amqload,
-which is built for the occasion and checks that no message is lost, repeated or out of order. A row
-holds medians. "CPU" is the broker's processor time, user and system, for each message delivered (a
-fanout to ten queues delivers ten): it is the figure to compare, as rates and latencies depend on
-what else the machine does. "noise" is the share of the machine that others used meanwhile; noisy
-runs are repeated a few times. At full speed latency is the length of the queue; W7 is the workload
-that measures it.
+Each workload starts the installed broker on a free port and drives it with amqload, which is built
+on demand and checks for lost, duplicated and reordered messages. Rows show medians.
+
+"CPU" is the broker's user and system time per delivery, so a fanout to ten queues counts as ten.
+Compare this column, because throughput and latency depend on other activity on the machine. "noise"
+is the fraction of the machine that other processes used; noisy runs are retried a few times. At
+full speed, latency only reflects the queue length, so use W7 to measure it.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def parse_options(arguments: list[str]) -> argparse.Namespace:
         default=[],
         type=Endpoint,
         metavar="NAME=HOST:PORT",
-        help="another broker that runs already, to be measured in turns (may be repeated)",
+        help="a running broker to compare with, in alternating runs (repeatable)",
     )
     parser.add_argument("--user", default="guest", help="login for all brokers (%(default)s)")
     parser.add_argument("--pass", dest="password", default="guest")

@@ -1,19 +1,23 @@
-"""A backlog on disk under rules: what it costs to hold, a restart, and the time it takes to go.
+"""Measure an on-disk backlog with TTLs and limits: resource use, restart time and time to expire.
 
     python -m benchmarks.expiry --messages 10000000 --ttl 120
     python -m benchmarks.expiry --messages 10000000 --ttl 120 --priorities 10 --max-length 10000000
     python -m benchmarks.expiry --messages 10000000 --ttl 120 --dead-letter
     python -m benchmarks.expiry --messages 10000000 --ttl 0 --policy '{"max-length": 10}'
 
-Fills one durable queue, in which messages live for `--ttl` seconds (0: for ever), have
-`--priorities` in turns, and of which there are at most `--max-length`; then kills the broker and
-starts it again. `restart`: the time from the start of the process to the first delivery.
+Fills one durable queue with messages that expire after `--ttl` seconds (0: never) and cycle through
+`--priorities`, up to `--max-length`. The broker is then killed and restarted. `restart` is the time
+from process start to the first delivery.
 
-`expired`: it is killed once more and started when everything has expired; how long it took until
-the queue was empty, without a consumer, and how long a publish and a purge on another queue took
-meanwhile. With `--policy` the queue gets this policy instead: `policy` says how long it took until
-no more than its max-length was left. With `--read` the queue has a dead-letter exchange that does
-not exist, so that every message must be read; with `--dead-letter` all of them go to a third queue.
+`expired`: the broker is killed again, and restarted after every message has expired. This reports
+the time to empty the queue without a consumer, and the latency of a publish and a purge on another
+queue in the meantime.
+
+`policy`: with `--policy`, that policy is applied instead, and this reports the time for the queue
+to shrink to its max-length.
+
+`--read` sets a nonexistent dead-letter exchange, which forces every message to be read from disk.
+`--dead-letter` routes all expired messages to a third queue.
 """
 
 from __future__ import annotations
@@ -170,15 +174,26 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--messages", type=int, default=1_000_000)
-    parser.add_argument("--body", type=int, default=100, help="bytes, 8 at least")
-    parser.add_argument("--ttl", type=int, default=60, help="seconds; longer than the filling")
-    parser.add_argument("--priorities", type=int, default=0, help="how many there are")
+    parser.add_argument("--body", type=int, default=100, help="body size in bytes (at least 8)")
+    parser.add_argument(
+        "--ttl",
+        type=int,
+        default=60,
+        help="message TTL in seconds; must exceed the time to fill the queue",
+    )
+    parser.add_argument("--priorities", type=int, default=0, help="number of priority levels")
     parser.add_argument("--max-length", type=int, default=0)
-    parser.add_argument("--policy", default="", help="a definition, instead of the expiry")
+    parser.add_argument(
+        "--policy",
+        default="",
+        help="policy definition (JSON) to apply instead of waiting for expiry",
+    )
     parser.add_argument("--read", action="store_true")
     parser.add_argument("--dead-letter", action="store_true")
-    parser.add_argument("--folder", default=None, help="where the data folder is made")
-    parser.add_argument("--set", action="append", default=[], help="a variable of the broker")
+    parser.add_argument("--folder", default=None, help="parent of the temporary data directory")
+    parser.add_argument(
+        "--set", action="append", default=[], help="set a broker environment variable (NAME=VALUE)"
+    )
     arguments = parser.parse_args()
     folder = Path(tempfile.mkdtemp(dir=arguments.folder))
     broker = Broker(folder, arguments.set)

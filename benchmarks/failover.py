@@ -1,13 +1,13 @@
-"""How long clients wait when the node dies that leads their queues.
+"""Measure how long clients wait when the leader of their queues dies.
 
     make bench ARGS="failover"
     make bench ARGS="failover --times 10 --queues 100"
 
-Three brokers and three ZooKeeper servers run on loopback. The leader of a quorum queue is killed
-(SIGKILL), and a client of another node publishes at once: the time until it has the confirm. The
-dead node returns before the next round. The controller is killed in the same way, while a client of
-another node declares a queue: the time until that is answered. Last, the killed node leads many
-queues, and the client publishes a message to each: the time until all are confirmed.
+Three brokers and three ZooKeeper servers run on loopback. In each round one node is killed with
+SIGKILL, a client of another node immediately sends a request, and the dead node is then restarted.
+Three cases are timed: a confirmed publish after killing the leader of a quorum queue, a queue
+declaration after killing the controller, and a confirmed publish to every queue after killing a
+node that leads many.
 """
 
 from __future__ import annotations
@@ -101,9 +101,11 @@ def shown(taken: list[float]) -> str:
 def main() -> None:
     """Measure, and print."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--times", type=int, default=50, help="how often the leader is killed")
-    parser.add_argument("--queues", type=int, default=1000, help="how many it leads at last")
-    parser.add_argument("--controllers", type=int, default=30, help="how often one is killed")
+    parser.add_argument("--times", type=int, default=50, help="number of leader kills")
+    parser.add_argument(
+        "--queues", type=int, default=1000, help="number of queues in the last case"
+    )
+    parser.add_argument("--controllers", type=int, default=30, help="number of controller kills")
     options = parser.parse_args()
     if not is_installed():
         raise SystemExit("ZooKeeper is not installed: apt-get install zookeeper")

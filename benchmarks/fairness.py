@@ -1,13 +1,13 @@
-"""How long one client waits because of another that asks for much.
+"""Measure how long an expensive request from one client delays another client.
 
     python benchmarks/fairness.py
     python benchmarks/fairness.py --cases fanout,close --scale 0.1
 
-Each case makes work that is many times what the client sent: a fanout to a thousand queues, an
-exchange with many bindings that is deleted, a connection with many unacknowledged messages that is
-closed, and so on. Meanwhile a probe asks for the length of an empty queue, again and again.
-"Waited" is the processor time that the broker took between question and answer, at worst: it does
-not depend on what else the machine does. "Memory" is the most that the broker had.
+In each case a small request causes a lot of work: a fanout to a thousand queues, deleting an
+exchange with many bindings, closing a connection with many unacknowledged messages, and so on.
+Meanwhile a probe polls the length of an empty queue. "Waited" is the most CPU time that the broker
+used between a probe and its reply, which is independent of other activity on the machine. "Memory"
+is the broker's peak memory use.
 """
 
 from __future__ import annotations
@@ -256,8 +256,12 @@ def measure(installed: Installed, name: str, scale: float) -> dict[str, float]:
 def main() -> int:
     """Measure and report."""
     parser = parser_of(__doc__)
-    parser.add_argument("--cases", default=",".join(CASES), help="some of %(default)s")
-    parser.add_argument("--scale", type=float, default=1.0, help="smaller cases: 0.1 is a tenth")
+    parser.add_argument(
+        "--cases", default=",".join(CASES), help="comma-separated cases (%(default)s)"
+    )
+    parser.add_argument(
+        "--scale", type=float, default=1.0, help="scale factor for the size of each case"
+    )
     options = parser.parse_args()
     installed = Installed(options.python)
     found = {name: measure(installed, name, options.scale) for name in options.cases.split(",")}

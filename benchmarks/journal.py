@@ -1,9 +1,9 @@
-"""The cost of the journal on the processor, without a disk: microseconds a persistent message.
+"""Measure the journal's CPU cost without a disk, in microseconds per persistent message.
 
-Run it interpreted and compiled: `python -m benchmarks.journal`. One line of JSON a case: the best
-of several rounds. `append` is the call of a queue, `encode` `take_batch` with its CRC, `settle`
-the consumer's ack of a written entry, `settle_encode` writing the ranges that this leaves, and
-`recover` reading a file back.
+Run `python -m benchmarks.journal` on both the interpreted and the compiled build. It prints one
+JSON line per case, with the best of several rounds. `append` is the call that a queue makes,
+`encode` builds a batch and its CRC, `settle` acknowledges a written entry, `settle_encode` encodes
+the resulting ranges, and `recover` reads a file back.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ CASES = {
 def main() -> None:
     """Print the best of several rounds of each case."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--count", type=int, default=20_000, help="messages a round")
+    parser.add_argument("--count", type=int, default=20_000, help="messages per round")
     parser.add_argument("--rounds", type=int, default=5)
     arguments = parser.parse_args()
     build = "interpreted" if (journal_module.__file__ or "").endswith(".py") else "compiled"

@@ -1,13 +1,12 @@
-"""How long the HTTP API and the metrics take with many queues, and how long clients wait meanwhile.
+"""Measure HTTP API and metrics requests with many queues, and how long they delay AMQP clients.
 
     python benchmarks/management.py
     python benchmarks/management.py --queues 1000 --runs 3
 
-Each queue has a message, and the counts that come with it. "Took" is the time of a request, the
-median of all runs. Meanwhile an AMQP client asks for the length of a queue, again and again.
-"Waited" is the longest time that it waited for an answer during a request, also the median of all
-runs, because anything else on the machine can make one answer late. `quiet` is the same without a
-request.
+Each queue holds one message, so it also has statistics. "Took" is the duration of a request.
+Meanwhile an AMQP client polls the length of a queue, and "Waited" is its longest wait during the
+request. Both are medians over all runs, because other activity on the machine can delay any single
+reply. `quiet` is the baseline without an HTTP request.
 """
 
 from __future__ import annotations
@@ -140,8 +139,8 @@ def measure(installed: Installed, queues: int, runs: int) -> dict[str, dict[str,
 def main() -> int:
     """Measure and report."""
     parser = parser_of(__doc__)
-    parser.add_argument("--queues", type=int, default=QUEUES, help="%(default)s")
-    parser.add_argument("--runs", type=int, default=9, help="requests of each kind, %(default)s")
+    parser.add_argument("--queues", type=int, default=QUEUES, help="number of queues (%(default)s)")
+    parser.add_argument("--runs", type=int, default=9, help="requests of each kind (%(default)s)")
     options = parser.parse_args()
     installed = Installed(options.python)
     found = measure(installed, options.queues, options.runs)

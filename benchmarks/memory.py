@@ -1,15 +1,16 @@
-"""The memory that the broker accounts for, beside the memory of its process.
+"""Compare the broker's own memory accounting with the resident memory of its process.
 
     python benchmarks/memory.py
     python benchmarks/memory.py --scale 0.1 --json
     python benchmarks/memory.py --only messages
 
-Starts the installed broker for each situation, brings it there, and asks for its status: the
-account, resident memory, and how far they are apart. Then everything goes, and it asks again after
-the broker has had time to give memory back; messages are half there before, and they go in three
-ways: consumed, purged, and with their queues. With one kind of thing only in a broker, the growth
-of resident memory divided by their number is what one costs: amqbroker/core/memory_usage.py has
-these.
+For each scenario this starts the installed broker, populates it, and reports accounted memory,
+resident memory and their difference. It then removes everything, waits for the broker to release
+memory, and measures again. Messages are also measured at half their number, and are removed in
+three ways: consumed, purged, and deleted with their queues.
+
+With only one type of object in the broker, the growth in resident memory divided by their number is
+the cost per object. amqbroker/core/memory_usage.py holds these costs.
 """
 
 from __future__ import annotations
@@ -245,9 +246,15 @@ def report(found: list[dict[str, object]]) -> str:
 def main() -> int:
     """Measure and report."""
     parser = parser_of(__doc__)
-    parser.add_argument("--scale", type=float, default=1.0, help="a share of everything")
-    parser.add_argument("--only", default="", help="situations whose names have this")
-    parser.add_argument("--settle", type=float, default=SETTLE_S, help="seconds after draining")
+    parser.add_argument(
+        "--scale", type=float, default=1.0, help="scale factor for all object counts"
+    )
+    parser.add_argument(
+        "--only", default="", help="run only scenarios whose names contain this string"
+    )
+    parser.add_argument(
+        "--settle", type=float, default=SETTLE_S, help="seconds to wait after draining"
+    )
     options = parser.parse_args()
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, hard), hard))

@@ -1,21 +1,19 @@
-"""The cost of mirrors, next to RabbitMQ's; and whether a message costs more than in another build.
+"""Measure the cost of replication against RabbitMQ, or compare two builds of amqbroker.
 
-    make bench ARGS="mirrors"                             everything
-    make bench ARGS="mirrors --messages --rounds 1"       one thing alone
-    make bench ARGS="mirrors --backlog 1000000"
-    make bench ARGS="mirrors --against ../before --seconds 2"
+  make bench ARGS="mirrors"                             all measurements
+  make bench ARGS="mirrors --messages --rounds 1"       a single measurement
+  make bench ARGS="mirrors --backlog 1000000"
+  make bench ARGS="mirrors --against ../before --seconds 2"
 
---messages   three nodes on loopback: processor time of all of them for each message, messages a
-             second, and latency, with no, one and two mirrors. The clients are on the leader. Then
-             the same on three nodes of the RabbitMQ that is installed here, with `ha-mode: all` and
-             with quorum queues. Brokers take turns.
---backlog    so many messages wait in a queue when it gets its first mirror: the time until that is
-             in sync, the memory of both nodes, and how long clients of the queue wait for confirms
-             before and meanwhile.
---against    another build: a checkout that was compiled in place, or a virtual environment. Both
-             take turns with the same workloads, on one node, and on three with two mirrors and with
-             a quorum queue. The ratio is this build's CPU time per message divided by the other's,
-             the median of ten pairs. Up to 1.03 is noise.
+--messages   Total CPU time per message, throughput and latency of three nodes on loopback, with
+             zero, one and two mirrors. Clients connect to the leader. Runs alternate with three
+             nodes of the locally installed RabbitMQ, using `ha-mode: all` and quorum queues.
+--backlog    Add the first mirror to a queue of this many messages. Reports the time until it is
+             in sync, the memory of both nodes, and confirm latency before and during the sync.
+--against    Compare with another build: a checkout compiled in place, or a virtual environment.
+             The builds alternate on the same workloads, on one node and on three (with two
+             mirrors, and with a quorum queue). The ratio is this build's CPU time per message
+             divided by the other's, as the median of ten pairs. Up to 1.03 is noise.
 """
 
 from __future__ import annotations
@@ -258,16 +256,22 @@ def shown(found: Result) -> str:
 def main() -> None:
     """Measure, and print."""
     parser = parser_of(__doc__)
-    parser.add_argument("--messages", action="store_true", help="what a message costs")
+    parser.add_argument("--messages", action="store_true", help="measure the cost per message")
     parser.add_argument(
-        "--workloads", help="for --messages (W3,W6) and --against (all that it has)"
+        "--workloads", help="workloads for --messages (default W3,W6) and --against (default all)"
     )
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each (%(default)s)")
-    parser.add_argument("--rounds", type=int, default=3, help="of all (%(default)s)")
+    parser.add_argument(
+        "--seconds", type=float, default=5.0, help="duration of each run (%(default)s)"
+    )
+    parser.add_argument("--rounds", type=int, default=3, help="number of rounds (%(default)s)")
     parser.add_argument("--no-rabbitmq", dest="rabbitmq", action="store_false")
-    parser.add_argument("--backlog", type=int, metavar="MESSAGES", help="of 100 bytes")
+    parser.add_argument(
+        "--backlog", type=int, metavar="MESSAGES", help="number of 100-byte messages to sync"
+    )
     parser.add_argument("--against", type=Path, metavar="PATH", help="compare with this build")
-    parser.add_argument("--pairs", type=int, default=10, help="for --against (%(default)s)")
+    parser.add_argument(
+        "--pairs", type=int, default=10, help="pairs of runs for --against (%(default)s)"
+    )
     options = parser.parse_args()
     if not options.messages and options.backlog is None and options.against is None:
         options.messages, options.backlog = True, 10_000_000

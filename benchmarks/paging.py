@@ -1,4 +1,4 @@
-"""Queues larger than memory: the cost of a backlog while it grows, at a restart, while it drains.
+"""Measure queues larger than memory while they fill, across a restart, and while they drain.
 
     python -m benchmarks.paging --messages 10000000
     python -m benchmarks.paging --messages 10000000 --queues 1000
@@ -7,19 +7,20 @@
     python -m benchmarks.paging --drop --messages 10000000
     python -m benchmarks.paging --unacked --messages 5000000
 
-With `--set AMQBROKER_MEMORY_HIGH_WATERMARK=512MiB` and the like the broker has other limits.
+Use `--set`, as in `--set AMQBROKER_MEMORY_HIGH_WATERMARK=512MiB`, to change the broker's limits.
 
-Starts a broker of its own on a free port of the loopback, with a data folder that it removes. The
-publisher waits for the confirms of each part, the consumer checks that every message comes once and
-in order. One line of JSON a step: rates in messages a second, memory and disk in MiB. Beside
-each part that goes to a single queue, as much goes to a queue that is kept short: `rate_short`. And
-between the parts that are drained, a short queue is drained from memory.
+Starts a private broker on a free loopback port, with a temporary data directory. The publisher
+waits for confirms after each batch, and the consumer checks that every message arrives once and in
+order. Each step prints one JSON line, with rates in messages per second and memory and disk in MiB.
 
-`restart`: the broker is killed with SIGKILL while everything waits; the time is that from the start
-of the process to the first delivery. `beside`: a queue keeps a backlog while messages pass through
-another one; the figure is the disk's use at its highest. `drop`: how long purge and delete take of
-a queue with ten messages, and with many. `unacked`: a consumer without a limit gets everything and
-acks nothing; then its connection ends, and another consumer gets it all in order.
+With a single queue, each batch is also published to a queue that is kept short, as a baseline
+(`rate_short`). Likewise, a short queue is drained from memory between the batches of the backlog.
+
+  restart  Time from process start to the first delivery, after SIGKILL with the full backlog.
+  beside   Peak disk use while one queue holds a backlog and messages flow through another.
+  drop     Time to purge and to delete a queue of ten messages, and a large one.
+  unacked  A consumer without a prefetch limit receives everything, acks nothing and disconnects.
+           Another consumer must then receive all messages in order.
 """
 
 from __future__ import annotations
@@ -533,16 +534,18 @@ def main() -> None:
     )
     parser.add_argument("--messages", type=int, default=1_000_000)
     parser.add_argument("--queues", type=int, default=1)
-    parser.add_argument("--body", type=int, default=100, help="bytes, 8 at least")
+    parser.add_argument("--body", type=int, default=100, help="body size in bytes (at least 8)")
     parser.add_argument("--transient", action="store_true")
     parser.add_argument("--no-ack", action="store_true")
     parser.add_argument("--no-drain", action="store_true")
     parser.add_argument("--beside", action="store_true")
     parser.add_argument("--drop", action="store_true")
     parser.add_argument("--unacked", action="store_true")
-    parser.add_argument("--backlog", type=int, default=20_000, help="messages of the old queue")
-    parser.add_argument("--folder", default=None, help="where the data folder is made")
-    parser.add_argument("--set", action="append", default=[], help="a variable of the broker")
+    parser.add_argument("--backlog", type=int, default=20_000, help="backlog size for --beside")
+    parser.add_argument("--folder", default=None, help="parent of the temporary data directory")
+    parser.add_argument(
+        "--set", action="append", default=[], help="set a broker environment variable (NAME=VALUE)"
+    )
     arguments = parser.parse_args()
     folder = Path(tempfile.mkdtemp(dir=arguments.folder))
     broker = Broker(folder, arguments.set)

@@ -1,14 +1,17 @@
-"""The cost of each step in the life of a message, without sockets: microseconds a message.
+"""Measure each stage of message processing without sockets, in microseconds per message.
 
-    python benchmarks/pipeline.py                  the build that is installed
+    python benchmarks/pipeline.py                  the installed build
     python benchmarks/pipeline.py --interpreted    the same sources without compiled modules
 
-A node in memory with a publisher, a consumer and a journal that has no disk. Publishes come in
-reads of 500; each step is timed apart, and its figure is the best of several rounds. "parse" is a
-parser on its own given the same bytes, and "route and enqueue" what handing them to the node takes
-beyond that. "deliver" is the turn that writes deliveries (and confirms) into output buffers,
-"output" the handing over of those to the socket. "ack" parses and settles. "journal" encodes the
-batch with its CRC, and takes note that it is durable.
+Uses an in-memory node with a publisher, a consumer and a diskless journal. Publishes arrive 500 per
+read. Each stage is timed separately, and the best of several rounds is reported:
+
+  parse              a standalone parser, given the same bytes
+  route and enqueue  the additional time that the node needs for those bytes
+  deliver            the turn that writes deliveries and confirms to the output buffers
+  output             passing those buffers to the socket
+  ack                parsing and settling acknowledgements
+  journal            encoding the batch with its CRC, and marking it durable
 """
 
 from __future__ import annotations
@@ -204,10 +207,12 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--interpreted", action="store_true", help="without compiled modules")
-    parser.add_argument("--reads", type=int, default=40, help="reads of 500 messages a round")
+    parser.add_argument("--interpreted", action="store_true", help="ignore compiled modules")
+    parser.add_argument(
+        "--reads", type=int, default=40, help="reads per round, of 500 messages each"
+    )
     parser.add_argument("--rounds", type=int, default=7)
-    parser.add_argument("--json", action="store_true", help="print JSON, not a table")
+    parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
     options = parser.parse_args()
     if options.interpreted and build() == "compiled":
         return run_interpreted(sys.argv[1:])

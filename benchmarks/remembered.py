@@ -1,15 +1,15 @@
-"""A million of what a queue remembers: memory, processor time, and the next start.
+"""Measure a million entries of per-queue state: memory, CPU time and restart time.
 
     python benchmarks/remembered.py
 
-    none       messages that are acknowledged, for comparison
-    retries    messages that wait for another attempt
-    ids        of messages that were acknowledged: the queue drops them if they come again
-    groups     that have one message out for delivery each
+    none       acknowledged messages, as a baseline
+    retries    messages waiting for a retry
+    ids        deduplication ids of acknowledged messages
+    groups     message groups with one message in flight each
 
-"in" is the broker's processor time for each publish, "out" that for each delivery and its answer.
-"memory" is what the process has more than before, for each message. "first delivery" is the time
-from a start after `kill -9` until a consumer gets a message.
+"in" is the broker's CPU time per publish, and "out" per delivery and settlement. "memory" is the
+growth of the process per message. "first delivery" is the time from a restart after `kill -9` until
+a consumer receives a message.
 """
 
 from __future__ import annotations
@@ -112,7 +112,9 @@ def main() -> int:
     """Measure and print."""
     parser = parser_of(__doc__)
     parser.add_argument("--messages", type=int, default=1_000_000)
-    parser.add_argument("--kinds", default=",".join(KINDS), help="some of %(default)s")
+    parser.add_argument(
+        "--kinds", default=",".join(KINDS), help="comma-separated kinds (%(default)s)"
+    )
     options = parser.parse_args()
     installed = Installed(options.python)
     rows = [

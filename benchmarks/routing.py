@@ -1,11 +1,12 @@
-"""The cost of routing one message, with few and with many bindings of which one gets the message.
+"""Measure the cost of routing a message with few and with many bindings, only one of which matches.
 
     python benchmarks/routing.py [--json]
 
-Microseconds a message, the best of several rounds. Each row should be flat: bindings that do not
-match must not cost anything. "topic #" has a `#` at both ends of every key. The hash exchanges are
-measured with a key that was seen before; "first" is a new key of the consistent-hash exchange each
-time, which looks at every queue: that row is to grow.
+Reports microseconds per message, as the best of several rounds. Rows should be flat, because
+non-matching bindings must cost nothing. "topic #" has `#` at both ends of every binding key. The
+hash exchanges are measured with a previously seen key. The exception is "first", which sends a new
+key to the consistent-hash exchange each time. That scans every queue, so this row is expected to
+grow.
 """
 
 from __future__ import annotations

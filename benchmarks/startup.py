@@ -1,12 +1,12 @@
-"""How long a start takes: to the line that says "ready", and to the first client that is answered.
+"""Measure startup time, until the "ready" log line and until the first client gets a reply.
 
     python benchmarks/startup.py
     python benchmarks/startup.py --messages 1000000 --runs 3
 
-Starts the installed broker again and again, on an empty folder and on one that holds durable
-messages, and takes the time from exec. A client that knocks every millisecond is answered when the
-first byte of connection.start has come. "killed" means that the broker before was ended by SIGKILL,
-so that the start is a recovery after a crash.
+Repeatedly starts the installed broker, on an empty data directory and on one with durable messages,
+and measures from exec. A client tries to connect every millisecond, and stops the clock at the
+first byte of connection.start. "killed" means that the previous broker received SIGKILL, so that
+startup includes crash recovery.
 """
 
 from __future__ import annotations
@@ -106,8 +106,10 @@ def main() -> int:
     """Measure and report."""
     parser = parser_of(__doc__)
     parser.add_argument("--runs", type=int, default=10, help="starts of each kind (%(default)s)")
-    parser.add_argument("--messages", type=int, default=100_000, help="in the folder (%(default)s)")
-    parser.add_argument("--size", type=int, default=100, help="bytes of a message (%(default)s)")
+    parser.add_argument(
+        "--messages", type=int, default=100_000, help="number of stored messages (%(default)s)"
+    )
+    parser.add_argument("--size", type=int, default=100, help="message size in bytes (%(default)s)")
     options = parser.parse_args()
     installed = Installed(options.python)
     found: dict[str, dict[str, float]] = {}

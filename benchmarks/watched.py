@@ -1,15 +1,15 @@
-"""The extra cost of a message while somebody watches the broker.
+"""Measure the overhead per message of monitoring the broker.
 
     python benchmarks/watched.py
     python benchmarks/watched.py --workloads W1,W3 --runs 5
 
-Loads two brokers in turns. The first one has neither HTTP API nor metrics. The other one has both,
-and gets the requests of an open web page every five seconds, and of Prometheus every fifteen. The
-figure is the processor time of a message. The last columns are the ratio of the two in each pair of
-runs: the median, the smallest and the largest.
+Runs alternate between two brokers. One has the HTTP API and metrics disabled. The other receives
+the requests of an open web UI every 5 seconds, and a Prometheus scrape every 15. The result is CPU
+time per message. The last columns show the median, minimum and maximum ratio over all pairs of
+runs.
 
-On a busy machine these ratios vary by more than the watching costs. So the first line has the
-processor time that the watched broker takes more than the other one while both are idle.
+On a busy machine these ratios vary by more than the overhead itself. The first line therefore shows
+the extra CPU time of the monitored broker while both are idle.
 """
 
 from __future__ import annotations
@@ -103,7 +103,9 @@ def main() -> int:
     run_workloads.add_options(parser)
     parser.set_defaults(workloads="W1,W2,W3,W4,W5,W6", seconds=5.0, warmup=1.0, retries=2)
     parser.set_defaults(patience=30.0, runs=5, user="guest", password="guest", vhost="/")
-    parser.add_argument("--idle", type=float, default=30.0, help="seconds, %(default)s")
+    parser.add_argument(
+        "--idle", type=float, default=30.0, help="seconds of idle measurement (%(default)s)"
+    )
     options = parser.parse_args()
     installed = Installed(options.python)
     rows = []

@@ -1,20 +1,20 @@
-"""The cost of retries, and of order for each customer, beside the usual ways to get them.
+"""Compare delayed retries and message groups with their conventional alternatives.
 
     python benchmarks/workers.py --beside rabbitmq=127.0.0.1:5673
 
-Workers empty a queue of persistent messages. "CPU" is the broker's processor time for each message,
-from the first delivery to the last ack. Ways to try each message again after 100 ms, once:
+Workers drain a queue of persistent messages. "CPU" is the broker's CPU time per message, from the
+first delivery to the last ack. Methods of retrying each message once, after 100 ms:
 
-    none           no message fails
-    retries        the queue keeps it and waits (x-delayed-retry-type)
-    dead letters   a second queue, from which it expires into the first one
+    none           baseline in which no message fails
+    retries        the queue delays the message itself (x-delayed-retry-type)
+    dead letters   the message waits in a second queue, then expires back into the first
 
-and ways to process the messages of a customer in order, with eight workers and 1,000 customers:
+Methods of processing each customer's messages in order, with 8 workers and 1,000 customers:
 
     groups         one queue with x-group-header
-    partitions     a queue for each worker
+    partitions     one queue per worker
 
-Other brokers are measured with the ways that they have: none, dead letters and partitions.
+Other brokers are measured only with none, dead letters and partitions.
 """
 
 from __future__ import annotations
@@ -187,8 +187,12 @@ def measure(port: int, way: Way, count: int) -> float:
 def main() -> int:
     """Measure and print."""
     parser = parser_of(__doc__)
-    parser.add_argument("--messages", type=int, default=50_000, help="for each run (%(default)s)")
-    parser.add_argument("--runs", type=int, default=3, help="in turns (%(default)s)")
+    parser.add_argument(
+        "--messages", type=int, default=50_000, help="messages per run (%(default)s)"
+    )
+    parser.add_argument(
+        "--runs", type=int, default=3, help="number of alternating runs (%(default)s)"
+    )
     parser.add_argument("--beside", action="append", default=[], type=Endpoint)
     options = parser.parse_args()
     found: dict[tuple[str, str], list[float]] = {}

@@ -1,4 +1,4 @@
-"""Random and damaged byte streams for the parser and the whole node.
+"""A fuzzer that feeds random and corrupted byte streams to the parser and to a complete node.
 
-`python -m fuzz --streams 100000 --seed 1` runs; a failure prints the command that replays it.
+Run `python -m fuzz --streams 100000 --seed 1`. A failure prints the command that reproduces it.
 """

@@ -1,6 +1,7 @@
-"""The command line of the fuzzer.
+"""Fuzz the AMQP parser and a complete node.
 
-Stream number n of seed s is always the same; a failure names both. Exit status 1 if any failed.
+A seed and a stream number determine a stream, and each failure reports both. The exit status is 1
+if any stream failed.
 """
 
 from __future__ import annotations
@@ -75,12 +76,15 @@ def run(seed: int, first: int, streams: int, jobs: int, target: str = ALL) -> in
 def main() -> int:
     """Parse the arguments and run."""
     parser = argparse.ArgumentParser(prog="fuzz", description=__doc__)
-    parser.add_argument("--streams", type=int, default=20_000, help="how many")
-    parser.add_argument("--seed", type=int, default=1, help="which")
+    parser.add_argument("--streams", type=int, default=20_000, help="number of streams")
+    parser.add_argument("--seed", type=int, default=1, help="random seed")
     parser.add_argument("--first", type=int, default=0, help="the number of the first stream")
-    parser.add_argument("--jobs", type=int, default=1, help="processes")
+    parser.add_argument("--jobs", type=int, default=1, help="number of processes")
     parser.add_argument(
-        "--target", choices=(ALL, PARSER, NODE), default=ALL, help="the wire core, a whole node"
+        "--target",
+        choices=(ALL, PARSER, NODE),
+        default=ALL,
+        help="fuzz the parser, a complete node, or both",
     )
     options = parser.parse_args()
     failed = run(options.seed, options.first, options.streams, options.jobs, options.target)

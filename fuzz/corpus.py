@@ -1,7 +1,8 @@
-"""The pieces that streams are made of: valid frames of every method, with ordinary and odd values.
+"""The building blocks of streams: valid frames for every method, with typical and unusual values.
 
-All frames are made once, for channel 1; `on_channel` moves one to another channel. Values come from
-small pools, so that frames of one stream speak of the same queues, exchanges and consumers.
+Frames are built once, for channel 1, and `on_channel` moves one to another channel. Values are
+drawn from small pools, so that the frames of a stream refer to the same queues, exchanges and
+consumers.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""One stream from one seed: a valid conversation, then damage.
+"""Generation of a stream from a seed: build a valid conversation, then corrupt it.
 
-A stream is a start (protocol header to channel.open) and a tail. Most streams leave the start
-whole, so that the damage meets a running connection; a third are not damaged at all, and go deep
-instead.
+A stream consists of a handshake (protocol header to channel.open) and a tail. Most streams keep the
+handshake intact, so that the corruption reaches an open connection. A third are not corrupted at
+all, in order to reach deeper states.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
-"""The targets of a stream: the parser and a whole node, at once and octet by octet.
+"""The fuzz targets: the parser and a complete node, fed all at once and byte by byte.
 
-A target raises `Failure` for what must not be, and lets every exception of the broker through: a
-peer's bytes may raise nothing. Beyond that it is checked that
+No input may make the broker raise an exception, so targets let all exceptions propagate. They also
+raise `Failure` unless:
 
-- the parser reads the same commands and the same error however the stream is cut;
-- what the parser accepted can be decoded, changed and encoded again;
-- all that the node sends is whole frames;
-- a node that starts from what the first wrote to its disk finds nothing unreadable.
+- the parser yields the same commands and the same error however the stream is split;
+- everything that the parser accepts can be decoded, modified and re-encoded;
+- the node sends only complete frames;
+- a second node can recover everything that the first one wrote to disk.
 """
 
 from __future__ import annotations

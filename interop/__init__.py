@@ -1,1 +1,1 @@
-"""Interoperability suite: clients written by others, all put through one checklist."""
+"""The interoperability suite, which runs third-party clients through a common checklist."""

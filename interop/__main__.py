@@ -1,4 +1,4 @@
-"""`python -m interop`: put every client through the checklist and print who passed what."""
+"""Run every client through the checklist and print a table of results."""
 
 from __future__ import annotations
 
@@ -48,34 +48,32 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m interop", description=__doc__)
-    parser.add_argument(
-        "--uri", help="a running broker; without it amqbroker is started for the run"
-    )
+    parser.add_argument("--uri", help="URI of a running broker (default: start amqbroker)")
     parser.add_argument(
         "--cluster",
         action="store_true",
-        help="start a cluster of three, and use the node that leads no durable queue",
+        help="start a three-node cluster and use the node that leads no durable queue",
     )
     parser.add_argument(
         "--restarts",
         action="store_true",
-        help="with --cluster: meanwhile restart the other nodes one after another",
+        help="with --cluster: restart the other nodes in turn during the run",
     )
     parser.add_argument(
         "--client",
         nargs="+",
         action="extend",
         metavar="NAME",
-        help="run these alone: names, or folders of clients",
+        help="run only these clients, given by name or directory",
     )
     parser.add_argument(
-        "--require-all", action="store_true", help="a client that is not installed is a failure"
+        "--require-all", action="store_true", help="fail if a client is not installed"
     )
     parser.add_argument(
         "--broker",
         default=broker.DEFAULT_COMMAND,
         metavar="COMMAND",
-        help="how to start the broker, with {python}, {bind} and {data} filled in (%(default)s)",
+        help="command that starts the broker; expands {python}, {bind} and {data} (%(default)s)",
     )
     parser.add_argument(
         "--list", action="store_true", help="list the clients and how to install them"

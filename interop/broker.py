@@ -1,4 +1,4 @@
-"""Starts amqbroker for a run of the suite and ends it afterwards."""
+"""Starts amqbroker for a run of the suite, and stops it afterwards."""
 
 from __future__ import annotations
 

@@ -1,15 +1,15 @@
-"""The clients of the suite, as their `client.yaml` files describe them.
+"""The clients of the suite, loaded from their `client.yaml` files.
 
-    name: pika blocking                    how the client is called in the table
-    command: ["{python}", run.py]          the program; --uri and --prefix are added to it
-    needs: '{python} -c "import pika"'     shell test that succeeds where the client is installed
-    build: [make]                          command that compiles it, optional
-    install: pip install pika              told to a person who lacks it
-    timeout_s: 60                          the program is stopped after so long
-    checks: [connect, ...]                 only where they are not those of the checklist
+    name: pika blocking                    the name shown in the results table
+    command: ["{python}", run.py]          the program; --uri and --prefix are appended
+    needs: '{python} -c "import pika"'     shell command that succeeds if the client is installed
+    build: [make]                          optional build command
+    install: pip install pika              hint shown if the client is missing
+    timeout_s: 60                          time after which the program is stopped
+    checks: [connect, ...]                 only for clients with their own checks
 
-`{python}` stands for the running interpreter and `{dir}` for the client's folder, in which all
-commands run. A file may hold several YAML documents, one a client.
+`{python}` expands to the running interpreter, and `{dir}` to the client's directory, in which all
+commands run. A file may contain several YAML documents, one per client.
 """
 
 from __future__ import annotations

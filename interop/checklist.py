@@ -1,15 +1,14 @@
-"""The checklist: what each client proves, and the lines in which it tells the result.
+"""The checklist that every client runs, and the format of its results.
 
-A client is a program of any language. It goes through the checks in this order and prints one
-line for each of them on its standard output:
+A client is a program in any language. It runs the checks in order, and prints one line per check to
+standard output:
 
     CHECK <name> ok
     CHECK <name> FAIL <reason, one line>
-    CHECK <name> n/a <reason, one line>        the client library has no way to express the check
+    CHECK <name> n/a <reason, one line>        the client library cannot express the check
 
-All other lines are ignored. A check that prints no line counts as failed. The runner needs only
-`parse_line`; clients in Python also use `run`, which keeps a check that hangs from taking the
-rest with it.
+Other lines are ignored, and a check without a line counts as failed. The runner needs only
+`parse_line`. Python clients also use `run`, which keeps a hung check from blocking the rest.
 """
 
 from __future__ import annotations
@@ -58,7 +57,7 @@ class Result(NamedTuple):
     reason: str = ""
 
     def line(self) -> str:
-        """The result as a client prints it."""
+        """Format the result as a line of client output."""
         return f"CHECK {self.check} {self.outcome} {self.reason}".rstrip()
 
 
@@ -67,7 +66,7 @@ class NotApplicableError(Exception):
 
 
 def parse_line(line: str) -> Result | None:
-    """Read one line of a client's output; None if it is no result."""
+    """Parse a line of client output. Return None if it is not a result."""
     words = line.rstrip("\r\n").split(" ", 3)
     if len(words) < 3 or words[0] != "CHECK" or words[2] not in (OK, FAIL, NOT_APPLICABLE):
         return None
@@ -80,11 +79,11 @@ def run(
     check_s: float | None = 20.0,
     total_s: float = 55.0,
 ) -> bool:
-    """Run the checks in order, print their lines, and return whether none failed.
+    """Run the checks in order, print their results, and return whether none failed.
 
-    Each runs in a thread of its own so that one that hangs is given up after `check_s` seconds and
-    the rest still runs. With None they run in the caller's thread, for a library that cannot do
-    without; then each must end by itself.
+    Each check runs in its own thread, and is abandoned after `check_s` seconds so that the rest can
+    still run. If `check_s` is None, checks run in the calling thread, as some libraries require,
+    and each must terminate by itself.
     """
     deadline = time.monotonic() + total_s
     failed = False
@@ -106,7 +105,7 @@ def _outcome(name: str, check: Callable[[], None]) -> Result:
         check()
     except NotApplicableError as error:
         return Result(name, NOT_APPLICABLE, _one_line(str(error)))
-    except Exception as error:  # a failing check must not keep the next ones from running
+    except Exception as error:  # a failed check must not stop the remaining ones
         return Result(name, FAIL, describe(error))
     return Result(name, OK)
 
@@ -122,7 +121,7 @@ def _outcome_within(name: str, check: Callable[[], None], limit_s: float) -> Res
 
 
 def describe(error: BaseException) -> str:
-    """An exception in one line: a failed expectation's text, anything else with its type."""
+    """Format an exception as one line, including its type unless it is a failed assertion."""
     if isinstance(error, AssertionError) and error.args:
         return _one_line(str(error))
     return _one_line(f"{type(error).__name__}: {error}".removesuffix(": "))

@@ -1,6 +1,7 @@
-"""Makes the broker of a run one node of a cluster of three, the one that leads no durable queue.
+"""Starts a three-node cluster and selects the node that leads no durable queue.
 
-So whatever clients do with such a queue is carried out by another node than theirs."""
+Every client operation on a durable queue is therefore forwarded to another node.
+"""
 
 from __future__ import annotations
 

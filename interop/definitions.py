@@ -1,9 +1,9 @@
-"""`python -m interop.definitions`: definitions out of RabbitMQ into amqbroker, and the other way.
+"""Transfer definitions from RabbitMQ to amqbroker and back.
 
-RabbitMQ and amqbroker are started beside each other. What rabbitmqctl exports, amqbroker imports:
-it must have every user, virtual host, permission, policy, parameter, queue, exchange and binding
-then, and the users must log in with their old passwords. What amqbroker exports, with what was made
-there, RabbitMQ imports, and must have all of it as well.
+Starts both brokers and imports the export of rabbitmqctl into amqbroker. Every user, virtual host,
+permission, policy, parameter, queue, exchange and binding must arrive, and users must be able to
+log in with their old passwords. RabbitMQ must then import amqbroker's export in full, including
+objects created on amqbroker.
 """
 
 from __future__ import annotations

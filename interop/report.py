@@ -1,7 +1,7 @@
-"""The table of a run, as plain text that a terminal and a CI log both show well.
+"""The results table, as plain text suitable for both terminals and CI logs.
 
-Checks are the rows and clients the columns, in as many blocks as the width needs; clients with
-checks of their own have a block of their own.
+Rows are checks and columns are clients, split into blocks that fit the width. Clients with their
+own checks get a separate block.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Runs one client as a program of its own and reads its results."""
+"""Runs one client as a subprocess and parses its results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A mark for tests that change functions of the package, which compiled modules do not allow."""
+"""A marker for tests that monkeypatch the package, which compiled modules do not allow."""
 
 import pytest
 

@@ -1,18 +1,18 @@
-"""Ports for servers of tests, also for those that are stopped and started again."""
+"""Port allocation for test servers, including servers that restart on the same port."""
 
 import os
 import random
 import socket
 
-# The system gives no port of these to clients: one of them could have it when a server returns.
+# Below the ephemeral range, so that no client socket takes a port while its server restarts.
 PORTS = range(20_000, 32_000)
-# For the same reason, each process of pytest-xdist has ports of its own.
+# Each pytest-xdist worker gets a disjoint subset, so that workers cannot take each other's ports.
 if worker := os.environ.get("PYTEST_XDIST_WORKER"):
     PORTS = PORTS[int(worker.removeprefix("gw")) % 32 :: 32]
 
 
 def free_port():
-    """A port of loopback that nobody has."""
+    """Return an unused loopback port."""
     while True:
         port = random.choice(PORTS)
         try:

@@ -1,4 +1,4 @@
-"""The image and the Kubernetes manifest in config/, and the rolling update that they rely on."""
+"""The container image and Kubernetes manifest in config/, and the rolling update they rely on."""
 
 import http.client
 import logging

@@ -1,4 +1,4 @@
-"""The files, headings, commands, options and settings that the documents name exist."""
+"""Every file, heading, command, option and setting mentioned in the documentation exists."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reply codes: which of them close a channel, and texts that fit into a short string."""
+"""Reply codes that close a channel, and truncation of reply texts to a short string."""
 
 from __future__ import annotations
 

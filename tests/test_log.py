@@ -1,4 +1,4 @@
-"""Lines for the log carry what structured logs need."""
+"""Log records carry the fields that structured logging needs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Messages and entries: what a new one is, and how small they stay."""
+"""The initial state and the size of messages and queue entries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The node as a machine: the same calls give the same outputs; what its edge may rely on."""
+"""The node as a deterministic state machine, and its contract with the I/O layer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Patterns mean what they mean to RabbitMQ; each row was tried with Erlang's `re:run`."""
+"""Regular expressions match as in RabbitMQ. Each case was checked with Erlang's `re:run`."""
 
 from __future__ import annotations
 

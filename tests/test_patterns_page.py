@@ -1,4 +1,4 @@
-"""The programs of docs/PATTERNS.md run as they are written."""
+"""The examples in docs/PATTERNS.md run unmodified."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Secrets are hidden in texts."""
+"""Redaction of secrets in strings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Numbers of releases."""
+"""Release version numbers."""
 
 import pytest
 

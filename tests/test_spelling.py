@@ -1,4 +1,4 @@
-"""The known word that a misspelt one may be."""
+"""Suggestions for misspelled words."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The broker in a test: it serves, it goes, and it takes settings."""
+"""The embedded test broker: startup, shutdown and settings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Deadlines against a sorted list."""
+"""Timers, checked against a sorted list as the reference model."""
 
 from __future__ import annotations
 

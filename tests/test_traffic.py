@@ -1,4 +1,4 @@
-"""Figures at several moments, and how long messages waited."""
+"""Sampled traffic statistics and message wait times."""
 
 from amqbroker.traffic import BOUNDS_S, History, Waits
 

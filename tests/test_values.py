@@ -1,4 +1,4 @@
-"""Timestamps beyond datetimes are values of their own."""
+"""Timestamps outside the range of `datetime` have their own value type."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Check that amqload notices what it should notice.
+"""Check that amqload detects the errors that it claims to detect.
 
-A proxy between amqload and a healthy broker spoils some of the published messages: it drops,
-repeats, swaps or corrupts them. amqload must report just that and exit with status 2. Other checks
-make it lose messages by way of a queue's length limit, and make the broker refuse it.
+A proxy between amqload and a healthy broker drops, duplicates, reorders or corrupts some published
+messages. amqload must report exactly those errors and exit with status 2. Other checks lose
+messages through a queue length limit, and make the broker refuse amqload.
 
 usage: check_amqload.py [--amqload PATH] [HOST:PORT]
 """

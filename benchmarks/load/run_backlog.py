@@ -1,18 +1,18 @@
 #!/usr/bin/env python3
-"""Measure a broker with a backlog, with idle connections, and through a crash.
+"""Measure a broker with a backlog, with idle connections, and across a crash.
 
     run_backlog.py rabbitmq=127.0.0.1:5673 --start 'node/start.sh' --runs 3
 
-W9  backlog      publish a million persistent 100-byte messages with confirms to a durable queue
-                 that nobody consumes; then drain it with auto-ack. Rates, processor time per
-                 message, memory.
-W10 connections  open a thousand connections with a channel each, one after another, and hold them.
-                 On a broker started afresh, as memory per connection means little otherwise.
-W11 restart      kill -9 the broker with that backlog on disk, start it, and take the time until the
-                 first message can be got; then check that not one confirmed message is missing.
+  W9  backlog      Publish a million persistent 100-byte messages with confirms to a durable queue
+                   without consumers, then drain it with auto-ack. Reports throughput, CPU time per
+                   message and memory.
+  W10 connections  Open and hold a thousand connections with one channel each. The broker is
+                   restarted first, so that memory per connection is meaningful.
+  W11 restart      kill -9 the broker with the backlog on disk, restart it, and time how long the
+                   first message takes. Then check that no confirmed message is missing.
 
---start is a shell command that starts the broker, in the foreground or not. The broker's processes
-are found by their listening port. THE BROKER IS KILLED: give this one a broker of its own.
+--start is a shell command that starts the broker, in the foreground or background. The broker's
+processes are identified by their listening port. THE BROKER WILL BE KILLED, so use a dedicated one.
 """
 
 import argparse
@@ -251,7 +251,7 @@ def main():
     parser.add_argument("endpoint", type=Endpoint, metavar="[NAME=]HOST:PORT")
     parser.add_argument("--start", required=True, help="the shell command that starts the broker")
     parser.add_argument(
-        "--workloads", default=",".join(MEASURES), help="a comma-separated choice of %(default)s"
+        "--workloads", default=",".join(MEASURES), help="comma-separated workloads (%(default)s)"
     )
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument(
@@ -260,7 +260,10 @@ def main():
     parser.add_argument("--connections", type=int, default=1000)
     parser.add_argument("--max-noise", type=float, default=0.05)
     parser.add_argument(
-        "--patience", type=float, default=60, help="seconds to wait for calm before each part"
+        "--patience",
+        type=float,
+        default=60,
+        help="seconds to wait for an idle machine before each workload",
     )
     parser.add_argument("--user", default="guest")
     parser.add_argument("--pass", dest="password", default="guest")

@@ -4,19 +4,18 @@
     run_workloads.py rabbitmq=127.0.0.1:5673
     run_workloads.py rabbitmq=127.0.0.1:5673 ours=127.0.0.1:5672 --runs 5 --json results.json
 
-With two endpoints the runs alternate A B A B, and every pair yields a ratio B/A, so that a machine
-that slows down or speeds up for a while does not favour either.
+With two endpoints the runs alternate A B A B, and each pair yields a ratio B/A, so that temporary
+changes in the machine's speed favour neither broker.
 
-Others may use the machine too, so each run is judged by its noise: the share of the machine's
-processor time that went to anything but the broker and the load generator. A pair with too much
-noise is run again, a few times at most; the quietest pairs are the ones reported, with the noise
-they had. (Both brokers should be idle while the other is measured: what an idle one uses counts as
-noise.)
+Each run records its noise: the fraction of the machine's CPU time used by anything other than the
+broker and the load generator. Noisy pairs are retried a few times, and the quietest pairs are
+reported with their noise. Keep each broker idle while the other is measured, because its CPU time
+counts as noise.
 
-The brokers' processes are found by their listening ports, to measure processor time per message,
-which depends far less on what else the machine does than rates do.
+The brokers' processes are identified by their listening ports in order to measure CPU time per
+message, which is far less sensitive to noise than throughput.
 
-amqload is looked for beside this script, and built from amqload.c if need be.
+amqload is expected next to this script, and is built from amqload.c if necessary.
 """
 
 import argparse
@@ -447,7 +446,7 @@ def parse_options():
 def add_options(parser):
     """The options that say what is run, and how often."""
     parser.add_argument(
-        "--workloads", default=",".join(WORKLOADS), help="a comma-separated choice of %(default)s"
+        "--workloads", default=",".join(WORKLOADS), help="comma-separated workloads (%(default)s)"
     )
     parser.add_argument(
         "--runs", type=int, default=3, help="runs (pairs of runs) of each workload (%(default)s)"
@@ -456,25 +455,25 @@ def add_options(parser):
         "--seconds", type=float, default=8, help="measured time of each run (%(default)s)"
     )
     parser.add_argument(
-        "--warmup", type=float, default=2, help="time before it that does not count (%(default)s)"
+        "--warmup", type=float, default=2, help="unmeasured seconds before each run (%(default)s)"
     )
     parser.add_argument(
         "--max-noise",
         type=float,
         default=0.05,
-        help="share of the machine others may use (%(default)s)",
+        help="fraction of the CPU that other processes may use (%(default)s)",
     )
     parser.add_argument(
         "--retries",
         type=int,
         default=4,
-        help="extra runs of a workload, for noisy ones (%(default)s)",
+        help="extra runs per workload to replace noisy ones (%(default)s)",
     )
     parser.add_argument(
         "--patience",
         type=float,
         default=120,
-        help="seconds to wait for calm, per workload (%(default)s)",
+        help="seconds to wait for an idle machine, per workload (%(default)s)",
     )
 
 

@@ -1,1 +1,1 @@
-"""RabbitMQ beside amqbroker: the same small scenarios on both, and what their clients saw."""
+"""Differential tests that run the same scenarios on RabbitMQ and amqbroker and compare results."""

@@ -1,7 +1,7 @@
-"""`python -m interop.beside`: RabbitMQ and amqbroker side by side; every difference is printed.
+"""Run scenarios on RabbitMQ and amqbroker side by side, and print every difference.
 
-docs/internals/DIFFERENCES.md lists the accepted differences. The run fails if it finds another one,
-or no longer finds a listed one.
+docs/internals/DIFFERENCES.md lists the accepted differences. The run fails if it finds an unlisted
+difference, or if a listed one no longer occurs.
 """
 
 from __future__ import annotations
@@ -83,29 +83,35 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m interop.beside", description=__doc__)
     parser.add_argument(
-        "--only", nargs="+", metavar="WORD", help="scenarios with this in their names"
+        "--only", nargs="+", metavar="WORD", help="run only scenarios whose names contain WORD"
     )
     parser.add_argument(
-        "--definitions", action="store_true", help="print what a running RabbitMQ must import first"
+        "--definitions",
+        action="store_true",
+        help="print the definitions that a running RabbitMQ must import first",
     )
-    parser.add_argument("--list", action="store_true", help="list the scenarios' names")
-    parser.add_argument("--show", action="store_true", help="print all that RabbitMQ's clients saw")
+    parser.add_argument("--list", action="store_true", help="list the scenarios")
     parser.add_argument(
-        "--rabbitmq", metavar="URI", help="one that runs; without what needs an operator"
+        "--show", action="store_true", help="print everything that RabbitMQ's clients observed"
     )
-    parser.add_argument("--ours", metavar="URI", help="an amqbroker that runs already")
+    parser.add_argument(
+        "--rabbitmq",
+        metavar="URI",
+        help="use a running RabbitMQ, skipping scenarios that need an operator",
+    )
+    parser.add_argument("--ours", metavar="URI", help="use a running amqbroker")
     parser.add_argument(
         "--cluster",
         action="store_true",
-        help="ours is the node of a cluster of three that leads no durable queue",
+        help="run amqbroker as three nodes and use the one that leads no durable queue",
     )
     parser.add_argument(
         "--walks",
         type=int,
         metavar="N",
-        help=f"play N random walks and no scenarios; else {_WALKS} after all scenarios",
+        help=f"run only N random walks (default: all scenarios, then {_WALKS} walks)",
     )
-    parser.add_argument("--seed", type=int, default=1, help="of the first of the walks")
+    parser.add_argument("--seed", type=int, default=1, help="seed of the first walk")
     return parser
 
 

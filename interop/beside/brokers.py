@@ -1,4 +1,4 @@
-"""The two brokers: started on free loopback ports, in temporary folders, ended by process id."""
+"""Starts and stops both brokers, on free loopback ports and in temporary directories."""
 
 from __future__ import annotations
 

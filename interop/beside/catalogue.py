@@ -1,4 +1,4 @@
-"""All scenarios. A scenario is a function of a `Stage`; its name is its module's and its own.
+"""The scenario registry. A scenario is a function of a `Stage`, named `module.function`.
 
     @scenario
     def nack_without_requeue(s): ...            queues.nack_without_requeue
@@ -6,7 +6,7 @@
     @scenario(0, -1, "1")
     def ttl(s, value): ...                      queues.ttl(0), queues.ttl(-1), queues.ttl('1')
 
-Functions that begin with the same few lines are better one function with several values.
+Prefer one parametrised scenario to several with the same setup.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from interop.beside.stage import Stage
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """One scenario. `alone`: it controls the whole broker, so that no other runs beside it."""
+    """A registered scenario. `alone` means that it affects the whole broker and must run alone."""
 
     name: str
     play: Callable[[Stage], None]
@@ -33,7 +33,7 @@ _scenarios: list[Scenario] = []
 
 
 def scenario(*values: Any, alone: bool = False) -> Any:
-    """Add a function to the catalogue, once or for each value; a tuple is several arguments."""
+    """Register a function, once or for each value. A tuple is unpacked into several arguments."""
     if len(values) == 1 and callable(values[0]):
         return scenario()(values[0])
 
@@ -60,7 +60,7 @@ def _shown(arguments: tuple[Any, ...]) -> str:
 
 
 def load() -> list[Scenario]:
-    """All scenarios of the package `scenarios`, in the order of their modules."""
+    """Import the `scenarios` package and return all scenarios, in module order."""
     package = importlib.import_module("interop.beside.scenarios")
     for module in pkgutil.iter_modules(package.__path__):
         importlib.import_module(f"{package.__name__}.{module.name}")

@@ -1,4 +1,4 @@
-"""Runs scenarios on both brokers and says where their clients saw different things."""
+"""Runs scenarios on both brokers and reports differences in what their clients observed."""
 
 from __future__ import annotations
 

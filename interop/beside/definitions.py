@@ -1,6 +1,6 @@
-"""Users, virtual hosts, permissions, policies and limits that scenarios count on, for both brokers.
+"""The users, virtual hosts, permissions, policies and limits that scenarios need on both brokers.
 
-The form is that of RabbitMQ's definition files. A user's password is the user's name.
+They use RabbitMQ's definitions format. Each user's password equals the user name.
 """
 
 from __future__ import annotations

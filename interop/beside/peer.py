@@ -1,9 +1,8 @@
-"""A client that keeps all it gets: pika's methods, frames and properties on a blocking socket.
+"""A client that records everything it receives, using pika's codec on a blocking socket.
 
-No call raises for what the broker answers: a call returns the broker's method, which may be the
-close of the channel or the connection. A channel that was closed is opened again by the next call.
-Nothing is waited for by time: a caller names what must come, and `NothingCameError` says what did
-not.
+Broker errors do not raise exceptions: a call returns the broker's reply, which may be a channel or
+connection close. The next call reopens a closed channel. The client never sleeps. Callers specify
+the frame to wait for, and `NothingCameError` reports one that did not arrive.
 """
 
 from __future__ import annotations

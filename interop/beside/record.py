@@ -1,8 +1,8 @@
-"""The events that a scenario's clients saw, as lines that can be compared.
+"""The events that a scenario's clients observed, as lines that can be compared.
 
-Lines are kept by stream: the answers of one channel are one, its deliveries and returns another,
-for the order between the two is the broker's to choose. What differs from run to run is written
-the same way each time: made-up names, the run's own prefix of names, the virtual host, the time.
+Lines are grouped into streams. A channel's replies form one stream, and its deliveries and returns
+another, because a broker may interleave the two freely. Values that vary between runs are
+normalised: generated names, the run's name prefix, the virtual host and timestamps.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Brokers that run already: whether they answer, and have what scenarios count on."""
+"""Checks that externally started brokers are reachable and have the required definitions."""
 
 from __future__ import annotations
 

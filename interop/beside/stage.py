@@ -1,4 +1,4 @@
-"""The stage of a scenario: connections, names of its own, and ways to wait without a clock."""
+"""The environment of a scenario: connections, unique names, and waiting without sleeps."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _NOT_FOUND: Final = 404
 
 
 class Stage:
-    """One scenario on one broker."""
+    """The state of one scenario running on one broker."""
 
     def __init__(self, broker: Broker, prefix: str) -> None:
         self.broker = broker
@@ -30,7 +30,7 @@ class Stage:
     # Clients.
 
     def raw(self) -> Connection:
-        """A connection that has not sent anything."""
+        """Return a connection that has not sent anything yet."""
         name = f"client {len(self._connections) + 1}"
         connection = Connection(self.broker.address, self.record.add, name)
         self._connections.append(connection)
@@ -44,7 +44,7 @@ class Stage:
         capabilities: dict[str, bool] | None = None,
         **tune: int,
     ) -> Connection:
-        """An open connection; another user's password is their name."""
+        """Return an open connection. If `user` is given, the password equals the user name."""
         connection = self.raw()
         connection.start()
         connection.log_in(user, user, capabilities=capabilities)
@@ -52,17 +52,17 @@ class Stage:
         return connection
 
     def channel(self, user: str | None = None, **options: Any) -> Channel:
-        """An open channel on a connection of its own."""
+        """Return an open channel on a new connection."""
         return self.connection(user, **options).channel()
 
     # Names.
 
     def q(self, stem: str = "q") -> str:
-        """A queue's name, which no other scenario uses."""
+        """Return a queue name that is unique to this scenario."""
         return self._name(stem, self._queues)
 
     def x(self, stem: str = "x") -> str:
-        """An exchange's name, which no other scenario uses."""
+        """Return an exchange name that is unique to this scenario."""
         return self._name(stem, self._exchanges)
 
     def _name(self, stem: str, known: list[str]) -> str:
@@ -71,35 +71,35 @@ class Stage:
             known.append(name)
         return name
 
-    # What many scenarios do.
+    # Common steps.
 
     def publish(self, ch: Channel, queue: str, *bodies: str, **properties: Any) -> None:
-        """Messages to a queue, and what follows of them."""
+        """Publish messages to a queue and wait for their effects."""
         for body in bodies:
             ch.publish("", queue, body.encode(), **properties)
         self.settle()
 
     def dying(self, ch: Channel, arguments: dict[str, Any], **flags: Any) -> None:
-        """A queue `q` whose dead letters go to `dead`."""
+        """Declare the queue `q`, which dead-letters to the queue `dead`."""
         ch.declare(self.q("dead"))
         target = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": self.q("dead")}
         ch.declare(self.q(), {**target, **arguments}, **flags)
 
     def empty(self, ch: Channel, *stems: str) -> None:
-        """Take all that is in these queues, with all that it carries."""
+        """Drain these queues, recording each message with its properties."""
         self.settle()
         for stem in stems:
             while isinstance(ch.get(self.q(stem)), Content):
                 continue
 
-    # Looking and waiting.
+    # Inspecting and waiting.
 
     def note(self, *values: object) -> None:
-        """A line of the scenario's own."""
+        """Add a custom line to the record."""
         self.record.add("noted", " ".join(str(value) for value in values))
 
     def counts(self, queue: str) -> tuple[int, int]:
-        """Messages and consumers of a queue, by a connection that is not recorded; noted."""
+        """Record and return a queue's message and consumer counts, without recording the frames."""
         found = self.look(queue)
         name = queue.removeprefix(self._prefix)
         if found is None:
@@ -109,7 +109,7 @@ class Stage:
         return found
 
     def until(self, queue: str, messages: int | None, consumers: int | None = None) -> None:
-        """Look again and again until a queue has so many; `messages=None`: until it is gone."""
+        """Poll until a queue has these counts, or until it is deleted if `messages` is None."""
         deadline = time.monotonic() + WAIT_S
         while time.monotonic() < deadline:
             if messages is None and self._is_gone(queue):
@@ -121,11 +121,13 @@ class Stage:
         raise NothingCameError(f"{queue} with {messages} messages and {consumers} consumers")
 
     def wait(self, seconds: float) -> None:
-        """Let time pass, for what is about time: less than is left until it shows."""
+        """Sleep. Use this only in scenarios about time, and for less than the timeout under
+        test.
+        """
         time.sleep(seconds)
 
     def settle(self) -> None:
-        """Return when all that was sent has had its effects, on queues and back on channels."""
+        """Wait until everything sent so far has taken effect and its results have arrived."""
         for _ in range(2):
             self._sync()
             for queue in self._queues:
@@ -140,32 +142,32 @@ class Stage:
                 continue
 
     def look(self, queue: str) -> tuple[int, int] | None:
-        """Messages and consumers of a queue, None if it is not there; recorded nowhere."""
+        """Return a queue's message and consumer counts, or None if unavailable. Records nothing."""
         answer = self._control().declare(queue, passive=True)
         if not isinstance(answer, spec.Queue.DeclareOk):
             return None
         return answer.message_count, answer.consumer_count
 
     def _is_gone(self, queue: str) -> bool:
-        """Whether it is not there for anybody: one that is exclusive to others is."""
+        """Return whether the queue is deleted, as opposed to exclusive to another connection."""
         answer = self._control().declare(queue, passive=True)
         return isinstance(answer, spec.Channel.Close) and answer.reply_code == _NOT_FOUND
 
     def take_all(self, queue: str) -> list[str]:
-        """The bodies of all messages in a queue, taken by a connection that is not recorded."""
+        """Drain a queue over an unrecorded connection, and return the message bodies."""
         bodies = []
         while isinstance(content := self._control().get(queue), Content):
             bodies.append(content.body.decode())
         return bodies
 
     def _control(self) -> Channel:
-        """A channel of our own, on another connection if the last one has ended."""
+        """Return the stage's unrecorded channel, reconnecting if necessary."""
         if self._channel is None or self._channel.connection.closed:
             self._channel = self.unrecorded()
         return self._channel
 
     def unrecorded(self) -> Channel:
-        """A channel whose frames are not recorded; the caller closes its connection."""
+        """Return a channel whose frames are not recorded. The caller must close its connection."""
         connection = Connection(self.broker.address, lambda *_: None, "control")
         connection.start()
         connection.log_in()
@@ -173,7 +175,7 @@ class Stage:
         return connection.channel()
 
     def tidy(self) -> None:
-        """End the connections and delete what the scenario's names name."""
+        """Close the connections, and delete the scenario's queues and exchanges."""
         for connection in self._connections:
             connection.drop()
         for queue in self._queues:

@@ -1,8 +1,8 @@
-"""Field tables with the types that they have on the wire, which pika's values do not keep.
+"""Field tables that preserve their wire types, which pika discards.
 
-pika writes every integer in one of two widths and cannot write floating point at all; `Typed` says
-what is wanted. And it reads all widths into the same Python integer; `render` shows each value
-with its type octet, so that a header that came back in another width is seen as different.
+pika encodes integers in only two widths and cannot encode floats, so `Typed` specifies the exact
+type to send. pika also decodes every width to a plain `int`, so `render` prints each value with its
+type tag. A header that returns in a different width then shows up as a difference.
 """
 
 from __future__ import annotations

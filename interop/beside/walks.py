@@ -1,8 +1,8 @@
-"""Random walks: sequences of steps over a few queues, exchanges and channels, chosen by a seed.
+"""Random walks: seeded sequences of operations on a few queues, exchanges and channels.
 
-A walk is a scenario like the others. After every step both brokers are left to come to rest, so
-that what the clients saw in a step, and what is in the queues after it, can be compared step by
-step. A walk whose clients saw different things is shortened until no step can be left out.
+A walk runs like any other scenario. Both brokers settle after every step, so that client
+observations and queue contents can be compared step by step. A walk that finds a difference is
+shrunk until no step can be removed.
 """
 
 from __future__ import annotations

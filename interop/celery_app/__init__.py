@@ -1,1 +1,1 @@
-"""Celery on the broker: a worker, its tasks, and what a program and an operator do with them."""
+"""Celery tests: a real worker, driven by an application and by remote control commands."""

@@ -1,4 +1,4 @@
-"""`python -m interop.celery_app --uri URI --prefix PREFIX`: a worker and the checks on it."""
+"""Start a Celery worker and check it: python -m interop.celery_app --uri URI --prefix PREFIX"""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m interop.celery_app")
     parser.add_argument("--uri", default="amqp://guest:guest@127.0.0.1:5672/%2F")
     parser.add_argument("--prefix", default=f"interop.{os.getpid()}")
-    parser.add_argument("--variant", default="classic", help="of the application, see app.py")
-    parser.add_argument("--only", nargs="+", metavar="CHECK", help="run these checks alone")
+    parser.add_argument("--variant", default="classic", help="application variant (see app.py)")
+    parser.add_argument("--only", nargs="+", metavar="CHECK", help="run only these checks")
     options = parser.parse_args()
     here = Path(__file__).resolve().parent
     names = next(c.checks for c in load() if c.folder == here and options.variant in c.command)

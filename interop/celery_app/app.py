@@ -1,7 +1,6 @@
-"""The Celery application: its configuration, from the environment, and its tasks.
+"""The Celery application and its tasks, configured through environment variables.
 
-All names on the broker begin with the run's prefix, so that a run neither sees nor disturbs
-another.
+All names on the broker start with the run's prefix, which isolates concurrent runs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The features of a broker that a Celery worker needs."""
+"""Checks of the broker features that a Celery worker relies on."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""The application's other variants: quorum queues, priorities, a pool that scales by itself, and a
-broker that ends and comes back."""
+"""Variants of the application: quorum queues, priorities, autoscaling and broker restarts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`python -m interop.celery_page`: run the checks, on brokers that they start themselves."""
+"""Run the checks of the Celery guide, which start their own brokers."""
 
 from __future__ import annotations
 

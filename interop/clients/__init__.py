@@ -1,1 +1,1 @@
-"""One folder a language or client, each with a `client.yaml` that says how to run it."""
+"""One directory per language or client, each with a `client.yaml` that says how to run it."""

@@ -1,1 +1,1 @@
-"""Real clients on a cluster of real processes, while everything fails (interop/README.md)."""
+"""Fault injection on a real cluster with real clients (see interop/README.md)."""

@@ -1,7 +1,7 @@
-"""Break a cluster of real processes again and again: python -m interop.failures --faults 20
+"""Repeatedly inject faults into a real cluster: python -m interop.failures --faults 20
 
-Ends with a table of the longest pauses by kind of fault, and with exit code 1 if a promise was
-broken. Then the logs of all processes stay where the last line says.
+Prints the longest client pause for each kind of fault. If a guarantee was violated, the exit code
+is 1 and the logs of all processes are kept at the path shown on the last line.
 """
 
 from __future__ import annotations
@@ -34,13 +34,15 @@ SETTLE_EVERY: Final = 10
 def read_options() -> argparse.Namespace:
     """Those of the command line."""
     parser = argparse.ArgumentParser(prog="python -m interop.failures", description=__doc__)
-    parser.add_argument("--faults", type=int, default=20, help="how many (20)")
-    parser.add_argument("--seed", type=int, default=None, help="plays the same faults again")
-    parser.add_argument("--only", nargs="+", default=[], metavar="KIND", help="only these kinds")
+    parser.add_argument("--faults", type=int, default=20, help="number of faults (%(default)s)")
+    parser.add_argument("--seed", type=int, default=None, help="random seed, to reproduce a run")
+    parser.add_argument(
+        "--only", nargs="+", default=[], metavar="KIND", help="inject only these kinds of fault"
+    )
     parser.add_argument(
         "--pause", type=float, default=PAUSE_S, help="seconds that a client may wait (%(default)s)"
     )
-    parser.add_argument("--keep", action="store_true", help="keep the logs in any case")
+    parser.add_argument("--keep", action="store_true", help="keep the logs even if the run passes")
     return parser.parse_args()
 
 

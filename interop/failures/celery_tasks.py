@@ -1,4 +1,4 @@
-"""A Celery application with default settings, all but the addresses of its brokers."""
+"""A Celery application with default settings, apart from its broker addresses."""
 
 from __future__ import annotations
 

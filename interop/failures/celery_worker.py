@@ -1,7 +1,7 @@
-"""A Celery worker with default settings whose broker dies: python -m interop.failures.celery_worker
+"""Test the failover of a default Celery worker: python -m interop.failures.celery_worker
 
-Starts three brokers that are one cluster, and a worker that is connected to the controller. Each of
-them is killed in turn, the controller first. The worker must do tasks again within 5 s.
+Starts a three-node cluster and a worker connected to the controller. Each node is killed in turn,
+starting with the controller. The worker must resume processing tasks within 5 seconds.
 """
 
 from __future__ import annotations

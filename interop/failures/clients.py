@@ -1,8 +1,8 @@
-"""Clients that publish with confirms and consume with acks, and connect again when they must.
+"""Clients that publish with confirms, consume with acks, and reconnect after failures.
 
-Each is bound to one broker. A publisher sends a message every few milliseconds. It waits for
-confirms only if very many are missing. A message whose connection was lost before its confirm is
-not sent again: it may have arrived, or not.
+Each client is tied to one broker. A publisher sends a message every few milliseconds, and waits for
+confirms only if very many are outstanding. A message still unconfirmed when its connection is lost
+is not republished, so it may or may not arrive.
 """
 
 from __future__ import annotations

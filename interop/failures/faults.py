@@ -1,4 +1,4 @@
-"""The faults: each breaks one thing for a while, and mends it."""
+"""The faults. Each breaks one component for a while and then repairs it."""
 
 from __future__ import annotations
 

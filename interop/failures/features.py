@@ -1,6 +1,6 @@
-"""Clients of queues with deduplication, message groups, retries and transactions.
+"""Clients that use deduplication, message groups, retries and transactions.
 
-Each has quorum queues of its own, and goes to the next broker when it loses its connection.
+Each has its own quorum queues, and fails over to the next broker when it loses its connection.
 """
 
 from __future__ import annotations

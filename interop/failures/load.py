@@ -1,4 +1,4 @@
-"""All clients of a run, in a thread of their own."""
+"""Runs all clients in a separate thread."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""The processes of a run: three brokers and three ZooKeeper servers, and the disks of the
-brokers."""
+"""The processes of a run: three brokers with their disks, and three ZooKeeper servers."""
 
 from __future__ import annotations
 

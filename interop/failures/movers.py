@@ -1,6 +1,6 @@
-"""Clients that go to another broker at once when theirs dies. Each keeps a promise of its kind.
+"""Clients that fail over to another broker immediately, each checking a different guarantee.
 
-Whoever dies, such a client waits for some seconds at most.
+Whichever node dies, they may be delayed by only a few seconds.
 """
 
 from __future__ import annotations

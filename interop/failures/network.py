@@ -1,9 +1,7 @@
-"""The machines of a run: network namespaces that are joined by a switch, so that cables can be
-pulled.
+"""The simulated hosts: network namespaces joined by a switch, whose links can be cut.
 
-The run has namespaces of its own for networks, mounts and processes. The kernel removes them, and
-all that is in them, when the run ends, however it ends. Clients reach the brokers by another
-network, which is never cut.
+The run has its own network, mount and PID namespaces, so the kernel cleans everything up however
+the run ends. Clients reach the brokers over a second network, which is never cut.
 """
 
 from __future__ import annotations

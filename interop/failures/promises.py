@@ -1,7 +1,7 @@
-"""The guarantees of deduplication, message groups and retries, as clients can check them.
+"""Client-side checks of the guarantees of deduplication, message groups and retries.
 
-Each class records what the clients of one queue saw, and reports broken guarantees to the run's
-record. Messages are numbers.
+Each class records what the clients of one queue observed, and reports violations to the run's
+record. Messages are identified by number.
 """
 
 from __future__ import annotations

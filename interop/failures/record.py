@@ -1,5 +1,4 @@
-"""The record of a run: the publishes of its clients, their fate, and the time that each had to
-wait."""
+"""The record of a run: each publish, its outcome, and how long each client waited."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""RabbitMQ's command-line tools, and those of others that call them."""
+"""Tests with RabbitMQ's command-line tools, and with third-party tools that call them."""

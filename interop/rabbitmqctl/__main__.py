@@ -1,8 +1,8 @@
-"""`python -m interop.rabbitmqctl`: Ansible's modules for RabbitMQ, with `amqbroker rabbitmqctl`.
+"""Test `amqbroker rabbitmqctl` with Ansible's RabbitMQ modules.
 
-`playbook.yaml` is carried out twice on a broker of its own: the first time everything changes, and
-the second time nothing may. The modules are those of the collection community.rabbitmq, which is
-in the package `ansible` on PyPI; it is fetched if it is not installed.
+Applies `playbook.yaml` twice to a private broker. The first run must change everything, and the
+second nothing. The modules are from the community.rabbitmq collection in the PyPI package
+`ansible`, which is downloaded if it is not installed.
 """
 
 from __future__ import annotations

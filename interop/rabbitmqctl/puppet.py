@@ -1,12 +1,12 @@
-"""`python -m interop.rabbitmqctl.puppet`: Puppet's module for RabbitMQ, with `amqbroker
-rabbitmqctl`.
+"""Test `amqbroker rabbitmqctl` with Puppet's RabbitMQ module.
 
-`manifest.pp` sets a broker up, and `later.pp` changes and removes most of it. Each is applied
-twice: the first time everything changes, and the second time nothing may. Puppet and its module
-are Debian's.
+`manifest.pp` sets up a broker, and `later.pp` changes or removes most of that setup. Each is
+applied twice: the first run must change everything, and the second nothing. Puppet and the module
+come from Debian's packages.
 
-The module calls /usr/bin/rabbitmqadmin with a configuration in /etc/rabbitmq. The run therefore has
-that folder and a network for itself, where the broker has its usual ports.
+The module calls /usr/bin/rabbitmqadmin with a configuration in /etc/rabbitmq. The run therefore
+gets a private copy of that directory, and a network namespace in which the broker uses its default
+ports.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""`python -m interop.rabbitmqctl.record`: what RabbitMQ's own tools print.
+"""Record the output of RabbitMQ's own tools: python -m interop.rabbitmqctl.record
 
-The commands in tests/cli/rabbitmq/recorded.txt run on a RabbitMQ of their own, in their order, and
-the file gets their output and exit codes. The tests hold `amqbroker rabbitmqctl` to it. A line that
-begins with `!` is a command for RabbitMQ alone. known.txt gets the names of all commands.
+Runs the commands in tests/cli/rabbitmq/recorded.txt in order on a private RabbitMQ, and writes
+their output and exit codes back to that file. The tests compare `amqbroker rabbitmqctl` with it.
+Commands that start with `!` run only on RabbitMQ. The names of all commands are written to
+known.txt.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The scripts that take the place of RabbitMQ's command-line tools."""
+"""Wrapper scripts that stand in for RabbitMQ's command-line tools."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every benchmark runs and says what it promises, at sizes that measure nothing."""
+"""Smoke tests: every benchmark runs at a tiny size and prints the expected output."""
 
 from __future__ import annotations
 

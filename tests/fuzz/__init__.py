@@ -1,1 +1,1 @@
-"""Tests of the fuzzer: that it repeats itself, goes deep, and sees what is wrong."""
+"""Tests of the fuzzer itself."""

@@ -1,4 +1,4 @@
-"""The fuzzer repeats itself, reaches deliveries and restarts, and reports what breaks."""
+"""The fuzzer is deterministic, reaches deliveries and restarts, and reports failures."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Tests of what compares the broker with RabbitMQ."""
+"""Tests of the interop tooling."""

@@ -1,6 +1,7 @@
-"""RabbitMQ beside amqbroker: brokers that run already, differences that are listed, walks.
+"""The RabbitMQ comparison tool: external brokers, accepted differences and random walks.
 
-Two amqbrokers stand in for the two: they agree, but for what the tests set differently.
+Two amqbroker instances stand in for the two brokers. They differ only where a test configures them
+differently.
 """
 
 from __future__ import annotations

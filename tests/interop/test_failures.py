@@ -1,4 +1,4 @@
-"""The broken promises that a run with real processes (interop/failures) finds."""
+"""The fault injection suite (interop/failures) detects violated guarantees."""
 
 import pytest
 

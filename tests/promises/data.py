@@ -1,4 +1,4 @@
-"""The contents of a data folder as a broker finds them, and the folders of earlier releases."""
+"""Helpers that unpack the data directories of earlier releases and dump a broker's contents."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from amqbroker.testing import Broker
 
 HERE = Path(__file__).parent
 PASSWORDS = {"guest": "guest", "ann": "ann's", "md5": "old", "sha256": "old", "sha512": "old"}
-# What tells the entries of a list of definitions apart.
+# The fields that together identify an entry in a list of definitions.
 IDENTITY = (
     *("vhost", "user", "component", "name", "exchange"),
     *("source", "destination", "destination_type", "routing_key", "arguments"),
@@ -22,7 +22,7 @@ REMEMBERED_IDS = ("order-17", 5, 2**40, b"\x00\xff")
 
 
 def ask(running: Broker, command: str, **arguments: object) -> dict[str, object]:
-    """The result of a command, with the rows that came ahead of it."""
+    """Run a control command and return its result, including any streamed rows."""
     rows: list[list[object]] = []
     with ControlClient(Path(running.config.data_dir), 10) as client:
         answer = client.ask(command, arguments, rows.extend)
@@ -31,13 +31,13 @@ def ask(running: Broker, command: str, **arguments: object) -> dict[str, object]
 
 
 def table(running: Broker, command: str, **arguments: object) -> list[dict[str, object]]:
-    """The rows of a list by its columns."""
+    """Run a list command and return its rows as dictionaries keyed by column."""
     answer = ask(running, command, **arguments)
     return [dict(zip(answer["columns"], row, strict=True)) for row in answer["rows"]]
 
 
 def contents(running: Broker) -> dict[str, object]:
-    """All that a broker has: definitions by their names, messages by their queues."""
+    """Return the broker's definitions, keyed by name, and its messages, keyed by queue."""
     definitions: dict[str, dict[str, object]] = {}
     for section, item in ask(running, "export_definitions")["rows"]:
         if section:
@@ -66,15 +66,16 @@ def contents(running: Broker) -> dict[str, object]:
 
 
 def shown(body: object) -> object:
-    """A long body by its hash."""
+    """Return a message body as a string, or its hash if it is long."""
     text = str(body)
     return text if len(text) <= BODY_SHOWN_MAX else sha256(text.encode()).hexdigest()
 
 
 def unpack(release: str, folder: Path) -> Path:
-    """The data folder that a release left."""
+    """Extract the data directory recorded for a release, and return its path."""
     with tarfile.open(HERE / f"data-{release}.tar.xz") as packed:
-        # Python 3.11 has no `filter` for `extractall` before 3.11.4, and Python 3.12 wants one.
+        # `extractall` has no `filter` parameter before Python 3.11.4, but 3.12 warns without a
+        # filter.
         packed.extraction_filter = getattr(tarfile, "data_filter", None)
         packed.extractall(folder)
     return folder / "data"

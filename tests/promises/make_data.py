@@ -1,7 +1,7 @@
-"""Make a data folder with something of everything in it, as a release leaves it.
+"""Record a data directory that uses every stored feature of a release.
 
-It is packed beside what must be found in it for ever. In a checkout of the release, with these
-tests in tests/promises/:
+The archive is saved next to a JSON file of the contents that every later release must find in it.
+Run this in a checkout of the release, with these tests copied to tests/promises/:
 
     python -m tests.promises.make_data VERSION
 """

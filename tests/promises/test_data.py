@@ -1,4 +1,4 @@
-"""A data folder of a release opens in every later one, with all that was in it."""
+"""The data directory of every earlier release opens with all its contents."""
 
 from __future__ import annotations
 

@@ -1,18 +1,21 @@
-"""Simulated clusters in which everything fails: python -m tests.sim --seeds 3000
+"""Deterministic cluster simulation with fault injection: python -m tests.sim --seeds 3000
+
+The main kinds of run:
 
     members       definitions, the controller and the register (members.py)
-    messages      whole nodes, with clients of mirrored queues (messages.py)
-    handovers     the same, while nothing fails and leaders change
-    broken-links  the same, while only links between nodes break (broken_links.py)
-    mixed         the same, with several of the parts in mixed.py; each of these is also a kind of
-                  its own
-    features      queues with random options, under overlapping failures (features/). The kinds
-                  second-failures, stalls, isolations and absences have one type of failure each
+    messages      complete nodes, with clients of replicated queues (messages.py)
+    handovers     like messages, with leader changes but no failures
+    broken-links  like messages, but only links between nodes fail (broken_links.py)
+    mixed         like messages, plus several of the parts listed in mixed.py; each part can
+                  also be run alone, by name
+    features      queues with random options under overlapping failures (features/); the kinds
+                  second-failures, stalls, isolations and absences use one type of failure each
 
-Each seed is a run that is always the same. A broken promise is printed with its seed, and the exit
-code is 1. With --minutes both go on for so long. With --break a rule is broken on purpose, and must
-be found. With --hashes each run prints a hash of all that its nodes say to each other and write to
-their disks: a change of the code alone leaves it as it is."""
+A seed always produces the same run. A violated guarantee is printed with its seed, and the exit
+code is 1. --break deliberately breaks a rule of the protocol, to check that the simulation detects
+it. --hashes prints a hash of each run's network traffic and disk writes, which a refactoring must
+not change.
+"""
 
 import argparse
 import sys
@@ -37,26 +40,26 @@ RUNS |= {name: partial(runs.play, name) for name in runs.KINDS}
 
 
 def attempt(task):
-    """What one run promised, or the promise that it broke."""
+    """Run one (kind, seed) task. Return the kind, seed, count of confirmations and any error."""
     kind, seed = task
     try:
         return kind, seed, RUNS[kind](seed), ""
     except AssertionError as error:
         return kind, seed, 0, str(error) or "a check failed"
     except Exception:
-        # A broker that crashes keeps no promise, either; the other runs go on.
+        # Report a crash as a failure of this run, and continue with the others.
         return kind, seed, 0, traceback.format_exc()
 
 
 def attempt_hashed(task):
-    """The same, with the run's hash in the place of a problem."""
+    """Like `attempt`, but return the run's hash instead of the error."""
     with hashes.listening() as heard:
         kind, seed, promises, _ = attempt(task)
     return kind, seed, promises, heard.hexdigest()
 
 
 def tasks(options):
-    """Which runs there are, one of each kind in turn."""
+    """Yield (kind, seed) tasks, cycling through the kinds for each seed."""
     end = time.monotonic() + options.minutes * 60
     seeds = (
         count(options.first)
@@ -95,18 +98,22 @@ def explore(options):
 
 
 def search(name, first):
-    """Print the first run that a broken rule alone makes wrong."""
+    """Break the named rule, and print the first seed that fails because of it."""
     seed, problem = breaks.find(name, count(first))
     print(f"{name}: found with seed {seed}: {problem}", flush=True)
 
 
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.sim")
-    parser.add_argument("protocol", nargs="*", default=list(RUNS), help="as above (all)")
-    parser.add_argument("--seeds", type=int, default=300, help="how many runs of each")
-    parser.add_argument("--minutes", type=float, default=0, help="go on for so long instead")
+    parser.add_argument(
+        "protocol", nargs="*", default=list(RUNS), help="kinds of run (default: all)"
+    )
+    parser.add_argument("--seeds", type=int, default=300, help="number of runs of each kind")
+    parser.add_argument(
+        "--minutes", type=float, default=0, help="run for this long, ignoring --seeds"
+    )
     parser.add_argument("--first", type=int, default=0, help="the first seed")
-    parser.add_argument("--jobs", type=int, default=2, help="how many at a time")
+    parser.add_argument("--jobs", type=int, default=2, help="number of parallel processes")
     parser.add_argument("--break", dest="broken", choices=[*breaks.BREAKS, "all"])
     parser.add_argument("--hashes", action="store_true", help="print a hash of each run")
     options = parser.parse_args()

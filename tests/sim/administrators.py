@@ -1,8 +1,8 @@
-"""Administrators who publish and move messages, and clients, of queues that have no mirrors.
+"""Administrators publish and move messages while clients use the same unreplicated queues.
 
-Each of these queues is on one node only, which fails and returns like all others. The commands are
-those of the control socket, with the server's code. What a command or a client was told must be
-true in the end.
+Each queue lives on a single node, which fails and restarts like any other. The commands run through
+the server's control socket code. Every result reported to an administrator or client must still be
+true at the end of the run.
 """
 
 import types

@@ -1,6 +1,6 @@
-"""The rules of a cluster, each broken on purpose: the simulation must find out (messages.py).
+"""Deliberate violations of the cluster's rules, each of which the simulation must detect.
 
-Only interpreted modules can be changed so.
+They monkeypatch the package, so they need the interpreted build.
 """
 
 from contextlib import contextmanager

@@ -1,8 +1,8 @@
-"""Links between nodes break for a moment, and nothing else fails.
+"""Links between nodes break briefly, and nothing else fails.
 
-A message whose client is behind such a link goes back to its queue, and waits there for its next
-attempt. The client's node is back long before. So the client keeps the message, and its answer
-counts: nothing comes twice.
+When the link to a consumer's node breaks, its unacknowledged messages are requeued with a retry
+delay. The link recovers well within that delay, so the consumer keeps its messages and can still
+settle them. No message may be delivered twice.
 """
 
 from amqbroker.management.policies import set_policy

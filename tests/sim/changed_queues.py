@@ -1,7 +1,7 @@
-"""An administrator pauses and changes queues that are in use, while everything fails.
+"""An administrator pauses and reconfigures busy queues while faults are injected.
 
-Once a command was answered, all nodes that serve clients act on it, until the next command.
-Messages go on as in any other run.
+Once a command has returned, every node that serves clients must honour it until the next command.
+The usual guarantees for messages still apply.
 """
 
 from contextlib import suppress

@@ -1,5 +1,6 @@
-"""Now and then two nodes do not reach each other, and nothing else is wrong: a firewall drops what
-they send, or refuses it. Then one of them has to leave the cluster, and clients wait for seconds.
+"""A firewall occasionally drops or rejects the traffic between two healthy nodes.
+
+One of the two must then leave the cluster, and clients may wait only for seconds.
 """
 
 from pamqp.commands import Basic, Connection

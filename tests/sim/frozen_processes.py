@@ -1,7 +1,7 @@
-"""A process stands still until the others have gone on without it, while its clients go on.
+"""A node freezes until the cluster has removed it, while its clients keep sending.
 
-Then it reads in one turn what these have sent, and that its links have ended. It may be killed
-before it hears who leads its queues by now.
+On resuming, it reads the buffered client data and the closure of its links in a single turn. It may
+be killed before it learns about the new leaders of its queues.
 """
 
 from pamqp.commands import Basic, Channel, Confirm, Queue

@@ -1,8 +1,8 @@
-"""Whole nodes whose disks are full now and then, and clients that wait for answers.
+"""Disks occasionally fill up while clients are waiting for replies.
 
-Whoever waits hears of it (`connection.blocked`), whichever node has no room: many clients limit
-only the time for which they are blocked. Once there is room again all are answered, and hear that
-too.
+A waiting client must receive `connection.blocked`, whichever node's disk is full, because many
+clients have a timeout only for the blocked state. Once space is free again, every client must get
+its reply and be unblocked.
 """
 
 import random

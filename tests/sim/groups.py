@@ -1,8 +1,8 @@
-"""Workers share a queue with message groups, while nodes fail.
+"""Workers share a queue with message groups while nodes fail.
 
-Each customer's messages are processed in order, one at a time. Nobody can take a message from a
-worker whose node is cut off, or keep that node from delivering more for a moment, and the others go
-on without it: so only those workers count whose node has been a member since it got the message.
+Each customer's messages must be processed in order, one at a time. The cluster cannot recall a
+message from a worker on an isolated node, nor stop that node from briefly delivering more. The
+check therefore covers only workers whose node has remained a member since the delivery.
 """
 
 from pamqp.commands import Basic

@@ -1,6 +1,7 @@
-"""A hash of all that the nodes of a run say to each other and write to their disks.
+"""A hash of all network traffic between the nodes of a run, and of all their disk writes.
 
-It is the same for each seed, interpreted and compiled, until the behaviour of a node changes.
+For a given seed it is the same in the interpreted and compiled builds, and changes only if the
+behaviour of a node changes.
 """
 
 from contextlib import contextmanager
@@ -14,7 +15,7 @@ from tests.sim import members
 
 @contextmanager
 def listening():
-    """Gives the hash, which is complete when the block is left."""
+    """Yield a hash object that accumulates all packets and disk writes until the block exits."""
     heard = blake2b(digest_size=8)
 
     def hear_packets(owner):

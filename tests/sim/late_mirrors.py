@@ -1,6 +1,6 @@
-"""A queue with persistent and transient messages gets mirrors, and then one leader after another.
+"""A queue of persistent and transient messages gains mirrors, then changes leader repeatedly.
 
-The transient messages go with the leader that has them. All others stay.
+Transient messages are lost with the leader that holds them. All other messages must survive.
 """
 
 from pamqp.commands import Basic

@@ -1,6 +1,7 @@
-"""A cluster whose nodes have dictionaries for definitions: members, the controller, the log of
-definitions and the register are the real ones. Links, disks, clock and ZooKeeper are fakes that
-fail in all ways.
+"""Simulation of cluster membership, with plain dictionaries standing in for definitions.
+
+Membership, the controller, the definitions log and the register use the real code. Links, disks,
+the clock and ZooKeeper are fakes with fault injection.
 """
 
 import random

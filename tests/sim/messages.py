@@ -1,9 +1,9 @@
-"""Whole nodes whose mirrored queues are used while everything fails.
+"""Simulation of complete nodes whose replicated queues are in use while faults are injected.
 
-Real are the nodes, their journals and what they say to each other. Links, disks, clock, ZooKeeper
-and sockets are fakes: a link may be slow, a write late, a process may stand still or die. Each seed
-is a run that is always the same. In the end all is well again, and nothing that was confirmed is
-lost.
+The nodes, their journals and the cluster protocol use the real code. Links, disks, the clock,
+ZooKeeper and sockets are fakes: links can be slow, writes can be delayed, and processes can freeze
+or die. A seed always produces the same run. At the end all faults are healed, and no confirmed
+message may be missing.
 """
 
 import random
@@ -23,9 +23,9 @@ STEPS = 1500
 
 
 class SlowCluster(MemoryCluster):
-    """Nodes take their turns in any order, and what they say to each other takes its time."""
+    """A cluster whose nodes run in random order, and whose packets are delayed."""
 
-    # The seconds that a step may take.
+    # Possible durations of one step, in seconds.
     ticks = (0.0, 0.001, 0.01, 0.05)
 
     def __init__(self, seed, names):
@@ -35,16 +35,15 @@ class SlowCluster(MemoryCluster):
         self.has_little_memory = self.random.random() < 0.4
         self.lateness = 0.0
         self.writes = []
-        # Some links and disks are slow, in this run: how likely it is that they go on.
+        # For each link and disk, the probability that it makes progress in a step.
         self.speeds = {}
-        # Links, as sender and receiver, by which nothing arrives before this time.
+        # Maps a stalled link (sender, receiver) to the time at which it resumes.
         self.stalls = {}
         self.slow_disks = set()
-        # ZooKeeper has lost the register at least once.
+        # Whether ZooKeeper has lost the register at least once.
         self.was_emptied = False
         # Nodes whose disks were replaced.
         self.gone = set()
-        # How many steps were taken.
         self.steps = 0
         super().__init__(names, front=names[-1])
         for node in self.nodes.values():
@@ -52,7 +51,7 @@ class SlowCluster(MemoryCluster):
         self.is_busy = True
 
     def replace_disk(self, node):
-        """A node's disk is gone. It starts with an empty one, and is another node."""
+        """Replace a node's disk with an empty one, so that it restarts with a new identity."""
         node.stop()
         self.gone.add(node)
         name = self.new_id(node)
@@ -60,11 +59,11 @@ class SlowCluster(MemoryCluster):
         self.begin(self.nodes[name])
 
     def new_id(self, node):
-        """How the others know it."""
+        """Return an unused node id."""
         return chr(ord(max(self.nodes)) + 1)
 
     def heal(self):
-        """All is well from now on."""
+        """End all faults, restart stopped nodes and let the cluster recover."""
         self.is_well = True
         self.cuts, self.hung, self.slow_disks, self.stalls = set(), set(), set(), {}
         self.register_is_away, self.lateness = False, 0.0
@@ -75,7 +74,7 @@ class SlowCluster(MemoryCluster):
         self.advance(20.0)
 
     def begin(self, node):
-        """Start a node, unless its disk is gone. In some runs it has hardly any memory."""
+        """Start a node unless its disk was replaced. Some runs give it very little memory."""
         if node in self.gone:
             return
         if not node.is_up:
@@ -87,7 +86,7 @@ class SlowCluster(MemoryCluster):
             memory.outbox.size_max, memory.outbox.messages_max = 2000, 10
 
     def turn(self):
-        """One turn of every node; all that they say arrives."""
+        """Run one turn on every node and deliver all packets."""
         busy = self._connect()
         for node in self.up():
             busy = self.take_turn(node) or busy
@@ -106,7 +105,7 @@ class SlowCluster(MemoryCluster):
         return busy
 
     def deliver(self, wire):
-        """The next packet on this wire arrives; whether there was one."""
+        """Deliver the next packet on this wire, and return whether there was one."""
         sender, receiver = wire
         if not self.wires[wire] or receiver in self.hung:
             self.wires.pop(wire, None) if not self.wires[wire] else None
@@ -128,7 +127,7 @@ class SlowCluster(MemoryCluster):
         if self.register_is_away:
             return
         if self.was_emptied and election.wish is not None:
-            # Nobody writes without a look at what is there.
+            # A node always reads the register before writing it.
             if self.register is None:
                 election.found_nothing(self.now)
             else:
@@ -147,7 +146,7 @@ class SlowCluster(MemoryCluster):
                 election.make("c1")
 
     def step(self):
-        """Something happens somewhere."""
+        """Advance the clock, and let randomly chosen nodes and links make progress."""
         self.steps += 1
         self._connect()
         self.now += self.random.choice(self.ticks)
@@ -164,27 +163,26 @@ class SlowCluster(MemoryCluster):
                     self.deliver(wire)
 
     def stall_link(self):
-        """The network has lost a packet: all that one node sends another waits until that one comes
-        again. The link does not break."""
+        """Simulate packet loss: delay one direction of a link until the retransmission."""
         wire = tuple(self.random.sample(list(self.nodes), 2))
         self.stalls.setdefault(wire, self.now + self.random.choice((0.2, 0.5, 1.0)))
 
     def _end_stall(self, wire):
-        """All that waited arrives at once, if it is time."""
+        """Deliver all delayed packets at once if the stall is over."""
         if self.now >= self.stalls[wire]:
             del self.stalls[wire]
             while self.deliver(wire):
                 pass
 
     def speed(self, what):
-        """How likely it is that this link, or this node's disk, does something now."""
+        """Return the probability that this link or disk makes progress in a step."""
         if what not in self.speeds:
             self.speeds[what] = self.random.choice((0.05, 0.3, 0.8, 0.8))
         return self.speeds[what]
 
 
 class Client:
-    """Publishes and consumes, and connects again when it must."""
+    """A client that publishes and consumes, and reconnects after losing its connection."""
 
     def __init__(self, run, name):
         self.run, self.name = run, name
@@ -194,7 +192,7 @@ class Client:
         self.published = 0
 
     def connect(self):
-        """To any node; nothing is waited for."""
+        """Connect to a random node without waiting for replies."""
         node = self.random.choice(self.run.cluster.up() or [None])
         if node is None:
             return
@@ -215,7 +213,7 @@ class Client:
                 self.peer.send(1, Basic.Consume(queue=queue, consumer_tag=queue))
 
     def step(self):
-        """Read what came, and do something."""
+        """Process received frames, then perform a random action."""
         if self.peer is None or self.peer.transport.closed:
             self.connect()
             return
@@ -248,7 +246,7 @@ class Client:
         self.peer.channel(1).publish(body, exchange=exchange, key=queue, properties=properties)
 
     def close(self):
-        """It goes, and reads no more."""
+        """Disconnect, ignoring any unread frames."""
         if self.peer is not None and not self.peer.transport.closed:
             self.peer.waiting()
             self.peer.transport.close()
@@ -256,7 +254,7 @@ class Client:
     def settle(self):
         tag, body, queue = self.unacked.pop(self.random.randrange(len(self.unacked)))
         if self.run.has_graves and queue == "q0" and self.random.random() < 0.5:
-            # It goes on to the other queue, and is another message there.
+            # The message is dead-lettered to the other queue, where it counts as a new one.
             self.run.seen.discard(body)
             self.run.rejected[body] += 1
             self.peer.send(1, Basic.Reject(tag, requeue=False))
@@ -267,7 +265,7 @@ class Client:
             self.peer.send(1, Basic.Ack(tag))
 
     def hear(self, item):
-        """False if the connection is of no use any more."""
+        """Handle a received frame. Return False if the connection is no longer usable."""
         if isinstance(item, Message):
             self.run.delivered(item)
             self.unacked.append((item.method.delivery_tag, item.body, item.method.consumer_tag))
@@ -288,7 +286,7 @@ class Client:
 
 
 class Run:
-    """One seed."""
+    """The cluster, clients, faults and checks of one seed."""
 
     def __init__(
         self,
@@ -302,14 +300,14 @@ class Run:
     ):
         self.cluster = SlowCluster(seed, "abcd"[: 2 + seed % 3])
         self.published, self.confirmed, self.acked, self.seen = {}, set(), set(), set()
-        # How often clients have rejected each.
+        # Whether q0 dead-letters to q1, and how often each message was rejected.
         self.has_graves, self.rejected = has_graves, Counter()
-        # Messages that take their time: they come in any order.
+        # Delayed messages, which may arrive in any order.
         self.has_delays, self.delayed = has_delays, set()
-        # What clients have had: it may come again, behind others.
+        # Messages delivered at least once. They may be redelivered out of order.
         self.arrived = set()
         self.closes = []
-        # Nothing fails, and clients keep what they get.
+        # In a calm run nothing fails, and clients neither requeue nor disconnect.
         self.is_calm = False
         cluster = self.cluster
         cluster.is_busy = False
@@ -317,7 +315,7 @@ class Run:
         cluster.advance(2.0)
         cluster.is_busy = True
         cluster.is_well = False
-        # How fast clients are, and how often each thing fails.
+        # How quickly clients settle messages, and the relative frequency of each fault.
         self.appetite = cluster.random.choice((0.02, 0.1, 0.4))
         often = {
             self.stop: 4,
@@ -337,7 +335,7 @@ class Run:
         for part in self.parts:
             often |= part.faults()
         self.replaced, self.fault_rate, self.eagerness = "", 0.05, 0.25
-        # Whether an operator says of a node whose disk was replaced that it never returns.
+        # Whether an operator immediately forgets a node whose disk was replaced.
         self.forgets_at_once = seed % 2 == 1
         self.faults = list(often)
         self.weights = [each * cluster.random.choice((0.3, 1, 1, 3)) for each in often.values()]
@@ -346,7 +344,7 @@ class Run:
             self.clients += part.clients()
 
     def declare(self, has_delays, has_limits, parts):
-        """Queues, exchanges and all that the parts need, while all is well."""
+        """Declare the queues and exchanges of the run and its parts, before faults begin."""
         first = Peer(self.cluster.nodes["a"].transport())
         first.handshake()
         arguments = {"x-queue-type": "quorum"}
@@ -370,8 +368,11 @@ class Run:
             part.declare(first.open_channel())
 
     def delivered(self, message):
-        """Everything that arrives was published, and comes without a mark only once. A delivery
-        with a mark may overtake that one, if it goes to another client."""
+        """Check that a delivered message was published, and arrives only once without
+        `redelivered`.
+
+        A redelivery to one client may overtake the first delivery to another.
+        """
         body = message.body
         assert body in self.published, f"{body} came from nowhere"
         assert not (self.is_calm and body in self.arrived), f"{body} came twice"
@@ -381,7 +382,7 @@ class Run:
             self.seen.add(body)
 
     def fail(self):
-        """Something fails or heals. When a disk is lost, the cluster has time to notice."""
+        """Maybe inject or heal a fault. After a disk replacement, first let the cluster notice."""
         if self.replaced:
             found = self.in_sync()
             if not found or any(self.replaced in names for names in found):
@@ -426,11 +427,11 @@ class Run:
         cluster.stall_link()
 
     def change_pace(self, cluster, node):
-        """Clients publish nothing for a while, or go on. Then nobody waits for mirrors."""
+        """Pause or resume publishing. During a pause, nothing waits for mirrors."""
         self.eagerness = 0.25 - self.eagerness
 
     def drain(self, cluster, node):
-        """Its leaderships go to others, or it may have some again."""
+        """Start or stop draining a node, which moves its leaderships to other nodes."""
         node.is_draining = not node.is_draining
         node.node.broker.others.is_draining = node.is_draining
 
@@ -440,7 +441,7 @@ class Run:
                 each.node.broker.others.handovers.rebalance()
 
     def lead_again(self, cluster, node):
-        """Leaders hand their queues over, and get them again in a new term."""
+        """Hand each queue over to its current leader, which starts a new term."""
         for each in cluster.up():
             if each.node.cluster.nodes.is_controller:
                 broker = each.node.broker
@@ -448,11 +449,13 @@ class Run:
                     broker.others.handovers.move(queue, queue.leader)
 
     def replace_disk(self, cluster, node):
-        """Only if other nodes have all that it has, and can say so."""
+        """Replace a node's disk, but only if the cluster is healthy and all replicas are in
+        sync.
+        """
         nodes = {each.name for each in cluster.nodes.values() if each not in cluster.gone}
         is_well = not (cluster.hung or cluster.cuts or cluster.register_is_away or cluster.lateness)
         is_well = is_well and len(cluster.up()) == len(nodes) == len(cluster.register.members)
-        # Nobody has decided just now that it is the only one.
+        # A pending change might make this node the only in-sync replica.
         definition_logs = [each.node.cluster.commits.log for each in cluster.up()]
         is_well = (
             is_well and not cluster.writes and not any(each.pending for each in definition_logs)
@@ -467,8 +470,7 @@ class Run:
                         each.node.broker.others.nodes.forget(node.name)
 
     def in_sync(self):
-        """For each queue the nodes that have all of it, as all nodes know it; nothing if they do
-        not agree."""
+        """Return the in-sync nodes of each queue, or an empty list if the nodes disagree."""
         found = []
         for node in self.cluster.up():
             vhost = node.node.broker.vhosts.get("/")
@@ -485,7 +487,7 @@ class Run:
             for client in self.clients:
                 client.step()
         if self.is_calm:
-            # All that clients have sent is read before they go.
+            # Let the nodes read everything that clients sent before these disconnect.
             self.cluster.cuts = set()
             self.cluster.until(
                 lambda: not any(client.peer.transport.unread for client in self.clients)
@@ -496,7 +498,7 @@ class Run:
         for part in self.parts:
             part.healed()
         if self.cluster.gone:
-            # Until others have the copies of nodes that stay away.
+            # Wait for the replicas of permanently lost nodes to be recreated elsewhere.
             self.cluster.advance(80.0)
         at_rest.check_placements(self.cluster, {node.name for node in self.cluster.gone})
         at_rest.check_copies(self.cluster, has_counts=self.is_calm)
@@ -505,9 +507,11 @@ class Run:
         self.check(is_exact=is_exact)
 
     def check(self, *, is_exact):
-        """Nothing that was confirmed is lost, and all goes on. What comes twice says so: after
-        several failures in a row that may happen to a message that was not confirmed, unless the
-        run must be `is_exact`."""
+        """Check that no confirmed message is lost and that the queues still work.
+
+        Several failures in a row can duplicate an unconfirmed message. The duplicate must have
+        `redelivered` set, and with `is_exact` it is not allowed at all.
+        """
         peer = Peer(self.cluster.up()[0].transport())
         peer.handshake()
         channel = peer.open_channel()
@@ -521,9 +525,9 @@ class Run:
                 if message.body not in bodies:
                     bodies.append(message.body)
                     continue
-                # Of two that were delayed the one with the mark may be first.
+                # With a delayed message, the copy marked `redelivered` may arrive first.
                 is_marked = message.method.redelivered or message.body in marked & self.delayed
-                # Who rejects one that came again, makes two dead letters.
+                # Rejecting a message and its redelivery produces two dead letters.
                 is_marked = is_marked or self.rejected[message.body] > 1
                 is_marked = is_marked and not is_exact
                 assert is_marked, f"doubled in {queue}: {message.body}"
@@ -533,7 +537,7 @@ class Run:
             assert channel.get_bodies(queue) == [b"last"]
             own = defaultdict(list)
             for body in bodies:
-                # One of two may be at any place.
+                # Delayed, redelivered and duplicated messages are exempt from the order check.
                 if body in self.delayed | self.arrived | doubled:
                     continue
                 connection, number = body.split()
@@ -553,8 +557,7 @@ class Run:
 
 
 def check_loads(broker):
-    """A node knows how many queues each node leads, and which of its own lack copies, without
-    looking at all."""
+    """Check the cached leader counts and under-replicated queues against a full scan."""
     leaders = [queue.leader for queue in broker.queues_by_id.values()]
     known = broker.others.loads.of(list(broker.others.nodes.members()))
     assert known == {node: leaders.count(node) for node in known}
@@ -564,8 +567,10 @@ def check_loads(broker):
 
 
 def hand_over(seed):
-    """Nothing fails, but leaders change all the time, and some links are late: each message comes
-    once. How many were confirmed, which in some runs does not wait for mirrors."""
+    """Run constant leader changes over slow links, without failures. Return the confirm count.
+
+    Each message must arrive exactly once. Some seeds use asynchronous replication.
+    """
     run = Run(seed, has_handovers=True)
     run.is_calm = True
     run.cluster.speed = lambda what: 0.7
@@ -579,7 +584,7 @@ def hand_over(seed):
 
 
 def play(seed, *, is_exact=False):
-    """A whole run; how many messages were confirmed. AssertionError for a broken promise."""
+    """Run one seed and return the confirm count. A violated guarantee raises AssertionError."""
     has_delays = seed % 7 == 6 and not is_exact
     run = Run(
         seed,

@@ -1,4 +1,4 @@
-"""Runs with the parts that are in files of their own: one of them, or several at a time."""
+"""Runs that add one or several optional parts (parts.py) to the simulation in messages.py."""
 
 import random
 
@@ -18,7 +18,7 @@ from tests.sim.slow_links import SlowLinks
 from tests.sim.small_disks import SmallDisks
 from tests.sim.transactions import Transactions
 
-# By the names of their protocol of run: python -m tests.sim transactions
+# Keyed by the name on the command line, as in `python -m tests.sim transactions`.
 PARTS = {
     "administrators": Administrators,
     "changed-queues": ChangedQueues,
@@ -38,11 +38,11 @@ PARTS = {
 
 
 def play(name, seed, *, steps=messages.STEPS):
-    """A run with this part, or with several if it is `mixed`; how many messages were confirmed."""
+    """Run with the named part, or with several for `mixed`. Return the confirm count."""
     names = [name]
     if name == "mixed":
         names = random.Random(seed).sample(sorted(PARTS), min(len(PARTS), 2 + seed % 2))
-        # In the end they renew a register that was lost, and other parts need a controller.
+        # Operators go first: they restore a lost register, and other parts need a controller.
         names.sort(key="operators".__ne__)
     run = messages.Run(seed, parts=[PARTS[each] for each in names])
     run.play(steps=steps)

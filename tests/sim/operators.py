@@ -1,8 +1,9 @@
-"""Operators at work while everything fails: queues are deleted and declared again, one node takes
-over when the others are gone, ZooKeeper is emptied, and a cluster is restored from its backups.
+"""Operators perform recovery procedures while faults are injected.
 
-An operator gives up only what the nodes that go on do not have. Nothing that was confirmed since
-may be lost, a deleted queue stays deleted, and all queues get their copies again.
+They delete and redeclare queues, force a sole surviving node to take over, empty ZooKeeper, and
+restore the cluster from backups. Only data that the surviving nodes lack may be lost. Messages
+confirmed afterwards must survive, deleted queues must stay deleted, and all queues must regain
+their replicas.
 """
 
 import copy

@@ -1,7 +1,7 @@
-"""The base of parts that may be added to a run of whole nodes: other clients, or other faults.
+"""The base class of parts: optional clients or faults added to the simulation in messages.py.
 
-Each part is a file beside this one. It is a kind of run of its own, and takes part in the runs of
-the kind `mixed`, which have several parts at a time.
+Each part has its own module in this package. It can run alone, or with other parts in a `mixed`
+run.
 """
 
 from pamqp.commands import Connection
@@ -12,7 +12,7 @@ CAPABILITIES = {"publisher_confirms": True, "consumer_cancel_notify": True}
 
 
 def log_in(node, capabilities=CAPABILITIES):
-    """A client of this node that has sent all that opens its connection, and waits for nothing."""
+    """Return a client of `node` that has sent its whole handshake without waiting for replies."""
     peer = Peer(node.transport())
     peer.send_raw(PROTOCOL_HEADER)
     peer.send(0, Connection.StartOk({"capabilities": capabilities}, "PLAIN", "\0guest\0guest"))
@@ -22,9 +22,9 @@ def log_in(node, capabilities=CAPABILITIES):
 
 
 class Part:
-    """A part of one run (messages.Run), which does nothing yet."""
+    """An extension of one `messages.Run`. All hooks do nothing by default."""
 
-    # Whether messages of the run's own clients may be lost, as after a restore from a backup.
+    # Whether the run's own clients may lose messages, as after a restore from backup.
     loses = False
 
     def __init__(self, run):
@@ -33,20 +33,21 @@ class Part:
         self.random = run.cluster.random
 
     def declare(self, channel):
-        """Declare queues and exchanges, while all is well."""
+        """Declare queues and exchanges, before faults begin."""
 
     def clients(self):
-        """Those that take a step whenever the cluster does: `step()`, and `close()` before all
-        heals."""
+        """Return extra clients, each with `step()` for every step and `close()` for the end."""
         return []
 
     def faults(self):
-        """What may happen, as functions of the cluster and a node, and how often: a process is
-        killed with 4, and starts again with 15."""
+        """Map each extra fault, a function of (cluster, node), to its relative frequency.
+
+        For comparison, killing a process has weight 4 and restarting one has weight 15.
+        """
         return {}
 
     def healed(self):
-        """All is well again: somebody may put in order what does not mend itself."""
+        """Perform any manual recovery, after all faults have ended."""
 
     def check(self, channel):
-        """All is well again, and nobody else is connected: were all promises kept?"""
+        """Check the guarantees, after the cluster has recovered and all clients have left."""

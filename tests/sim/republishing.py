@@ -1,6 +1,6 @@
-"""Publishers that lose their connections publish again, until each message is confirmed.
+"""Publishers republish after losing their connection, until every message is confirmed.
 
-The queues drop messages that come again: in the end there is one copy of each.
+The queues deduplicate, so exactly one copy of each message must remain.
 """
 
 from collections import Counter

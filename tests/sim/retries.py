@@ -1,7 +1,7 @@
-"""Workers that fail more often than not, while nodes fail, too.
+"""Workers fail most of their attempts while nodes fail too.
 
-Each message waits after a failed attempt, and is a dead letter after some. It is processed once at
-least or ends in the queue for dead letters, whoever leads the queue meanwhile.
+A message is delayed after each failed attempt, and dead-lettered after several. Despite leader
+changes, it must be processed at least once or reach the dead-letter queue.
 """
 
 from pamqp.commands import Basic

@@ -1,9 +1,9 @@
-"""Clients of a node that dies connect again at once, and go on as if nothing had happened.
+"""Clients of a dead node reconnect immediately and resume their work.
 
-Each declares a transient exchange and a transient queue of its own again, with the names that they
-had. It consumes from that queue and from a mirrored one, with a small prefetch, and waits for each
-answer before it asks for more, as most libraries do. It stays to the end, and must get every answer
-and every message.
+Each client redeclares its transient exchange and queue under the same names. It consumes from that
+queue and from a replicated one, with a small prefetch. Like most libraries, it waits for each reply
+before sending the next request. It stays until the end of the run, and must receive every reply and
+every message.
 """
 
 from pamqp.commands import Basic, Channel, Confirm, Connection, Exchange, Queue

@@ -1,4 +1,4 @@
-"""Runs that chance plays too rarely: several things happen in one order, and no other."""
+"""Scripted runs, for sequences of events that random runs produce too rarely."""
 
 from pamqp import commands
 

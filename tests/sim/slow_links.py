@@ -1,5 +1,6 @@
-"""Now and then all that one node sends another waits, and comes at once later: the network has lost
-a packet. Other links go on, so news overtake older ones by way of a third node.
+"""Simulated packet loss: one direction of a link stalls, then delivers everything at once.
+
+Other links keep working, so newer information can overtake older through a third node.
 """
 
 from tests.sim.parts import Part

@@ -1,6 +1,7 @@
-"""Disks that take small writes only for a while. Clients go on, and nodes die meanwhile, or later.
+"""Nearly full disks accept only small writes for a while, as clients work and nodes die.
 
-What makes room is written at once, but nothing goes before that what takes its place is there.
+Writes that free space must proceed at once, but no data may be deleted before its replacement is on
+disk.
 """
 
 from pamqp.commands import Basic, Confirm

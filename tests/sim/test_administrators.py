@@ -1,4 +1,4 @@
-"""Administrators and clients of queues without mirrors are told the truth, whoever fails."""
+"""Results reported to administrators and clients of unreplicated queues survive failures."""
 
 import pytest
 

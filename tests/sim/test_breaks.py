@@ -1,4 +1,4 @@
-"""Each rule of a cluster is needed: when it is broken, a simulated run notices it."""
+"""The simulation detects a deliberate violation of each cluster rule."""
 
 import pytest
 

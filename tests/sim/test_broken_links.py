@@ -1,4 +1,4 @@
-"""A client keeps its messages though the link between its node and their leader breaks."""
+"""A consumer keeps its messages when the link between its node and the leader breaks briefly."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Queues are paused and changed while nodes fail: all act on what an administrator was told."""
+"""Pausing or reconfiguring a queue takes effect on all nodes, despite failures."""
 
 import pytest
 

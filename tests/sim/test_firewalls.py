@@ -1,4 +1,4 @@
-"""Two nodes that do not reach each other cost clients seconds, whatever a firewall answers."""
+"""A firewall between two nodes delays clients only by seconds, whether it drops or rejects."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A process that stood still promises only what the others have."""
+"""A node that resumes after a freeze confirms only data that the other nodes have."""
 
 import pytest
 

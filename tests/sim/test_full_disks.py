@@ -1,4 +1,4 @@
-"""Whichever disk is full, everybody who waits for it hears of it."""
+"""Clients that wait for a full disk on any node are notified."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Queues that get mirrors when they have messages already."""
+"""Adding mirrors to queues that already contain messages."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Members agree on every promise, whichever fails and whenever, and go on when all is well."""
+"""Members agree on every acknowledged change despite failures, and recover afterwards."""
 
 import pytest
 

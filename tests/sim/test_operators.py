@@ -1,5 +1,4 @@
-"""Operators put things in order: nothing that was confirmed since is lost, and deleted queues stay
-deleted."""
+"""Recovery procedures lose no messages confirmed afterwards, and revive no deleted queues."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Publishers publish again until each message is confirmed, and one copy of each is there."""
+"""Republishing until confirmed leaves exactly one copy of each message."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Messages wait between attempts while nodes fail: none is lost."""
+"""Messages that are waiting for a retry survive node failures."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Clients of a node that dies go on with another one, at once and with all that they had."""
+"""Clients of a dead node can resume immediately on another node."""
 
 import pytest
 

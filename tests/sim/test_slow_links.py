@@ -1,4 +1,4 @@
-"""Nodes whose messages to each other are late now and then."""
+"""The cluster tolerates occasional delays on the links between nodes."""
 
 import pytest
 

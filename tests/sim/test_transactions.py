@@ -1,4 +1,4 @@
-"""Workers hand messages over in transactions, also while disks are full: none is lost."""
+"""Moving messages in transactions loses none, even while disks are full."""
 
 import pytest
 

@@ -1,8 +1,7 @@
-"""Workers take messages of one queue, publish what comes of them to another, and acknowledge: all
-that in one transaction, and another node leads the other queue.
+"""Workers consume from one queue, publish the result to another and ack, in one transaction.
 
-Whoever fails, and whenever: no input is gone before its output is safe. In a cluster there may be
-both: then the output comes once more.
+The two queues have different leaders. Whatever fails, an input must not be removed before its
+output is durable. In a cluster both may survive, and the output is then produced again.
 """
 
 from pamqp import commands

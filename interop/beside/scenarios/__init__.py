@@ -1,1 +1,1 @@
-"""The scenarios, a module for each area; `catalogue` loads them all."""
+"""The scenarios, with one module per topic. `catalogue` loads them all."""

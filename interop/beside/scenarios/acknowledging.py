@@ -1,4 +1,4 @@
-"""Acks, nacks, rejects and recover, and where messages go that come back."""
+"""Ack, nack, reject and recover, and the position of requeued messages."""
 
 from __future__ import annotations
 

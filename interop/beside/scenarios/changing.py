@@ -1,4 +1,4 @@
-"""Rules that change while messages are there: policies that come and go."""
+"""Setting and clearing policies on queues that contain messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Features that meet: what one does to another."""
+"""Interactions between features."""
 
 from __future__ import annotations
 

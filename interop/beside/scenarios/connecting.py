@@ -1,4 +1,4 @@
-"""Connections, channels, and the errors that end them."""
+"""Connections, channels, and the errors that close them."""
 
 from __future__ import annotations
 

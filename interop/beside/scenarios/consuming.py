@@ -1,4 +1,4 @@
-"""Consumers, their tags, prefetch, cancelling, getting, single active consumers."""
+"""Consumers, consumer tags, prefetch, basic.cancel, basic.get and single active consumers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Contents as unusual clients send them: cut, interleaved, empty, with large headers."""
+"""Unusual content frames: split, interleaved, empty, or with large headers."""
 
 from __future__ import annotations
 

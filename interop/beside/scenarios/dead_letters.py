@@ -1,4 +1,4 @@
-"""Messages that die, where they go, and what their headers tell."""
+"""Dead-lettering: its causes, routing and headers."""
 
 from __future__ import annotations
 

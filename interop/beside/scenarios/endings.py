@@ -1,4 +1,4 @@
-"""How queues end, what becomes of what was in them, and what others still hold of it."""
+"""Queue deletion, and its effect on ready and unacknowledged messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Messages and queues that live for a time."""
+"""Message TTL and queue expiry."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Limits of virtual hosts and users, at their edges.
+"""Boundary cases of virtual host and user limits.
 
-RabbitMQ counts connections and channels a little later than they come, so only limits that nothing
-fits into can be played without a race.
+RabbitMQ counts connections and channels asynchronously, so only limits that admit none can be
+tested without a race.
 """
 
 from __future__ import annotations

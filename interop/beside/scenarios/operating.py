@@ -1,4 +1,4 @@
-"""Actions of an operator while clients are connected: alarms, and the firehose."""
+"""Operator actions while clients are connected: alarms and firehose tracing."""
 
 from __future__ import annotations
 

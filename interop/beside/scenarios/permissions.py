@@ -1,4 +1,4 @@
-"""Commands that a user may not use, and the words of their refusals."""
+"""Operations that a user is not permitted to perform, and their error messages."""
 
 from __future__ import annotations
 

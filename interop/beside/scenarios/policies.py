@@ -1,4 +1,4 @@
-"""Policies, which both brokers have from their definitions; they go by the ends of names."""
+"""Policies. Both brokers import them from the definitions, and they match on name suffixes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The ways of messages: each type of exchange, alternates, and exchanges bound to exchanges."""
+"""Routing: each exchange type, alternate exchanges and exchange-to-exchange bindings."""
 
 from __future__ import annotations
 

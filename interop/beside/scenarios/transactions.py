@@ -1,4 +1,4 @@
-"""Transactions: what they hold back, and what becomes of it."""
+"""Transactions: which operations are deferred, and the effects of commit and rollback."""
 
 from __future__ import annotations
 

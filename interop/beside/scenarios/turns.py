@@ -1,5 +1,4 @@
-"""The consumer that gets the next message: priorities, prefetch, single active and exclusive
-consumers that come and go."""
+"""Consumer selection: priorities, prefetch, and single active and exclusive consumers."""
 
 from __future__ import annotations
 

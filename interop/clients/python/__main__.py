@@ -1,4 +1,4 @@
-"""`python -m interop.clients.python CLIENT --uri URI --prefix PREFIX`: one client's checklist."""
+"""Run the checklist for one client: python -m interop.clients.python CLIENT --uri URI --prefix P"""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def main() -> int:
     parser.add_argument("client", choices=sorted(DRIVERS))
     parser.add_argument("--uri", default="amqp://guest:guest@127.0.0.1:5672/%2F")
     parser.add_argument("--prefix", default=f"interop.{os.getpid()}")
-    parser.add_argument("--only", nargs="+", metavar="CHECK", help="run these checks alone")
+    parser.add_argument("--only", nargs="+", metavar="CHECK", help="run only these checks")
     parser.add_argument("--log", default="CRITICAL", help="level of the library's log on stderr")
     options = parser.parse_args()
     logging.basicConfig(level=options.log)

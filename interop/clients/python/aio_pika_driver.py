@@ -1,4 +1,4 @@
-"""aio-pika, its asyncio loop in a thread of its own."""
+"""The driver for aio-pika, with its asyncio loop in a separate thread."""
 
 from __future__ import annotations
 

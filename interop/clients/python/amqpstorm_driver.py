@@ -1,4 +1,4 @@
-"""AMQPStorm, which reads its socket in a thread of its own."""
+"""The driver for AMQPStorm, which reads its socket in a separate thread."""
 
 from __future__ import annotations
 

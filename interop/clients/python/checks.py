@@ -1,8 +1,8 @@
-"""The checklist as calls of a `Driver`: what each check does, once for all Python clients.
+"""The checklist for all Python clients, implemented on top of `Driver`.
 
-Every check opens its own connections and uses queues and exchanges of its own names, which are
-deleted when it ends, passed or not. Expectations are `assert`s whose text becomes the reason in
-the table.
+Each check opens its own connections and uses its own queues and exchanges, which are deleted
+whether or not it passes. The message of a failed `assert` appears as the reason in the results
+table.
 """
 
 from __future__ import annotations

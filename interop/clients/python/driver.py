@@ -1,9 +1,7 @@
-"""The little that the checks need from a client library.
+"""The minimal interface that the checks need from a client library.
 
-Each library has a driver that maps it to its own calls.
-
-Calls block, also where the library is asynchronous: its loop then runs in a thread of its own, as
-it does in a real program. A driver calls only what a user of the library would call.
+Each library has a driver that implements it using only the library's public API. All calls block.
+An asynchronous library runs its loop in a separate thread, as it would in a real program.
 """
 
 from __future__ import annotations
@@ -17,7 +15,7 @@ from typing import Any, ClassVar, Final
 
 from interop.clients.python.address import Address
 
-#: Longest wait for an answer of the broker.
+#: Timeout for a reply from the broker, in seconds.
 ANSWER_S: Final = 8.0
 
 Properties = Mapping[str, Any]
@@ -35,7 +33,7 @@ class BrokerError(Exception):
 
 
 class NackedError(Exception):
-    """The broker refused a publish with basic.nack."""
+    """The broker rejected a publish with basic.nack."""
 
 
 @dataclass(slots=True)
@@ -54,7 +52,7 @@ class Delivery:
 
 @dataclass(slots=True)
 class Returned:
-    """A message that a mandatory publish got back; `body` is None where the client drops it."""
+    """A returned mandatory message. `body` is None if the library discards it."""
 
     code: int
     text: str
@@ -64,7 +62,7 @@ class Returned:
 
 @dataclass(slots=True)
 class QueueInfo:
-    """The broker's answer to queue.declare."""
+    """The broker's reply to queue.declare."""
 
     name: str
     messages: int
@@ -94,11 +92,11 @@ class Channel(ABC):
 
     @abstractmethod
     def delete_queue(self, name: str) -> int | None:
-        """Delete and return how many messages went with it, None where the client does not say."""
+        """Delete a queue and return its message count, or None if the library omits it."""
 
     @abstractmethod
     def purge_queue(self, name: str) -> int | None:
-        """Purge and return how many messages went, None where the client does not say."""
+        """Purge a queue and return the purged count, or None if the library omits it."""
 
     @abstractmethod
     def bind_queue(
@@ -129,9 +127,9 @@ class Channel(ABC):
         *,
         mandatory: bool = False,
     ) -> Returned | None:
-        """Publish, and on a confirming channel wait for the confirm.
+        """Publish a message and, in confirm mode, wait for the confirm.
 
-        The result is what the broker returned meanwhile.
+        Return the message if the broker returned it in the meantime.
         """
 
     @abstractmethod
@@ -149,7 +147,7 @@ class Channel(ABC):
 
     @abstractmethod
     def ack_tag(self, delivery_tag: int) -> None:
-        """Acknowledge a tag that may belong to no message."""
+        """Acknowledge a raw delivery tag, which may be invalid."""
 
     @abstractmethod
     def nack(self, delivery: Delivery, *, requeue: bool, multiple: bool = False) -> None: ...
@@ -165,10 +163,10 @@ class Channel(ABC):
 
     @abstractmethod
     def poll(self, seconds: float) -> None:
-        """Let the library work for at most so long, or until something has arrived."""
+        """Let the library process I/O for up to `seconds`, or until something arrives."""
 
     def next(self, timeout_s: float = ANSWER_S) -> Delivery | None:
-        """The next message of any consumer of this channel, None if none comes in time."""
+        """Return the next delivery on this channel, or None on timeout."""
         deadline = time.monotonic() + timeout_s
         while not self.inbox:
             left = deadline - time.monotonic()
@@ -183,32 +181,32 @@ class Connection(ABC):
 
     @abstractmethod
     def channel(self, *, confirm: bool = False) -> Channel:
-        """Open a channel; on a confirming one `Channel.publish` waits for the broker's confirm."""
+        """Open a channel. With `confirm`, `Channel.publish` waits for the broker's confirm."""
 
     @abstractmethod
     def idle(self, seconds: float) -> None:
-        """Do nothing but what the library needs to keep a connection alive."""
+        """Stay idle, doing only what the library needs to keep the connection alive."""
 
     @abstractmethod
     def is_open(self) -> bool: ...
 
     @abstractmethod
     def close(self) -> None:
-        """Close in order and wait for the broker's answer."""
+        """Close the connection cleanly and wait for the broker's reply."""
 
     @abstractmethod
     def abandon(self) -> None:
-        """Free what is left of a connection that the network has lost; raises nothing."""
+        """Release the resources of a lost connection. Never raises."""
 
 
 class Driver(ABC):
     """A client library."""
 
-    #: Type in which this client reports each reply code that closes a channel.
+    #: The exception type that this library raises for each channel-closing reply code.
     error_types: ClassVar[dict[int, str]]
-    #: What this client says of a virtual host that does not exist.
+    #: The text in this library's error for a nonexistent virtual host.
     no_vhost_text: ClassVar[str] = "NOT_ALLOWED"
-    #: Whether it says why the broker closed a channel while no call waited for an answer.
+    #: Whether the library reports the reason for a channel close that arrives between calls.
     explains_late: ClassVar[bool] = True
 
     @abstractmethod

@@ -1,4 +1,4 @@
-"""kombu on py-amqp, the pair below Celery."""
+"""The driver for kombu on py-amqp, the stack that Celery uses."""
 
 from __future__ import annotations
 

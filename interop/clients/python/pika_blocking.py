@@ -1,4 +1,4 @@
-"""pika's BlockingConnection."""
+"""The driver for pika's BlockingConnection."""
 
 from __future__ import annotations
 

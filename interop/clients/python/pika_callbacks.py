@@ -1,7 +1,7 @@
-"""pika's callback adapters: SelectConnection on pika's own loop and AsyncioConnection on asyncio's.
+"""The drivers for pika's callback adapters, SelectConnection and AsyncioConnection.
 
-Both have one programming interface, so they share everything here but the loop. The loop runs in
-a thread; the checks' calls are posted to it and wait for the callback.
+The two have the same API and differ only in their event loop. The loop runs in a separate thread;
+each call is posted to it and waits for the callback.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The parts that the pika drivers share: parameters, properties, errors."""
+"""Code shared by the pika drivers: parameters, properties and errors."""
 
 from __future__ import annotations
 

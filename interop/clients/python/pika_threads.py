@@ -1,7 +1,7 @@
-"""pika's Connection, whose loop runs in a thread of its own. Pika has it since version 1.5.
+"""The driver for pika's threaded Connection, available since pika 1.5.
 
-Its calls block like those of BlockingConnection, but publishes return at once, and confirms,
-returns and messages come as callbacks in another thread.
+Its calls block like those of BlockingConnection, except that publishes return immediately.
+Confirms, returns and deliveries arrive as callbacks on another thread.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""A TCP relay between a client and the broker, to see and to cut what passes between them.
+"""A TCP relay that observes and interrupts the traffic between a client and the broker.
 
-With it one check serves every client: it counts the heartbeat frames of both sides, tells which
-methods went over the wire, and loses a connection as a network does, without a word of AMQP.
+It makes checks independent of the client library: it counts heartbeat frames in both directions,
+records the methods sent, and drops connections without an AMQP close.
 """
 
 from __future__ import annotations

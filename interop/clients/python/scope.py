@@ -1,6 +1,6 @@
-"""The names that a check opens and declares, and the expectations that its steps end in.
+"""The resources that a check opens and declares, and assertion helpers for its steps.
 
-Expectations are `assert`s whose text becomes the reason in the table.
+The message of a failed `assert` appears as the reason in the results table.
 """
 
 from __future__ import annotations

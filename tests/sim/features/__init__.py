@@ -1,9 +1,9 @@
-"""Simulated runs that combine all features of queues with failures of nodes and links.
+"""Simulated runs that combine all queue features with node and link failures.
 
-queues.py    draws the options of each queue
+queues.py    picks random options for each queue
 clients.py   publishers and workers, with and without transactions
-operator.py  pauses, changes, purges and moves
-faults.py    the failures
-ledger.py    records what clients were told, and checks the guarantees
-runs.py      the kinds of run
+operator.py  pauses, reconfigures and purges queues, and moves messages
+faults.py    injects the failures
+ledger.py    records what clients observed, and checks the guarantees
+runs.py      defines the kinds of run
 """

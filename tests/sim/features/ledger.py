@@ -1,4 +1,4 @@
-"""The record of all that the clients of a run sent and received, and the guarantees about it."""
+"""A record of everything that clients sent and received, and the checks of the guarantees."""
 
 import re
 from collections import Counter, defaultdict

@@ -1,4 +1,4 @@
-"""An operator who pauses, changes, purges and moves, with the commands of the control socket."""
+"""An operator who pauses, reconfigures and purges queues and moves messages by control commands."""
 
 from contextlib import suppress
 

@@ -1,4 +1,4 @@
-"""The kinds of run, and the course of one run: failures under load, then the final checks."""
+"""The kinds of run, and the phases of each: failures under load, then the final checks."""
 
 from collections.abc import Callable
 from typing import NamedTuple
