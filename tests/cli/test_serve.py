@@ -116,7 +116,7 @@ def test_a_bad_configuration_is_a_line_a_mistake(server: FakeServer, tmp_path: P
         assert result.exit_code == 2
         first, second = result.stderr.splitlines()
         assert first.startswith(f"amqbroker: {file}:1: unknown key 'a'")
-        assert second.startswith(f"amqbroker: {file}:2: log.level: one of ")
+        assert second.startswith(f"amqbroker: {file}:2: log.level: expected one of ")
 
 
 def test_a_file_that_cannot_be_read_is_one_line(tmp_path: Path) -> None:

@@ -49,5 +49,5 @@ def test_what_is_no_limit_changes_nothing(client: ControlClient) -> None:
     error = client.ask("set_disk_free_limit", {"limit": "much"})["error"]
     assert isinstance(error, dict)
     assert error["code"] == "bad-argument"
-    assert error["text"].startswith("disk.free_limit: bytes, a size such as 512MiB, or a share")
+    assert error["text"].startswith("disk.free_limit: expected bytes, a size such as 512MiB")
     assert result(client, "status")["disk_free_limit_bytes"] == before

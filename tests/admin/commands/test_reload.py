@@ -110,7 +110,7 @@ def test_a_broken_file_changes_nothing_and_says_why(tmp_path: Path) -> None:
         write(file, limits={"heartbeat_s": "x"}, log={"level": "debug"})
         code, text = error_of(ask(process, "reload"))
         assert code == "bad-data"
-        assert str(text).startswith(f"{file}:1: limits.heartbeat_s: a whole number")
+        assert str(text).startswith(f"{file}:1: limits.heartbeat_s: expected an integer")
         process.expect_log("ERROR .* configuration not reloaded: .* limits.heartbeat_s")
         start = len(process.lines)
         process.send_signal(signal.SIGHUP)

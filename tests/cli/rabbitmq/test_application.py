@@ -15,8 +15,8 @@ from tests.server.process import broker_process
     ("args", "exit_code", "text"),
     [
         (("set_vm_memory_high_watermark", "1.5"), 65, "from 0.0 to 1.0, got '1.5'"),
-        (("set_vm_memory_high_watermark", "absolute", "much"), 65, "not 'much'"),
-        (("set_disk_free_limit", "much"), 65, "not 'much'"),
+        (("set_vm_memory_high_watermark", "absolute", "much"), 65, "got 'much'"),
+        (("set_disk_free_limit", "much"), 65, "got 'much'"),
         (("set_disk_free_limit", "1", "2"), 64, "expected a size, or 'mem_relative'"),
     ],
 )
