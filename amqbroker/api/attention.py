@@ -1,20 +1,15 @@
-"""`GET /api/attention`: the queues that need an operator's attention."""
+"""`GET /api/attention`: the findings of all nodes, ranked by severity."""
 
 from __future__ import annotations
 
-from typing import Final
-
 from amqbroker.api.api import Api
 from amqbroker.api.http import Answer, Item, Request
-
-# The maximum number of queues listed per kind of finding. The rest are only counted.
-NAMED_MAX: Final = 10
+from amqbroker.management.findings import LISTED_MAX, rank, severity
+from amqbroker.management.idle import PAUSED
 
 
 async def attention(api: Api, request: Request) -> Answer:
-    """List the user's queues that need attention, largest first, with a count per kind of
-    finding.
-    """
+    """List the findings in the user's virtual hosts, and the total of each kind."""
     rows = await api.pace.all(await api.visible("list_findings", request))
     counts: dict[str, int] = {}
     behind: dict[str, Item] = {}
@@ -28,8 +23,15 @@ async def attention(api: Api, request: Request) -> Answer:
             known["count"] += row["count"]
         else:
             counts[row["kind"]] = counts.get(row["kind"], 0) + row["count"]
-    queues.sort(key=lambda row: int(row["count"]), reverse=True)
-    found: list[Item] = []
+    queues.sort(key=_rank_of)
+    found = list(behind.values())
     for kind in counts:
-        found += [row for row in queues if row["kind"] == kind][:NAMED_MAX]
-    return Answer({"findings": [*found, *behind.values()], "counts": counts})
+        found += [row for row in queues if row["kind"] == kind][:LISTED_MAX]
+    for row in found:
+        row["severity"] = severity(row["kind"], row["reason"])
+        row["paused"] = row["reason"] == PAUSED
+    return Answer({"findings": sorted(found, key=_rank_of), "counts": counts})
+
+
+def _rank_of(row: Item) -> tuple[int, int]:
+    return rank(row["kind"], row["reason"], row["count"])

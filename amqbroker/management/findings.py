@@ -1,75 +1,99 @@
-"""Queues that need somebody's attention, and why.
+"""Find the queues that need an operator's attention, and rank the findings by severity.
 
-`Findings` looks at one queue after the other, so that the caller decides how many keep clients
-waiting at a time.
+`Findings` inspects one queue per call, so that the caller can yield to clients between batches.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from heapq import nlargest
+from heapq import nsmallest
 from typing import Final, final
 
 from amqbroker.core.broker import Broker
-from amqbroker.management.idle import idle_reason
+from amqbroker.management.idle import PAUSED, idle_reason
 from amqbroker.management.listing import oldest_ready_s, own_name
 from amqbroker.management.statistics import DELIVERIES, PLACES, READY
+from amqbroker.queues import state_names, states
 from amqbroker.queues.consumers import Consumer
+from amqbroker.queues.dead_letters import is_marked
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.traffic import SAMPLE_S
 
-# Messages wait, and nobody consumes them; or consumers do, and get none; or more come than go.
-UNCONSUMED: Final = "unconsumed"
-IDLE: Final = "idle"
-GROWING: Final = "growing"
-# Messages became dead letters in the last hour.
-DYING: Final = "dying"
-# A durable queue of a cluster is on one node only.
-UNREPLICATED: Final = "unreplicated"
-# Of a node: queues whose messages it lacks as a mirror.
-BEHIND: Final = "behind"
+# The kinds of findings. The first four are about queues with ready messages.
+UNCONSUMED: Final = "unconsumed"  # The queue has no consumers.
+IDLE: Final = "idle"  # It is paused, or delivered and settled nothing in the last minute.
+BLOCKED: Final = "blocked"  # A message has been blocked by its group for a minute or more.
+GROWING: Final = "growing"  # Messages arrive faster than they are consumed.
+DYING: Final = "dying"  # Messages were dead-lettered in the last hour.
+UNREPLICATED: Final = "unreplicated"  # A durable queue in a cluster has no mirrors.
+BEHIND: Final = "behind"  # A node has mirrors that are not in sync.
+# The web UI of an older node fails on a kind that it does not know.
+BLOCKED_SINCE: Final = 4
 
-# `count` is the number of messages, or of queues. `growth` is in messages a second. Only the queues
-# with most messages are listed; a row without a name counts all of its kind.
+# The reason of an UNCONSUMED finding for a dead-letter queue, which normally has no consumers.
+DEAD_LETTERS: Final = "the queue holds dead letters"
+
+CRITICAL: Final = "critical"
+WARNING: Final = "warning"
+INFO: Final = "info"
+SEVERITIES: Final = (CRITICAL, WARNING, INFO)
+
+# `count` is a number of messages, or of queues for BEHIND. `growth` is in messages per second.
+# At most LISTED_MAX queues are listed per kind; a row without a name has the total for its kind.
 COLUMNS: Final = (
     *("kind", "vhost", "name", "count", "growth", "oldest_message_s", "reason", "connection"),
     "client",
 )
 LISTED_MAX: Final = 10
-# The time by which growth and idleness are judged.
-WATCHED: Final = 60 // SAMPLE_S
-# Messages a second that a queue may grow by without a word.
+# The window over which growth, idleness and blocking are judged, in seconds and in samples.
+WINDOW_S: Final = 60
+WINDOW: Final = WINDOW_S // SAMPLE_S
+# The slowest growth that is reported, in messages per second.
 GROWTH_MIN: Final = 1.0
 HOUR: Final = 3600 // SAMPLE_S
-DIED: Final = PLACES["dead_letter"]
-TAKEN: Final = tuple(PLACES[name] for name in (*DELIVERIES, "ack"))
+# Indexes of counters in a queue's sample history.
+DEAD_LETTERED: Final = PLACES["dead_letter"]
+CONSUMED: Final = tuple(PLACES[name] for name in (*DELIVERIES, "ack"))
 
 Row = list[object]
-# Growth, age, reason, connection, and the name that the client gave itself.
-NOTHING_MORE: Final = (0.0, 0.0, "", "", "")
+# Values for the columns after `count`, for kinds that do not use them.
+NO_DETAILS: Final = (0.0, 0.0, "", "", "")
+
+
+def severity(kind: str, reason: str) -> str:
+    """Return the severity of a finding: one of SEVERITIES."""
+    if kind in (DYING, UNREPLICATED) or reason == DEAD_LETTERS:
+        return INFO
+    return CRITICAL if kind == IDLE and reason != PAUSED else WARNING
+
+
+def rank(kind: str, reason: str, count: int) -> tuple[int, int]:
+    """Return a sort key that puts the most severe findings first, then the largest."""
+    return SEVERITIES.index(severity(kind, reason)), -count
 
 
 @final
 class Findings:
-    """Findings in the queues of one node."""
+    """The findings for the queues that one node leads."""
 
     def __init__(
         self, broker: Broker, lacks_replicas: Callable[[Queue], bool] | None = None
     ) -> None:
-        """`lacks_replicas` chooses the queues that are reported as UNREPLICATED."""
+        """`lacks_replicas` selects the queues that are reported as UNREPLICATED."""
         self._broker = broker
         self._lacks_replicas = lacks_replicas
         self._moment = int(broker.turn.moment)
-        # The rows of each kind, with the number of messages.
-        self._rows: dict[str, list[tuple[int, Row]]] = {
-            kind: [] for kind in (IDLE, GROWING, UNCONSUMED, DYING, UNREPLICATED)
+        others = broker.others
+        self._reports_blocked = others is None or not others.lacks_release(BLOCKED_SINCE)
+        self._rows: dict[str, list[Row]] = {
+            kind: [] for kind in (IDLE, GROWING, UNCONSUMED, DYING, UNREPLICATED, BLOCKED)
         }
         self._behind: dict[str, int] = {}
 
     def look(self, queue: Queue) -> None:
-        """Judge one queue."""
+        """Inspect one queue and record its findings."""
         if queue.deleted or queue.role == ELSEWHERE:
             return
         placement = queue.placement
@@ -79,56 +103,76 @@ class Findings:
                     self._behind[node] = self._behind.get(node, 0) + 1
         ready = int(queue.ready_count())
         if self._lacks_replicas is not None and self._lacks_replicas(queue):
-            self._rows[UNREPLICATED].append((ready, _row(UNREPLICATED, queue, ready)))
+            self._rows[UNREPLICATED].append(_row(UNREPLICATED, queue, ready))
         if ready > 0:
-            self._judge(queue, ready)
+            self._inspect_backlog(queue, ready)
         if queue.traffic.died > 0:
             died = int(queue.traffic.died) - int(
-                queue.traffic.history.at(self._moment - HOUR, DIED)
+                queue.traffic.history.at(self._moment - HOUR, DEAD_LETTERED)
             )
             if died > 0:
-                self._rows[DYING].append((died, _row(DYING, queue, died)))
+                self._rows[DYING].append(_row(DYING, queue, died))
 
-    def _judge(self, queue: Queue, ready: int) -> None:
+    def _inspect_backlog(self, queue: Queue, ready: int) -> None:
         history, now = queue.traffic.history, self._moment
-        before = int(history.at(now - WATCHED, READY))
-        growth = (int(history.at(now, READY)) - before) / (WATCHED * SAMPLE_S)
+        before = int(history.at(now - WINDOW, READY))
+        growth = (int(history.at(now, READY)) - before) / WINDOW_S
         reason = connection = client = ""
-        if not queue.consumers.all:
-            kind = UNCONSUMED
+        if queue.consumers.is_paused:
+            kind, reason = IDLE if queue.consumers.all else UNCONSUMED, PAUSED
+        elif not queue.consumers.all:
+            kind, reason = UNCONSUMED, DEAD_LETTERS if _starts_with_dead_letter(queue) else ""
         elif before > 0 and not any(
-            history.at(now, place) > history.at(now - WATCHED, place) for place in TAKEN
+            history.at(now, place) > history.at(now - WINDOW, place) for place in CONSUMED
         ):
             kind = IDLE
             reason, connection, client = _first_reason(queue.consumers.all)
+        elif self._reports_blocked and states.oldest_s(queue, state_names.BLOCKED) >= WINDOW_S:
+            count = states.count_in(queue, state_names.BLOCKED)
+            age = states.oldest_s(queue, state_names.BLOCKED)
+            self._rows[BLOCKED].append(_row(BLOCKED, queue, count, growth, age, "", "", ""))
+            return
         elif growth >= GROWTH_MIN:
             kind = GROWING
         else:
             return
         row = _row(kind, queue, ready, growth, oldest_ready_s(queue), reason, connection, client)
-        self._rows[kind].append((ready, row))
+        self._rows[kind].append(row)
 
     def rows(self) -> list[Row]:
-        """The findings in the columns COLUMNS."""
+        """Return the findings as rows of COLUMNS."""
         found: list[Row] = []
         for kind, rows in self._rows.items():
-            found += [row for _, row in nlargest(LISTED_MAX, rows, key=lambda each: each[0])]
-            found.append([kind, "", "", len(rows), *NOTHING_MORE])
+            found += nsmallest(LISTED_MAX, rows, key=_rank_of)
+            found.append([kind, "", "", len(rows), *NO_DETAILS])
         others = self._broker.others
         if others is not None:
             for node, count in self._behind.items():
-                found.append([BEHIND, "", others.name_of(node), count, *NOTHING_MORE])
+                found.append([BEHIND, "", others.name_of(node), count, *NO_DETAILS])
         return found
 
 
-def _row(kind: str, queue: Queue, count: int, *more: object) -> Row:
-    """A row about a queue; the columns that are left out mean nothing for this kind."""
+def _rank_of(row: Row) -> tuple[int, int]:
+    kind, count, reason = (row[COLUMNS.index(name)] for name in ("kind", "count", "reason"))
+    assert isinstance(count, int), count
+    return rank(str(kind), str(reason), count)
+
+
+def _starts_with_dead_letter(queue: Queue) -> bool:
+    """Return whether the first ready message in memory was dead-lettered by another queue."""
+    for line in queue.lines():
+        for entry in line.ready.first(1):
+            return not entry.message.is_absent() and is_marked(entry.message.header)
+    return False
+
+
+def _row(kind: str, queue: Queue, count: int, *details: object) -> Row:
     vhost = "" if queue.vhost is None else queue.vhost.name
-    return [kind, vhost, queue.name, count, *(more or NOTHING_MORE)]
+    return [kind, vhost, queue.name, count, *(details or NO_DETAILS)]
 
 
 def _first_reason(consumers: list[Consumer]) -> tuple[str, str, str]:
-    """The reason of the first consumer that has one, and the names of its connection."""
+    """Return the first idle reason, with that consumer's connection name and client name."""
     for consumer in consumers:
         reason = idle_reason(consumer)
         if reason:

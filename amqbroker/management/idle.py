@@ -1,38 +1,42 @@
-"""The reason why a consumer gets no messages although some wait."""
+"""Explain why a consumer receives no messages although its queue has ready ones."""
 
 from __future__ import annotations
+
+from typing import Final
 
 from amqbroker.queues.consumers import Consumer
 from amqbroker.sessions.consumer import ChannelConsumer
 
+PAUSED: Final = "the queue is paused"
+
 
 def idle_reason(consumer: Consumer) -> str:
-    """Say it in plain words; empty if nothing keeps the consumer from the next message."""
+    """Return the reason, or an empty string if nothing prevents the next delivery."""
     queue = consumer.queue
     if queue.ready_count() == 0:
         return ""
     consumers = queue.consumers
     if consumers.is_paused:
-        return "the queue is paused"
+        return PAUSED
     if consumers.single_active and consumers.active is not consumer:
-        return "another consumer is the active one"
+        return "another consumer is the single active consumer"
     if queue.retries is not None and queue.retries.is_full:
-        return "too many messages wait for their next attempt"
+        return "too many messages are waiting for a retry"
     if queue.holds_back:
-        return "dead letters of the queue wait for room in theirs"
+        return "the dead-letter queue is full"
     if isinstance(consumer, ChannelConsumer):
         channel = consumer.channel
         if not channel.client.has_room():
-            return "its client does not read what it is sent"
+            return "the client is not reading from its socket"
         if consumer.prefetch != 0 and consumer.unacked >= consumer.prefetch:
-            return f"its prefetch of {consumer.prefetch} is full"
+            return f"the prefetch limit of {consumer.prefetch} is reached"
         if channel.prefetch_global != 0 and channel.unacked_global >= channel.prefetch_global:
-            return f"the prefetch of its channel, {channel.prefetch_global}, is full"
+            return f"the channel prefetch limit of {channel.prefetch_global} is reached"
     groups = queue.groups
     if groups is not None and groups.parked_count == queue.ready_count():
-        return "all waiting messages are of groups that are out"
+        return "all ready messages are blocked by their groups"
     if groups is not None and not groups.can_go:
-        return "too many messages are blocked by their groups to look for others"
+        return "too many messages are blocked, which stalls all groups"
     if any(other.priority > consumer.priority and not other.blocked for other in consumers.all):
-        return "consumers of a higher priority come first"
+        return "consumers with a higher priority are served first"
     return ""

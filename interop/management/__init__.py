@@ -1,1 +1,1 @@
-"""RabbitMQ's management API: its tool, and both brokers' answers side by side."""
+"""Tests of the HTTP API and the web UI with real tools and a real browser."""

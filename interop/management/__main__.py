@@ -1,7 +1,7 @@
-"""`python -m interop.management`: rabbitmqadmin, Flower and a web browser against amqbroker, and
-its HTTP API beside RabbitMQ's.
+"""Test amqbroker with rabbitmqadmin, Flower and a web browser, and compare its HTTP API with
+RabbitMQ's.
 
-`--pictures docs/pictures` takes the pictures of the page that the documentation shows.
+`--pictures docs/pictures` takes the documentation's screenshots instead.
 """
 
 from __future__ import annotations
@@ -20,39 +20,31 @@ from interop.management import beside, browser, flower, pictures, scenarios, too
 from interop.management.api import Api
 
 
-def use_tool(command: str, port: int, folder: Path) -> list[str]:
-    """Every command of rabbitmqadmin."""
+def use_tool(command: str, port: int, directory: Path) -> list[str]:
+    """Run every rabbitmqadmin command and return the failures."""
     with broker.started(command) as ours:
-        found = tool.run(port, ours.uri, folder)
+        found = tool.run(port, ours.uri, directory)
     print(f"rabbitmqadmin: {len(tool.STEPS)} commands, {len(found)} failures")
     return found
 
 
-def use_flower(command: str, port: int, folder: Path) -> list[str]:
-    """What Flower shows of a broker."""
+def use_flower(command: str, port: int, directory: Path) -> list[str]:
+    """Run Flower and return the failures."""
     with broker.started(command) as ours:
-        found = flower.run(port, ours.uri, folder)
+        found = flower.run(port, ours.uri, directory)
     print(f"Flower: {len(found)} failures")
     return found
 
 
 def use_page(command: str, port: int) -> None:
-    """The page in a browser. Raises AssertionError if it does not do what is expected."""
+    """Run the browser tests. Raise AssertionError if one fails."""
     with broker.started(command), browser.chromium() as chromium:
         scenarios.run(browser.Page(chromium, f"http://127.0.0.1:{port}/"), Api(port))
-    print("web page: works")
-
-
-def take_pictures(command: str, port: int, folder: Path) -> None:
-    """The pictures in docs/, of a broker with some traffic."""
-    with broker.started(command) as ours, browser.chromium() as chromium:
-        page = browser.Page(chromium, f"http://127.0.0.1:{port}/")
-        for file in pictures.take(page, ours.uri, folder):
-            print(file)
+    print("web UI: passed")
 
 
 def compare(command: str, port: int) -> list[str]:
-    """The answers of both brokers."""
+    """Compare the responses of both brokers and return the unlisted differences."""
     their_port = broker.free_port()
     with (
         broker.started(command) as ours,
@@ -69,28 +61,27 @@ PARTS: Final = ("tool", "flower", "page", "beside")
 
 
 def main() -> int:
-    """Exit code 0 if everything works, and nothing differs but what is listed."""
+    """Return 0 if all tests pass and all differences are listed."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--only", choices=PARTS, help="one part")
-    parser.add_argument("--pictures", type=Path, metavar="FOLDER", help="only take pictures")
+    parser.add_argument("--only", choices=PARTS, help="run only this part")
+    parser.add_argument("--pictures", type=Path, metavar="DIR", help="only take screenshots")
     options = parser.parse_args()
     parts = (options.only,) if options.only else PARTS
     if options.pictures:
-        parts = ()
+        pictures.take(options.pictures)
+        return 0
     problems: list[str] = []
     with TemporaryDirectory(prefix="management-") as name:
-        folder = Path(name)
+        directory = Path(name)
         port = broker.free_port()
-        settings = folder / "amqbroker.yaml"
+        settings = directory / "amqbroker.yaml"
         listeners = {"listeners": [f"127.0.0.1:{port}"], "metrics_listeners": []}
         settings.write_text(json.dumps({"management": listeners}))
         command = f"{broker.DEFAULT_COMMAND} --config {settings}"
-        if options.pictures:
-            take_pictures(command, port, options.pictures)
         if "tool" in parts:
-            problems += use_tool(command, port, folder)
+            problems += use_tool(command, port, directory)
         if "flower" in parts:
-            problems += use_flower(command, port, folder)
+            problems += use_flower(command, port, directory)
         if "page" in parts:
             use_page(command, port)
         if "beside" in parts:

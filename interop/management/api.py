@@ -1,4 +1,4 @@
-"""One broker's HTTP API, as a user asks it."""
+"""A minimal client for a broker's HTTP API."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ WAIT_S: Final = 15
 
 @final
 class Answer:
-    """What came back. `document` is None if there was none."""
+    """An HTTP response. `document` is its decoded body, or None if the body is empty."""
 
     def __init__(self, status: int, headers: dict[str, str], document: Any) -> None:
         self.status = status
@@ -23,14 +23,14 @@ class Answer:
 
 @final
 class Api:
-    """Asked with basic authentication."""
+    """A client that uses basic authentication."""
 
     def __init__(self, port: int, user: str = "guest", password: str = "guest") -> None:
         self.port = port
         self._login = b64encode(f"{user}:{password}".encode()).decode()
 
     def ask(self, method: str, path: str, document: object = None) -> Answer:
-        """One request, on a connection of its own."""
+        """Send one request on a new connection."""
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=WAIT_S)
         body = None if document is None else json.dumps(document)
         headers = {"Authorization": f"Basic {self._login}", "Content-Type": "application/json"}
@@ -44,7 +44,12 @@ class Api:
         except ValueError:
             return Answer(answer.status, found, data.decode(errors="replace"))
 
+    def put(self, path: str, document: object) -> None:
+        """Create or update a resource, and assert that it worked."""
+        answer = self.ask("PUT", path, document)
+        assert answer.status in (201, 204), (path, answer.document)
+
 
 def path(*names: str) -> str:
-    """A path of names that may have any characters."""
+    """Join names into a path, percent-encoding each."""
     return "/".join(quote(name, safe="") for name in names)

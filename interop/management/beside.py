@@ -1,8 +1,8 @@
-"""The same requests to RabbitMQ and to amqbroker, in the same state: where do status, headers and
-the structure of documents differ?
+"""Send the same requests to RabbitMQ and amqbroker, and compare the status, headers and structure
+of the responses.
 
-A difference is a field that only one of them has, or that has another type there.
-docs/internals/API.md lists those that are meant, each with its reason.
+A field differs if only one broker has it, or if its type differs. docs/internals/API.md lists the
+intended differences with their reasons.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import pika
 from interop.management.api import Answer, Api, path
 
 PAGE: Final = Path(__file__).parents[2] / "docs" / "internals" / "API.md"
-# The table of differences: requests, fields, and why.
+# A row of the table of differences: request, field and reason.
 ROW: Final = re.compile(r"^\| (`[^|]+`) \| (`[^|]+`) \| [^|]+ \|$", re.MULTILINE)
 VHOST: Final = "side by side"
 QUEUE: Final = "q/1 <b>"
@@ -30,7 +30,7 @@ Step = tuple[str, str, object]
 
 
 def steps(connection: str) -> Iterator[Step]:
-    """What both are asked, one after the other."""
+    """Yield the requests, in order."""
     queue = path("queues", VHOST, QUEUE)
     exchange = path("exchanges", VHOST, "x")
     binding = path("bindings", VHOST, "e", "x", "q", QUEUE)
@@ -82,7 +82,7 @@ def steps(connection: str) -> Iterator[Step]:
 
 
 def _reads(connection: str) -> Iterator[Step]:
-    """What changes nothing."""
+    """Yield the read-only requests."""
     queue = path("queues", VHOST, QUEUE)
     exchange = path("exchanges", VHOST, "x")
     binding = path("bindings", VHOST, "e", "x", "q", QUEUE)
@@ -125,11 +125,11 @@ READ: Final = (
 
 
 def shape(document: Any, at: str = "") -> dict[str, str]:
-    """The type of every field; entries of lists are as one."""
+    """Return the type of every field by its path. All items of a list share one path."""
     if isinstance(document, dict):
         found = {at: "object"}
         if at.endswith("cluster_state"):
-            return found  # by the names of nodes
+            return found  # Its keys are node names.
         for name, value in document.items():
             found.update(shape(value, f"{at}.{name}"))
         return found
@@ -143,7 +143,7 @@ def shape(document: Any, at: str = "") -> dict[str, str]:
 
 
 def differences(theirs: Answer, ours: Answer) -> Iterator[str]:
-    """What is not alike, a field at a time."""
+    """Yield one line for each field that differs."""
     if theirs.status != ours.status:
         yield f"status: {theirs.status}, not {ours.status}"
     for name in ("content-type", "location", "www-authenticate"):
@@ -153,13 +153,13 @@ def differences(theirs: Answer, ours: Answer) -> Iterator[str]:
     for field in sorted(one.keys() | other.keys()):
         parent = field.rpartition(".")[0]
         if parent and (parent in one) != (parent in other):
-            continue  # said once
+            continue  # Already reported for the parent.
         if one.get(field) != other.get(field):
             yield f"{field}: {one.get(field, 'nothing')}, not {other.get(field, 'nothing')}"
 
 
 def run(theirs: Api, ours: Api, uris: tuple[str, str]) -> list[str]:
-    """Ask both the same; the differences that are not listed, and what is listed in vain."""
+    """Return the unlisted differences, and the listed ones that did not occur."""
     listed = {(request.strip("`"), field.strip("`")): False for request, field in _rows()}
     problems = []
     plays = []
@@ -176,7 +176,7 @@ def run(theirs: Api, ours: Api, uris: tuple[str, str]) -> list[str]:
         answers = theirs.ask(method, target, body), ours.ask(method, own_target, body)
         for difference in differences(*answers):
             field = difference.partition(":")[0]
-            known = [row for row in listed if _is_meant(row, request, field)]
+            known = [row for row in listed if _matches(row, request, field)]
             for row in known:
                 listed[row] = True
             if not known:
@@ -185,8 +185,8 @@ def run(theirs: Api, ours: Api, uris: tuple[str, str]) -> list[str]:
         try:
             connection.close()
         except pika.exceptions.AMQPError:
-            continue  # it was closed by a request
-    problems += [f"listed, yet alike: {row}" for row, was_met in listed.items() if not was_met]
+            continue  # One of the requests closed it.
+    problems += [f"listed, but not found: {row}" for row, was_met in listed.items() if not was_met]
     return problems
 
 
@@ -194,8 +194,8 @@ def _rows() -> list[tuple[str, str]]:
     return ROW.findall(PAGE.read_text(encoding="utf-8")) if PAGE.exists() else []
 
 
-def _is_meant(row: tuple[str, str], request: str, field: str) -> bool:
-    """`*` stands for anything."""
+def _matches(row: tuple[str, str], request: str, field: str) -> bool:
+    """Return whether a listed difference matches. `*` is a wildcard."""
     return all(
         re.fullmatch(re.escape(pattern).replace(r"\*", ".*"), text)
         for pattern, text in zip(row, (request, field), strict=True)
@@ -203,7 +203,7 @@ def _is_meant(row: tuple[str, str], request: str, field: str) -> bool:
 
 
 def _connect(api: Api, uri: str) -> tuple[pika.BlockingConnection, str]:
-    """A client that consumes, with a name that the API knows."""
+    """Connect a consumer. Return the connection and its name in the API."""
     parameters = pika.URLParameters(uri)
     parameters.virtual_host = VHOST
     connection = pika.BlockingConnection(parameters)
@@ -213,7 +213,7 @@ def _connect(api: Api, uri: str) -> tuple[pika.BlockingConnection, str]:
     channel.basic_publish("", "consumed", b"m")
     deadline = time.monotonic() + 15
     while time.monotonic() < deadline:
-        # RabbitMQ lists a connection some seconds after it was made.
+        # RabbitMQ lists a connection only after a few seconds.
         found = api.ask("GET", "connections").document
         if found and found[0].get("name") and "user" in found[0]:
             return connection, str(found[0]["name"])
@@ -222,7 +222,7 @@ def _connect(api: Api, uri: str) -> tuple[pika.BlockingConnection, str]:
 
 
 def _wait_counted(theirs: Api, target: str) -> None:
-    """RabbitMQ's figures of new things come within five seconds."""
+    """Wait for RabbitMQ's statistics of new queues, which take up to five seconds to appear."""
     if target == READ[0]:
         deadline = time.monotonic() + 10
         while time.monotonic() < deadline:

@@ -1,7 +1,4 @@
-"""A real browser, and the words in which scenario.py and pictures.py use it.
-
-Debian's chromium and its driver are looked for on the PATH.
-"""
+"""Drive the web UI in a real browser. `chromium` and `chromedriver` must be on the PATH."""
 
 from __future__ import annotations
 
@@ -16,6 +13,7 @@ from selenium.webdriver import Chrome, ChromeOptions
 from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
 from selenium.webdriver.remote.webelement import WebElement
+from selenium.webdriver.support.select import Select
 from selenium.webdriver.support.ui import WebDriverWait
 
 WAIT_S: Final = 60
@@ -24,23 +22,23 @@ PHONE: Final = (390, 800)
 
 
 class NoBrowserError(Exception):
-    """There is none to test with."""
+    """Chromium or its driver is not installed."""
 
 
 @contextmanager
 def chromium() -> Iterator[Chrome]:
-    """A browser of its own, without a window."""
+    """Start a headless browser."""
     browser, driver = shutil.which("chromium"), shutil.which("chromedriver")
     if browser is None or driver is None:
         raise NoBrowserError("apt-get install chromium chromium-driver")
     options = ChromeOptions()
     options.binary_location = browser
-    words = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync"]
-    words += ["--disable-background-networking", "--disable-component-update", "--hide-scrollbars"]
+    flags = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync"]
+    flags += ["--disable-background-networking", "--disable-component-update", "--hide-scrollbars"]
     if os.geteuid() == 0:
-        words.append("--no-sandbox")  # it does not start as root otherwise
-    for word in words:
-        options.add_argument(word)
+        flags.append("--no-sandbox")  # Chromium does not start as root otherwise.
+    for flag in flags:
+        options.add_argument(flag)
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
     found = Chrome(options=options, service=Service(driver))
     try:
@@ -52,75 +50,115 @@ def chromium() -> Iterator[Chrome]:
 
 @final
 class Page:
-    """The page, as somebody uses it."""
+    """The web UI, operated through its visible labels."""
 
     def __init__(self, browser: Chrome, url: str) -> None:
         self.browser = browser
         self.url = url
 
     def log_in(self, user: str = "guest", password: str = "guest") -> None:
-        """Open the page and log in."""
-        self.browser.get(self.url)
-        self.fill(User=user, Password=password)
+        """Fill in and submit the login form."""
+        self.fill(Username=user, Password=password)
         self.press("Log in")
 
-    def open(self, place: str) -> None:
-        """Follow a link in the head of the page."""
-        self.browser.find_element(By.LINK_TEXT, place).click()
-        self.see(place, "h1")
+    def open(self, label: str) -> None:
+        """Follow a link in the sidebar."""
+        self._click(f"//nav[@id='nav']//a[normalize-space()='{label}']")
+        self.see(label, "h1")
 
-    def see(self, text: str, tag: str = "body") -> None:
-        """Wait until this is shown."""
-        script = "[...document.querySelectorAll(arguments[0])]"
-        script = f"return {script}.some((each) => each.innerText.includes(arguments[1]))"
+    def show(self, route: str) -> None:
+        """Go to a route, such as `queues?name=a`, and wait until it is rendered."""
+        script = """const [hash, done] = arguments;
+            if (location.hash === hash) return done();
+            addEventListener("hashchange", () => done(), { once: true });
+            location.hash = hash;"""
+        self.browser.execute_async_script(script, f"#/{route}")
+        self._settle()
+
+    def tab(self, label: str) -> None:
+        """Switch to a tab of the current view."""
+        path = f"//main//nav/a[starts-with(normalize-space(), '{label}')]"
+        self._click(path)
+        self._find(f"{path}[@aria-current]")
+
+    def refresh(self) -> None:
+        """Reload the view's data without waiting for the next poll."""
+        self.evaluate("dispatchEvent(new Event('refresh'))")
+        self._settle()
+
+    def _settle(self) -> None:
+        self.wait("document.getElementById('main').ariaBusy === 'false'")
+
+    def see(self, text: str, selector: str = "body") -> None:
+        """Wait until a visible element that matches the CSS selector contains the text."""
+        script = """return [...document.querySelectorAll(arguments[0])]
+            .some((each) => each.checkVisibility() && each.innerText.includes(arguments[1]))"""
         try:
             WebDriverWait(self.browser, WAIT_S, 0.05).until(
-                lambda browser: browser.execute_script(script, tag, text)
+                lambda browser: browser.execute_script(script, selector, text)
             )
         except WebDriverException:
             shown = self.browser.find_element(By.TAG_NAME, "body").text
-            raise AssertionError(f"{text!r} is not shown, but: {shown[:1500]}") from None
+            raise AssertionError(f"{text!r} not found in {selector}: {shown[:1500]}") from None
 
     def field(self, label: str) -> WebElement:
-        """What a label stands at."""
-        path = f"//label[starts-with(normalize-space(), '{label}')]//*[self::input or self::select"
-        return self._find(f"{path} or self::textarea]")
+        """Return the input with this label, or with this option key in its label."""
+        labels = f"//label[normalize-space()='{label}' or code='{label}']"
+        return self._find(f"//*[@aria-label='{label}' or @id={labels}/@for]")
 
     def fill(self, **values: str) -> None:
-        """Type into fields by their labels; `_` is a space."""
+        """Type into fields by label. An underscore stands for a space."""
         for label, value in values.items():
             field = self.field(label.replace("_", " "))
             field.clear()
             field.send_keys(value)
 
+    def add_option(self, key: str, value: str) -> None:
+        """Add a row to the options editor, and type its value."""
+        Select(self.field("Add option")).select_by_value(key)
+        self.field(key).send_keys(value)
+
     def press(self, label: str) -> None:
-        """Press a button, or open what hides behind a line."""
-        self._find(f"//*[(self::button or self::summary) and normalize-space()='{label}']").click()
+        """Click a button or a summary. While a dialog is open, only its buttons count."""
+        scope = "//dialog" if self.evaluate("document.querySelector('dialog').open") else ""
+        name = f"normalize-space()='{label}' or @aria-label='{label}'"
+        self._click(f"{scope}//*[(self::button or self::summary) and ({name})]")
+
+    def confirm(self, question: str, label: str) -> None:
+        """Check the question in a confirmation dialog, and press the button that confirms it."""
+        self.see(question, "dialog")
+        self.press(label)
+
+    def _click(self, path: str) -> None:
+        element = self._find(path)
+        self.browser.execute_script("arguments[0].scrollIntoView({block: 'center'})", element)
+        element.click()
 
     def _find(self, path: str) -> WebElement:
-        """Wait for the first element at a path that can be used."""
+        """Wait for the first visible element that matches an XPath."""
         wait = WebDriverWait(self.browser, WAIT_S, 0.05, [StaleElementReferenceException])
         return wait.until(
             lambda browser: next(
                 (one for one in browser.find_elements(By.XPATH, path) if one.is_displayed()), None
-            )
+            ),
+            f"nothing matches {path}",
         )
 
-    def show(self, place: str) -> None:
-        """Go to an address within the page."""
-        self.browser.execute_script("location.hash = arguments[0]", f"#/{place}")
-
-    def ask(self, script: str) -> Any:
-        """The value of an expression in JavaScript."""
+    def evaluate(self, script: str) -> Any:
+        """Return the value of a JavaScript expression."""
         return self.browser.execute_script(f"return {script}")
 
     def wait(self, script: str) -> None:
-        """Wait until an expression is true."""
+        """Wait until a JavaScript expression is true."""
         try:
-            WebDriverWait(self.browser, WAIT_S, 0.05).until(lambda _: self.ask(script))
+            WebDriverWait(self.browser, WAIT_S, 0.05).until(lambda _: self.evaluate(script))
         except WebDriverException:
             raise AssertionError(f"not true: {script}") from None
 
-    def agree(self) -> None:
-        """Say yes to a question."""
-        self.browser.switch_to.alert.accept()
+    def emulate(self, size: tuple[int, int], scheme: str = "light") -> None:
+        """Set the viewport size and the preferred colour scheme."""
+        metrics = {"width": size[0], "height": size[1], "deviceScaleFactor": 1}
+        command = self.browser.execute_cdp_cmd
+        command("Emulation.setDeviceMetricsOverride", {**metrics, "mobile": size == PHONE})
+        feature = {"name": "prefers-color-scheme", "value": scheme}
+        command("Emulation.setEmulatedMedia", {"features": [feature]})

@@ -6,10 +6,12 @@ import json
 from collections.abc import Callable
 from typing import Final
 
+from selenium.webdriver.common.keys import Keys
+
 from interop.management.api import Api
 from interop.management.browser import Page
 
-# Values that a plain field of a form would drop, round or refuse.
+# Values that a plain form field would drop, round or refuse.
 POLICIES: Final[dict[str, dict[str, object]]] = {
     "policies/%2F/default-exchange": {
         "pattern": "^jobs$",
@@ -41,64 +43,94 @@ ARGUMENTS: Final = {
 
 
 def stored(api: Api, path: str) -> str:
-    """A document as text, in which 2.0 differs from 2."""
+    """Return a resource as JSON text, in which 2.0 differs from 2."""
     return json.dumps(api.ask("GET", path).document, sort_keys=True)
 
 
-def put(api: Api, path: str, document: object) -> None:
-    """Make it."""
-    answer = api.ask("PUT", path, document)
-    assert answer.status in (201, 204), (path, answer.document)
-
-
 def saved_policies(page: Page, api: Api) -> None:
-    """A policy is the same after it was saved."""
+    """Saving a policy without edits leaves it unchanged."""
     for path, policy in POLICIES.items():
-        put(api, path, policy)
+        api.put(path, policy)
         before, name = stored(api, path), path.rpartition("/")[2]
         page.show(path)
         page.see(name, "h1")
-        page.press("Set the operator policy" if path.startswith("operator") else "Set the policy")
-        page.see(f"policy {name} is set.")
+        page.press("Save")
+        page.see(f"{name} saved.")
         page.see("Policies", "h1")
         assert stored(api, path) == before, (before, stored(api, path))
         api.ask("DELETE", path)
 
 
 def saved_arguments(page: Page, api: Api) -> None:
-    """Arguments stay as they are, also beside one that is changed."""
-    put(api, "queues/%2F/edited", {"durable": True, "arguments": ARGUMENTS})
+    """Arguments that were not edited keep their values, even when another one is added."""
+    api.put("queues/%2F/edited", {"durable": True, "arguments": ARGUMENTS})
     path = "queues/%2F/edited?columns=arguments"
     before = stored(api, path)
-    page.show("queues/%2F/edited")
-    page.press("Change the arguments")
-    page.press("Change")
-    page.see("The arguments are as they were.")
+    page.show("queues/%2F/edited?tab=settings")
+    page.press("Edit arguments")
+    page.confirm("x-of-the-application", "Save")
+    page.see("No changes to save.")
     assert stored(api, path) == before
-    page.fill(**{"x-message-ttl": "5000"})
-    page.press("Change")
-    page.see("The arguments are changed.")
+    page.press("Edit arguments")
+    page.add_option("x-message-ttl", "5000")
+    page.press("Save")
+    page.see("Arguments saved.")
     wanted = {"arguments": {**ARGUMENTS, "x-message-ttl": 5000}}
     assert stored(api, path) == json.dumps(wanted, sort_keys=True)
 
 
 def saved_user(page: Page, api: Api) -> None:
-    """A user keeps password, tags and permissions."""
-    put(api, "users/narrow", {"password": "secret", "tags": ["management", "east,west"]})
-    put(api, "permissions/%2F/narrow", {"configure": "", "write": "^own$", "read": "^own\\."})
+    """Saving a user without edits keeps the password, tags and permissions."""
+    api.put("users/narrow", {"password": "secret", "tags": ["management", "east,west"]})
+    api.put("permissions/%2F/narrow", {"configure": "", "write": "^own$", "read": "^own\\."})
     paths = ("users/narrow", "users/narrow/permissions")
     before = [stored(api, path) for path in paths]
     page.show("users/narrow")
     page.see("narrow", "h1")
-    page.press("Set")
-    page.see("The permission is set.")
-    page.press("Change")
-    page.see("The user is changed.")
+    page.press("Edit")
+    page.confirm("Write regex", "Save")
+    page.see("Permissions saved.")
+    page.press("Edit user")
+    page.confirm("New password", "Save")
+    page.see("User saved.")
     assert [stored(api, path) for path in paths] == before
+
+
+def options_editor(page: Page, api: Api) -> None:
+    """The editor shows only the options that are set, and offers those that the API describes."""
+    api.put("queues/%2F/options", {"arguments": {"x-expires": 900_000, "x-max-priority": 3}})
+    page.show("queues/%2F/options?tab=settings")
+    page.press("Edit arguments")
+    assert not page.field("x-max-priority").is_enabled()
+    assert page.evaluate("document.querySelectorAll('.option').length") == 2
+    offered = page.evaluate("[...document.querySelectorAll('optgroup option')].map((o) => o.value)")
+    assert set(offered) == {
+        option["argument"]
+        for option in api.ask("GET", "queue-options").document
+        if option["argument"] and option["changeable"] and option["effect"] != "none"
+        if "classic" in option["queue_types"]
+    }
+    page.press("Remove x-expires")
+    page.add_option("x-dead-letter-exchange", "")
+    page.add_option("x-deduplication-header", '["a", "b"]')
+    # Browsing the menu with the keyboard adds a row only on Enter.
+    page.field("Add option").send_keys(Keys.DOWN, Keys.DOWN)
+    assert page.evaluate("document.querySelectorAll('.option').length") == 3
+    key = page.field("Add option").get_attribute("value")
+    page.field("Add option").send_keys(Keys.ENTER)
+    page.press(f"Remove {key}")
+    page.press("Save")
+    page.see("x-dead-letter-exchange", "td")
+    assert api.ask("GET", "queues/%2F/options").document["arguments"] == {
+        "x-max-priority": 3,
+        "x-dead-letter-exchange": "",
+        "x-deduplication-header": ["a", "b"],
+    }
 
 
 SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
     saved_policies,
     saved_arguments,
     saved_user,
+    options_editor,
 )

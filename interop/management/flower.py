@@ -1,4 +1,4 @@
-"""Flower, the monitor of Celery, against amqbroker: it shows the queues and their messages."""
+"""Check that Flower, Celery's monitoring tool, shows amqbroker's queues and their lengths."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ TASKS: Final = 3
 WAIT_S: Final = 30.0
 
 
-def run(port: int, uri: str, folder: Path) -> list[str]:
-    """Tasks that no worker takes, and Flower beside them; what it does not show."""
+def run(port: int, uri: str, directory: Path) -> list[str]:
+    """Queue some tasks without a worker, start Flower, and return the failures."""
     with celery.Celery("watched", broker=uri) as app:
         for number in range(TASKS):
             app.send_task("watched.task", [number])
     own_port = free_port()
     words = ["-m", "celery", f"--broker={uri}", "flower", "--address=127.0.0.1"]
     words += [f"--port={own_port}", f"--broker-api=http://guest:guest@127.0.0.1:{port}/api/"]
-    log = folder / "flower.log"
-    # Nobody has to log in.
+    log = directory / "flower.log"
+    # Flower's API requires a login by default.
     environment = {**os.environ, "FLOWER_UNAUTHENTICATED_API": "true"}
     with log.open("wb") as output:
         process = subprocess.Popen(
-            [sys.executable, *words], cwd=folder, env=environment, stdout=output, stderr=output
+            [sys.executable, *words], cwd=directory, env=environment, stdout=output, stderr=output
         )
     try:
         return _problems(f"http://127.0.0.1:{own_port}", process, log)
@@ -52,7 +52,7 @@ def _problems(url: str, process: subprocess.Popen[bytes], log: Path) -> list[str
             with urllib.request.urlopen(f"{url}/broker", timeout=5) as answer:
                 page = answer.read().decode()
         except OSError:
-            time.sleep(0.1)  # it is not there yet
+            time.sleep(0.1)  # Flower is still starting.
             continue
         shown = {queue["name"]: queue["messages"] for queue in queues}
         if shown == wanted and "celery" in page:

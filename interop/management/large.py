@@ -1,4 +1,4 @@
-"""Large messages and long lists cost the browser and the broker a bounded amount of work."""
+"""Large messages and long lists cause a bounded amount of work in the browser and the broker."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from interop.management.browser import Page
 SHOWN_BYTES: Final = 50_000
 PREVIEW: Final = """
 const [message, done] = arguments;
-import("./parts/payload.js").then(async ({ readable }) => done((await readable(message)).text));
+import("./lib/payload.js").then(async ({ preview }) => done((await preview(message)).text));
 """
 WATCH: Final = """(() => {
   const [realFetch, realUrl] = [fetch, URL.createObjectURL];
-  window.asked = [];
-  window.fetch = (url, how) => (asked.push(url), realFetch(url, how));
+  window.requests = [];
+  window.fetch = (url, how) => (requests.push(url), realFetch(url, how));
   const keep = (text) => { window.saved = text; };
   URL.createObjectURL = (blob) => (blob.text().then(keep), realUrl(blob));
 })()"""
 
 
 def preview(page: Page, body: bytes) -> str:
-    """The text that the page shows for a message."""
+    """Return the text that the UI shows for a message body."""
     message = {
         "payload": b64encode(body[:SHOWN_BYTES]).decode(),
         "payload_encoding": "base64",
@@ -47,25 +47,25 @@ def previews(page: Page, _api: Api) -> None:
     assert preview(page, json.dumps(document).encode()) == json.dumps(document, indent=2)
 
 
-def saved_list(page: Page, api: Api) -> None:
-    """A CSV file has all pages of the search in their order, and takes one request."""
+def csv_export(page: Page, api: Api) -> None:
+    """A CSV export has all pages of the filtered list in order, and takes one request."""
     names = [f"sheet-{number:03}" for number in range(600)]
     api.ask("PUT", "vhosts/sheets", {})
     queues = [{"name": name, "vhost": "sheets"} for name in (*names, "other")]
     api.ask("POST", "definitions", {"queues": queues})
     page.show("queues?vhost=sheets&name=sheet&sort=name&down=1")
     page.see("sheet-599", "td")
-    page.ask(WATCH)
+    page.evaluate(WATCH)
     page.browser.execute_cdp_cmd("Browser.setDownloadBehavior", {"behavior": "deny"})
-    page.press("Save as CSV")
+    page.press("Export CSV")
     page.wait("Boolean(window.saved)")
-    header, *lines = page.ask("saved").split("\r\n")
+    header, *lines = page.evaluate("saved").split("\r\n")
     assert header.startswith('"Name","Virtual host","Type","State"')
     assert [line.split(",")[:2] for line in lines] == [[f'"{n}"', '"sheets"'] for n in names[::-1]]
-    # The page also refreshes the lines that it shows.
-    asked = [url for url in page.ask("asked") if "page=1&page_size=50&" not in url]
-    assert len([url for url in asked if "queues/" in url]) == 1, asked
+    # Ignore the requests that refresh the visible page.
+    requests = [url for url in page.evaluate("requests") if "page=1&page_size=50&" not in url]
+    assert len([url for url in requests if "queues/" in url]) == 1, requests
     api.ask("DELETE", "vhosts/sheets")
 
 
-SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (previews, saved_list)
+SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (previews, csv_export)

@@ -1,97 +1,52 @@
-"""The pictures of the web page that the documentation shows."""
+"""Take the documentation's screenshots of the web UI.
+
+Install the Inter font to match the existing ones, and `pngquant` to keep the files small.
+"""
 
 from __future__ import annotations
 
-import math
-import threading
+import shutil
+import subprocess
 import time
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Final, final
+from typing import Final
 
-import pika
+from interop.management import demo
+from interop.management.browser import PHONE, Page, chromium
 
-from interop.management.browser import Page
-
-# For so long there is traffic before the pictures are taken: the charts are to show something.
-TRAFFIC_S: Final = 75.0
-STEP_S: Final = 0.1
-# Messages a step at most, by queue. Nobody consumes the last one.
-QUEUES: Final = {"orders": 60, "invoices": 25, "emails": 40, "reports": 8}
-BODY: Final = b'{"order": 4711, "customer": "ann"}'
-
-# File, width and height, colours, and the place in the page.
+# How long the load runs first, so that the charts are full.
+WARM_UP_S: Final = 310
+# File name, viewport, colour scheme and route.
 PICTURES: Final = (
-    ("overview.png", 1280, 700, "light", "#/"),
-    ("queues-dark.png", 1280, 420, "dark", "#/queues"),
-    ("queue-phone.png", 390, 800, "light", "#/queues/%2F/reports"),
+    ("overview.png", (1360, 800), "light", "overview?span=300"),
+    ("queues.png", (1360, 640), "light", "queues"),
+    ("messages.png", (1360, 800), "light", "queues/%2F/emails.dead?tab=messages"),
+    ("queue-dark.png", (1360, 640), "dark", "queues/%2F/orders?span=300"),
+    ("queue-phone.png", PHONE, "light", "queues/%2F/payments?tab=messages&state=delayed"),
 )
 
 
-@final
-class Traffic:
-    """Publishers and consumers of a small shop, until the block ends."""
-
-    def __init__(self, uri: str) -> None:
-        self._parameters = pika.URLParameters(uri)
-        self._is_over = threading.Event()
-        self._threads = [threading.Thread(target=run) for run in (self._publish, self._consume)]
-
-    def _publish(self) -> None:
-        with pika.BlockingConnection(self._parameters) as connection:
-            channel = connection.channel()
-            properties = pika.BasicProperties(delivery_mode=2)
-            step = 0
-            while not self._is_over.is_set():
-                wave = 0.7 + 0.3 * math.sin(step / 60)
-                for name, most in QUEUES.items():
-                    for _ in range(round(most * wave)):
-                        channel.basic_publish("", name, BODY, properties)
-                connection.sleep(STEP_S)
-                step += 1
-
-    def _consume(self) -> None:
-        def acknowledge(channel: Any, method: Any, _properties: Any, _body: Any) -> None:
-            channel.basic_ack(method.delivery_tag)
-
-        with pika.BlockingConnection(self._parameters) as connection:
-            channel = connection.channel()
-            channel.basic_qos(prefetch_count=20)
-            for name in list(QUEUES)[:-1]:
-                channel.basic_consume(name, acknowledge)
-            while not self._is_over.is_set():
-                connection.process_data_events(STEP_S)
-
-    def __enter__(self) -> Traffic:
-        with pika.BlockingConnection(self._parameters) as connection:
-            for name in QUEUES:
-                connection.channel().queue_declare(name, durable=True)
-        for thread in self._threads:
-            thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._is_over.set()
-        for thread in self._threads:
-            thread.join()
+def _compress(file: Path) -> None:
+    if pngquant := shutil.which("pngquant"):
+        subprocess.run([pngquant, "--nofs", "--speed=1", "--force", "--ext=.png", file], check=True)
 
 
-def take(page: Page, uri: str, folder: Path) -> Iterator[Path]:
-    """Take all of them; their files."""
-    folder.mkdir(parents=True, exist_ok=True)
-    with Traffic(uri):
-        time.sleep(TRAFFIC_S)
-        page.log_in()
-        page.see("Nodes")
-        for name, width, height, colours, place in PICTURES:
-            command = "Emulation.setDeviceMetricsOverride"
-            metrics = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
-            page.browser.execute_cdp_cmd(command, metrics)
-            feature = {"name": "prefers-color-scheme", "value": colours}
-            page.browser.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": [feature]})
-            page.browser.execute_script(f"location.hash = {place!r}")
-            page.see("reports" if "queue" in name else "Nodes")
-            page.browser.execute_script("scrollTo(0, 0)")
-            file = folder / name
-            page.browser.save_screenshot(str(file))
-            yield file
+def take(directory: Path) -> None:
+    """Run the demo cluster and write the screenshots to a directory."""
+    directory.mkdir(parents=True, exist_ok=True)
+    with demo.running() as (_, api):
+        time.sleep(WARM_UP_S)
+        with chromium() as browser:
+            page = Page(browser, f"http://127.0.0.1:{api.port}/")
+            browser.get(page.url)
+            page.log_in()
+            page.see("Nodes")
+            for name, size, scheme, route in PICTURES:
+                page.emulate(size, scheme)
+                page.show(route)
+                if name == "messages.png":
+                    page.evaluate("document.querySelectorAll('.message')[1].open = true")
+                    page.see("Dead-letter history")
+                browser.save_screenshot(str(directory / name))
+                _compress(directory / name)
+                print(directory / name)

@@ -1,274 +1,363 @@
-"""The web page as its users need it. Each scenario names queues of its own."""
+"""Browser tests of the web UI. They share one broker, so each uses its own queue names."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
+from tempfile import NamedTemporaryFile
 from typing import Final
 from urllib.parse import quote
 
+import pika
 from selenium.webdriver.common.by import By
+from selenium.webdriver.common.keys import Keys
+from selenium.webdriver.support.select import Select
 
+from amqbroker import __version__
 from interop.management import editing, large, states
 from interop.management.api import Api
-from interop.management.browser import DESKTOP, PHONE, Page
+from interop.management.browser import DESKTOP, PHONE, WAIT_S, Page
 
-# JavaScript has no such integer.
+# An integer that a JavaScript number cannot represent.
 LARGE: Final = 1234567890123456789
 
 
-def redraw(page: Page) -> None:
-    """Let the page ask the broker again, as it does itself every few seconds."""
-    page.ask("dispatchEvent(new Event('changed'))")
-    page.wait("document.getElementById('main').ariaBusy === 'false'")
-
-
-def log_in(page: Page, _api: Api) -> None:
-    """A wrong password is told beside the form."""
+def log_in(page: Page, api: Api) -> None:
+    """A wrong password shows an error. The header then names the cluster and the version."""
+    api.put("cluster-name", {"name": "staging"})
     page.browser.get(page.url)
-    page.fill(User="guest", Password="wrong")
-    page.press("Log in")
+    page.log_in(password="wrong")
     page.see("Login failed")
     page.log_in()
-    page.see("This broker is empty")
-    page.see("Nodes")
+    page.see("There are no queues yet.")
+    page.see("staging", "header")
+    page.see(f"v{__version__}", "header")
+    page.wait("/^\\d\\d:\\d\\d$/.test(document.querySelector('.time-tick').textContent)")
 
 
 def queue_and_messages(page: Page, _api: Api) -> None:
-    """Make a queue, publish, look, bind, move, purge."""
+    """Add a queue, then publish, browse, bind, move and purge."""
     name = "orders/<b>new</b> 100%"
     page.open("Queues")
-    page.press("Add a queue")
+    page.press("Add queue")
     page.fill(Name=name)
-    page.press("Arguments")
-    page.fill(**{"x-max-length": "10"})
-    page.press("Add")
+    page.add_option("x-max-length", "10")
+    page.press("Add queue")
     page.see(name, "h1")
-    page.see("x-max-length", "td")
-    page.press("Publish a message")
-    page.fill(Message='{"markup": "<script>alert(1)</script>"}', Headers=f"customer: {LARGE}")
+    page.see("Limit", ".badge")
+    page.tab("Messages")
     page.press("Publish")
-    page.see("The message is in a queue.")
-    page.press("Look at the first messages")
+    page.fill(Payload='{"markup": "<script>alert(1)</script>"}', Headers=f"customer: {LARGE}")
+    page.press("Publish")
+    page.see("markup", "summary")
+    page.browser.find_element(By.CSS_SELECTOR, ".message summary").send_keys(Keys.ENTER)
     page.see('  "markup": "<script>alert(1)</script>"', "pre")
-    page.see(str(LARGE), "td")
-    page.press("Add a binding")
-    page.fill(From_exchange="nothing", Key="orders.#")
-    page.press("Bind")
-    page.see("there is no exchange 'nothing'", "form")
-    page.fill(From_exchange="amq.topic")
-    page.press("Bind")
+    page.see(str(LARGE), "dd")
+    page.tab("Bindings")
+    page.press("Add binding")
+    page.fill(Source_exchange="nothing", Routing_key="orders.#")
+    page.press("Add binding")
+    page.see("'nothing'", ".error")
+    page.fill(Source_exchange="amq.topic")
+    page.press("Add binding")
     page.see("orders.#", "td")
-    page.press("Move messages")
-    page.fill(To_queue="nowhere")
+    page.press("Remove")
+    page.confirm("Remove the binding from amq.topic", "Remove")
+    page.see("Binding removed.")
+    page.press("Move or replay")
+    page.fill(Destination_queue="nowhere")
     page.press("Move")
-    page.see("nowhere", "form")
+    page.see("nowhere", ".error")
+    page.press("Cancel")
     page.press("Purge")
-    page.agree()
-    page.see("1 message dropped.")
+    page.confirm("Purge 1 message from", "Purge")
+    page.see("Purged 1 message.")
 
 
-def attention(page: Page, api: Api) -> None:
-    """The first page names a queue that nobody consumes, and leads to it."""
-    api.ask("PUT", "queues/%2F/forgotten", {"durable": True})
-    message = {"routing_key": "forgotten", "payload": "m", "payload_encoding": "string"}
-    api.ask("POST", "exchanges/%2F/amq.default/publish", {**message, "properties": {}})
+def findings(page: Page, api: Api) -> None:
+    """The overview reports a queue without consumers and a paused queue, and links to them."""
+    for name in ("forgotten", "halted"):
+        api.put(f"queues/%2F/{name}", {"durable": True})
+        states.publish(api, name, "m")
+    api.ask("PUT", "queues/%2F/halted/pause")
     page.open("Overview")
-    page.see("forgotten has no consumer: 1 message waits", "li")
+    page.see("forgotten has no consumers. 1 message ready", "li")
+    page.see("halted is paused.", "li")
+    page.see("Warning", "li")
     page.browser.find_element(By.LINK_TEXT, "forgotten").click()
     page.see("forgotten", "h1")
 
 
-def change_a_queue(page: Page, api: Api) -> None:
-    """Pause a queue, let it go on, and give it another limit."""
-    api.ask("PUT", "queues/%2F/busy", {"durable": True, "arguments": {"x-expires": 900000}})
+def pause_and_resume(page: Page, api: Api) -> None:
+    """Pause a queue and resume it."""
+    api.put("queues/%2F/busy", {"durable": True})
     page.show("queues/%2F/busy")
     page.press("Pause")
     page.see("This queue is paused", "p")
     page.press("Resume")
-    page.wait("!document.querySelector('.warning')")
-    page.press("Change the arguments")
-    page.fill(**{"x-expires": "", "x-max-length": "7"})
-    page.press("Change")
-    page.see("x-max-length", "td")
-    assert api.ask("GET", "queues/%2F/busy").document["arguments"] == {"x-max-length": 7}
+    page.wait("!document.querySelector('.notice')")
 
 
-def several_queues(page: Page, api: Api) -> None:
-    """Mark queues in the list, and delete them after one question."""
+def keyboard(page: Page, api: Api) -> None:
+    """Tabs are in the URL and keep the focus. Enter in a confirmation cancels it."""
+    api.put("queues/%2F/kept", {"durable": True})
+    page.show("queues/%2F/kept")
+    page.browser.find_element(By.LINK_TEXT, "Replicas").send_keys(Keys.ENTER)
+    page.see("Leader", "td")
+    assert page.evaluate("document.activeElement.textContent") == "Replicas"
+    page.browser.refresh()
+    page.see("Leader", "td")
+    page.evaluate("document.getElementById('skip').click()")
+    assert page.evaluate("[document.activeElement.id, location.hash]") == [
+        "main",
+        "#/queues/%2F/kept?tab=replicas",
+    ]
+    page.press("Delete")
+    page.see("This cannot be undone.", "dialog")
+    page.browser.switch_to.active_element.send_keys(Keys.ENTER)
+    page.wait("document.activeElement.textContent === 'Delete'")
+    assert api.ask("GET", "queues/%2F/kept").status == 200
+
+
+def clients(page: Page, api: Api) -> None:
+    """A channel-wide prefetch limit is shown, and closing a connection asks first."""
+    listeners = api.ask("GET", "overview").document["listeners"]
+    port = next(each["port"] for each in listeners if each["protocol"] == "amqp")
+    named = {"connection_name": "worker"}
+    client = pika.BlockingConnection(
+        pika.ConnectionParameters("127.0.0.1", port, client_properties=named)
+    )
+    channel = client.channel()
+    channel.queue_declare("tasks")
+    channel.basic_qos(prefetch_count=8, global_qos=True)
+    channel.basic_consume("tasks", lambda *_: None)
+    for route in ("queues/%2F/tasks?tab=consumers", "consumers", "channels"):
+        page.show(route)
+        page.see("8 per channel", "td")
+    page.open("Connections")
+    page.browser.find_element(By.LINK_TEXT, "worker").click()
+    page.press("Close connection")
+    page.confirm("Close worker?", "Close connection")
+    page.see("Connection closed.")
+    with suppress(pika.exceptions.ConnectionClosedByBroker):
+        client.sleep(WAIT_S)
+    page.refresh()
+    page.see("No clients are connected.")
+
+
+def delete_selected(page: Page, api: Api) -> None:
+    """Delete several queues after one confirmation."""
     for name in ("old-1", "old-2"):
-        api.ask("PUT", f"queues/%2F/{name}", {"durable": True})
+        api.put(f"queues/%2F/{name}", {"durable": True})
     page.show("queues?name=old-")
-    page.see("old-2", "td")
-    page.press("Mark all")
-    page.press("Delete the marked")
-    page.agree()
-    page.see("Deleted: 2 queues with 0 messages.")
-    page.see('No name has "old-" in it.')
+    page.field("Select all").click()
+    page.press("Delete selected")
+    page.confirm("Delete 2 queues (old-1, old-2)", "Delete")
+    page.see("Deleted 2 queues and 0 messages.")
+    page.see('No queues match "old-".')
 
 
-def refusals(page: Page, api: Api) -> None:
-    """The text of a refusal stands beside the field that it is about, until the next try."""
+def errors(page: Page, api: Api) -> None:
+    """An error stays next to its field until the next attempt."""
     page.show("queues")
-    page.see("Queues", "h1")
-    page.press("Add a queue")
-    page.press("Arguments")
-    page.fill(Name="refused", Others="{")
-    page.press("Arguments")
-    page.press("Add")
-    page.see("This is no JSON", "form")
-    beside = 'document.activeElement.closest(".field").querySelector(".refusal").textContent'
-    assert page.ask(beside).startswith("This is no JSON")
-    redraw(page)
-    assert page.ask(beside).startswith("This is no JSON")
-    api.ask("PUT", "queues/%2F/gone", {"durable": True})
+    page.press("Add queue")
+    page.fill(Name="refused")
+    Select(page.field("Add option")).select_by_value("(custom)")
+    page.fill(Option_name="x-mine", Option_value="{")
+    page.press("Add queue")
+    page.see("Invalid JSON", "form")
+    page.refresh()
+    error = 'document.activeElement.closest(".field").querySelector(".error").textContent'
+    assert page.evaluate(error).startswith("Invalid JSON")
+    api.put("queues/%2F/gone", {"durable": True})
     page.show("queues/%2F/gone")
-    page.see("gone", "h1")
     api.ask("DELETE", "queues/%2F/gone")
-    redraw(page)
-    page.see("gone is not there", "h1")
-    assert not page.ask("document.getElementById('alarm').textContent")
+    page.refresh()
+    page.see('"gone" does not exist.')
+    assert not page.evaluate("document.getElementById('alarm').textContent")
 
 
 def changed_password(page: Page, api: Api) -> None:
-    """Whoever is logged out is asked again, and goes on where they were."""
-    api.ask("PUT", "users/eve", {"password": "one", "tags": "monitoring"})
+    """A user whose password changes logs in again and continues where they were."""
+    api.put("users/eve", {"password": "one", "tags": "monitoring"})
+    page.open("Overview")
     page.press("Log out")
     page.log_in("eve", "one")
     page.see("Nodes")
     page.show("exchanges")
-    page.see("Exchanges", "h1")
-    api.ask("PUT", "users/eve", {"password": "two", "tags": "monitoring"})
-    redraw(page)
+    page.press("Add exchange")
+    page.fill(Name="unsaved")
+    api.put("users/eve", {"password": "two", "tags": "monitoring"})
+    page.refresh()
     page.see("Login failed")
-    page.fill(User="eve", Password="two")
-    page.press("Log in")
-    page.see("Exchanges", "h1")
+    page.log_in("eve", "two")
+    assert page.field("Name").get_attribute("value") == "unsaved"
+    page.press("Cancel")
     assert not page.browser.find_elements(By.LINK_TEXT, "Users")
     page.press("Log out")
-    page.fill(User="guest", Password="guest")
-    page.press("Log in")
+    page.log_in()
     page.see("Exchanges", "h1")
 
 
-def many(api: Api, start: str) -> None:
-    """Sixty queues."""
-    queues = [{"name": f"{start}-{number:02}", "vhost": "/"} for number in range(60)]
+def create_queues(api: Api, prefix: str) -> None:
+    """Create 60 queues, which fill more than one page."""
+    queues = [{"name": f"{prefix}-{number:02}", "vhost": "/"} for number in range(60)]
     api.ask("POST", "definitions", {"queues": queues})
 
 
-def drawn_again(page: Page, api: Api) -> None:
-    """The keyboard focus, marked text, and what was typed and marked stay."""
-    many(api, "stay")
+def refresh_keeps_state(page: Page, api: Api) -> None:
+    """A refresh keeps the keyboard focus, the text selection and the selected queues."""
+    create_queues(api, "stay")
     page.show("queues?name=stay")
     page.see("stay-49", "td")
-    page.ask("document.querySelectorAll('td a')[3].focus()")
-    page.ask("getSelection().selectAllChildren(document.querySelectorAll('td a')[5])")
-    page.ask("document.querySelectorAll('.mark')[7].checked = true")
+    page.evaluate("document.querySelectorAll('td a')[3].focus()")
+    page.evaluate("getSelection().selectAllChildren(document.querySelectorAll('td a')[5])")
+    page.evaluate("document.querySelectorAll('.select')[7].checked = true")
     api.ask("DELETE", "queues/%2F/stay-00")
-    redraw(page)
+    page.refresh()
     page.wait("document.querySelector('td a').textContent === 'stay-01'")
-    assert page.ask("document.activeElement.textContent") == "stay-03"
-    assert page.ask("getSelection().toString()") == "stay-05"
-    marked = "[...document.querySelectorAll('.mark:checked')].map((one) => one.dataset.name)"
-    assert page.ask(marked) == ["stay-07"]
+    assert page.evaluate("document.activeElement.textContent") == "stay-03"
+    assert page.evaluate("getSelection().toString()") == "stay-05"
+    selected = "[...document.querySelectorAll('.select:checked')].map((one) => one.dataset.name)"
+    assert page.evaluate(selected) == ["stay-07"]
 
 
-def way_back(page: Page, api: Api) -> None:
-    """Search, order and page are in the address."""
-    many(api, "back")
+def back_button(page: Page, api: Api) -> None:
+    """The filter, sort order and page number are in the URL."""
+    create_queues(api, "back")
     page.show("queues")
-    page.fill(Part_of_the_name="back")
+    page.fill(Filter="back")
     page.see("60 of ")
     page.press("Name")
-    page.press("Name ▲")
+    page.see("Name", "[aria-sort=ascending]")
+    page.press("Name")
+    page.see("Name", "[aria-sort=descending]")
     page.press("Next")
     page.see("back-09", "td")
     page.browser.find_element(By.LINK_TEXT, "back-05").click()
     page.see("back-05", "h1")
     page.browser.back()
     page.see("back-09", "td")
-    page.see("page 2 of 2")
+    page.see("Page 2 of 2")
     page.browser.refresh()
     page.see("back-09", "td")
-    assert page.field("Part of the name").get_attribute("value") == "back"
+    assert page.field("Filter").get_attribute("value") == "back"
 
 
-def late_answers(page: Page, api: Api) -> None:
-    """An answer to earlier letters does not replace that to later ones."""
-    many(api, "late")
+def late_responses(page: Page, api: Api) -> None:
+    """A slow response for an earlier filter does not replace the result of a later one."""
+    create_queues(api, "late")
     page.show("queues?name=late")
     page.see("late-00", "td")
-    page.ask(
+    page.evaluate(
         """(() => {
           const real = fetch;
           window.fetch = async (url, how) => {
             const answer = await real(url, how);
-            if (/name=late-1&/.test(url)) await new Promise((go) => { window.letGo = go; });
+            if (/name=late-1&/.test(url)) await new Promise((go) => { window.release = go; });
             return answer;
           };
         })()"""
     )
-    field = page.field("Part of the name")
+    field = page.field("Filter")
     field.send_keys("-1")
-    page.wait("Boolean(window.letGo)")
+    page.wait("Boolean(window.release)")
     field.send_keys("7")
     page.see("1 of ")
-    page.ask("window.letGo()")
-    redraw(page)
+    page.evaluate("window.release()")
+    page.refresh()
     page.see("late-17", "td")
-    assert page.ask("document.querySelectorAll('tbody tr').length") == 1
+    assert page.evaluate("document.querySelectorAll('tbody tr').length") == 1
 
 
 def percent(page: Page, api: Api) -> None:
-    """A `%` in a link that somebody typed need not begin a code."""
+    """A hand-typed URL may contain a literal `%`."""
     api.ask("PUT", f"queues/%2F/{quote('100%')}", {})
     page.show("queues/%2F/100%")
     page.see("100%", "h1")
-    page.see("Nobody consumes this queue.")
+    page.tab("Consumers")
+    page.see("This queue has no consumers.")
 
 
 def phone(page: Page, api: Api) -> None:
-    """On a phone the menu stays in sight, and names are not broken into pieces."""
-    api.ask("PUT", "queues/%2F/customer-notifications", {})
-    page.browser.execute_cdp_cmd(
-        "Emulation.setDeviceMetricsOverride",
-        {"width": PHONE[0], "height": PHONE[1], "deviceScaleFactor": 1, "mobile": True},
-    )
+    """On a phone the navigation stays visible, names stay on one line, and nothing overflows."""
+    api.put("queues/%2F/customer-notifications", {})
+    states.publish(api, "customer-notifications", "m" * 500)
+    page.emulate(PHONE)
+    for route in ("overview", "queues/%2F/customer-notifications?tab=messages", "queues"):
+        page.show(route)
+        assert page.evaluate("document.documentElement.scrollWidth") <= PHONE[0], route
+    page.evaluate("scrollTo(0, 1000)")
+    assert page.evaluate("document.getElementById('nav').getBoundingClientRect().top") > 0
     page.show("queues?name=customer")
-    page.see("customer-notifications", "td")
-    assert page.ask("document.querySelector('td a').getClientRects().length") == 1
-    assert page.ask("document.documentElement.scrollWidth") <= PHONE[0]
-    page.ask("scrollTo(0, 1000)")
+    assert page.evaluate("document.querySelector('td a').getClientRects().length") == 1
     page.open("Users")
-    assert page.ask("document.querySelector('header').getBoundingClientRect().bottom") > 20
-    page.browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
-    page.browser.set_window_size(*DESKTOP)
+    page.emulate(DESKTOP)
 
 
 def users_and_policies(page: Page, _api: Api) -> None:
     """Add a user with permissions, and a policy."""
     page.open("Users")
-    page.fill(Name="ann", Password="secret", Tags="monitoring")
-    page.press("Add")
-    page.see("The user may enter no virtual host.")
-    page.press("Set")
+    page.press("Add user")
+    page.fill(Username="ann", Password="secret", Tags="monitoring")
+    page.press("Add user")
+    page.see("This user cannot access any virtual host.")
+    page.press("Add permissions")
+    page.confirm("Read regex", "Save")
     page.see(".*", "td")
     page.open("Policies")
-    page.browser.find_element(By.LINK_TEXT, "Add a policy").click()
-    page.see("New policy", "h1")
-    page.fill(Name="short")
-    page.press("Settings")
-    page.fill(**{"max-length": "-5"})
-    page.press("Set the policy")
-    page.see("max-length is a whole number from 0", "form")
+    page.press("Add policy")
+    page.fill(Name="short", Pattern="^short")
+    page.add_option("max-length", "-5")
+    page.press("Save")
+    page.see("max-length", ".option .error")
     page.fill(**{"max-length": "5"})
-    page.press("Set the policy")
+    page.press("Save")
     page.see("max-length: 5", "td")
 
 
+def administration(page: Page, _api: Api) -> None:
+    """Manage a virtual host, a limit and an exchange, and import definitions."""
+    page.open("Virtual hosts")
+    page.press("Add virtual host")
+    page.fill(Name="tenant")
+    page.press("Add virtual host")
+    page.see("tenant", "td")
+    page.open("Limits")
+    page.press("Set limit")
+    page.fill(Virtual_host="tenant", Value="7")
+    page.press("Save")
+    page.see("max-connections\t7", "tr")
+    page.press("Remove")
+    page.confirm("Remove the max-connections limit of tenant?", "Remove")
+    page.see("No virtual host limits.")
+    page.open("Exchanges")
+    page.press("Add exchange")
+    page.fill(Name="events")
+    page.press("Add exchange")
+    page.see("events", "h1")
+    page.press("Publish")
+    page.confirm("Routing key", "Publish")
+    page.see("The message was not routed", ".error")
+    page.press("Cancel")
+    page.press("Delete")
+    page.confirm("Delete events and its bindings?", "Delete")
+    page.see("Exchange deleted.")
+    page.open("Definitions")
+    with NamedTemporaryFile("w", suffix=".json") as file:
+        file.write('{"vhosts": [{"name": "imported"}]}')
+        file.flush()
+        page.press("Import definitions")
+        page.field("Definitions file").send_keys(file.name)
+        page.press("Import")
+        page.see("Definitions imported.")
+    page.open("Feature flags")
+
+
 SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
-    *(log_in, queue_and_messages, attention, change_a_queue, several_queues, refusals),
-    *(changed_password, drawn_again, way_back, late_answers, percent, phone, users_and_policies),
+    *(log_in, queue_and_messages, findings, pause_and_resume, keyboard, clients, delete_selected),
+    *(errors, changed_password, refresh_keeps_state, back_button, late_responses, percent, phone),
+    *(users_and_policies, administration),
     *editing.SCENARIOS,
     *large.SCENARIOS,
     *states.SCENARIOS,
@@ -276,11 +365,11 @@ SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
 
 
 def run(page: Page, api: Api) -> None:
-    """All of them. Raises AssertionError."""
+    """Run all scenarios. Raise AssertionError if one fails or the browser logs an error."""
     for scenario in SCENARIOS:
-        print(f"web page: {scenario.__name__.replace('_', ' ')}", flush=True)
+        print(f"web UI: {scenario.__name__.replace('_', ' ')}", flush=True)
         scenario(page, api)
     problems = [line for line in page.browser.get_log("browser") if line["level"] == "SEVERE"]
-    # Refused requests are among them.
+    # The browser also logs the requests that the scenarios expect to fail.
     problems = [line for line in problems if "Failed to load resource" not in line["message"]]
     assert not problems, problems

@@ -1,98 +1,146 @@
-"""The page shows delayed and blocked messages, and counts them before and after it acts."""
+"""The web UI shows messages in every state, decodes them, and counts them correctly."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from typing import Final
 
-from selenium.webdriver.support.select import Select
+from selenium.webdriver.common.by import By
 
 from interop.management.api import Api
 from interop.management.browser import Page
-from interop.management.editing import put
+from interop.management.demo import celery_task
 
 RETRIES: Final = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 600_000}
 
 
-def publish(api: Api, queue: str, payload: str, **headers: str) -> None:
+def publish(api: Api, queue: str, payload: str, **headers: object) -> None:
     """Publish a message to a queue."""
     message = {"routing_key": queue, "payload": payload, "payload_encoding": "string"}
     document = {**message, "properties": {"headers": headers}}
-    api.ask("POST", "exchanges/%2F/amq.default/publish", document)
+    assert api.ask("POST", "exchanges/%2F/amq.default/publish", document).document["routed"]
+
+
+def take(api: Api, queue: str, count: int, outcome: str = "") -> None:
+    """Get messages, and settle them if an outcome is given."""
+    request = {"count": count, "ackmode": "manual", "encoding": "auto", "return_after_s": 600}
+    messages = api.ask("POST", f"queues/%2F/{queue}/get", request).document
+    if outcome:
+        tokens = [message["token"] for message in messages]
+        api.ask("POST", f"queues/%2F/{queue}/settle", {"tokens": tokens, "outcome": outcome})
 
 
 def with_delayed(api: Api, queue: str) -> None:
-    """Make a queue with three delayed messages and a ready one."""
-    put(api, f"queues/%2F/{queue}", {"durable": True, "arguments": RETRIES})
+    """Create a queue with three delayed messages and a ready one."""
+    api.put(f"queues/%2F/{queue}", {"durable": True, "arguments": RETRIES})
     for _ in range(3):
         publish(api, queue, "failed once")
-    taking = {"count": 3, "ackmode": "manual", "encoding": "auto", "return_after_s": 600}
-    tokens = [each["token"] for each in api.ask("POST", f"queues/%2F/{queue}/get", taking).document]
-    api.ask("POST", f"queues/%2F/{queue}/settle", {"tokens": tokens, "outcome": "requeue"})
+    take(api, queue, 3, "requeue")
     publish(api, queue, "new")
 
 
-def agree_to(page: Page, button: str, question: str) -> None:
-    """Press a button, and say yes to a question that begins like this."""
-    page.press(button)
-    asked = page.browser.switch_to.alert.text
-    page.agree()
-    assert asked.startswith(question), asked
-
-
 def delayed_messages(page: Page, api: Api) -> None:
-    """Look at delayed messages, and retry them."""
+    """Browse delayed messages, and retry them."""
     with_delayed(api, "retried")
     page.show("queues/%2F/retried")
-    page.see("waiting for a retry", "td")
-    Select(page.field("In the state")).select_by_visible_text("Delayed")
-    page.press("Look at the first messages")
-    page.see("failed once", "pre")
-    page.press("Retry the delayed messages now")
-    page.see("3 messages released for a retry.")
+    page.tab("Messages")
+    page.tab("Delayed")
+    page.see("failed once", "summary")
+    page.press("Retry all now")
+    page.see("Released 3 messages for retry.")
+    page.see("No messages in this state.")
     assert api.ask("GET", "queues/%2F/retried").document["messages_ready"] == 4
 
 
-def true_numbers(page: Page, api: Api) -> None:
-    """Purge, delete and move name the same number before and after."""
-    for name in ("purged", "deleted", "marked-1", "marked-2", "moved"):
+def message_counts(page: Page, api: Api) -> None:
+    """Purge, delete and move report the same number before and after."""
+    for name in ("purged", "deleted", "selected-1", "selected-2", "moved"):
         with_delayed(api, name)
     page.show("queues/%2F/purged")
-    page.see("purged", "h1")
-    agree_to(page, "Purge", "Drop 4 messages of purged, 3 of them delayed?")
-    page.see("4 messages dropped.")
+    page.press("Purge")
+    page.confirm("Purge 4 messages (3 delayed) from purged?", "Purge")
+    page.see("Purged 4 messages.")
     page.show("queues/%2F/deleted")
-    page.see("deleted", "h1")
-    agree_to(page, "Delete", "Delete deleted with 4 messages?")
-    page.see("The queue is deleted, with 4 messages.")
-    page.show("queues?name=marked-")
-    page.wait("document.querySelectorAll('.mark').length === 2")
-    page.press("Mark all")
-    agree_to(page, "Purge the marked", "Purge 2 queues with 8 messages?")
-    page.see("Purged: 2 queues with 8 messages.")
+    page.press("Delete")
+    page.confirm("Delete deleted and 4 messages?", "Delete")
+    page.see("Deleted the queue and 4 messages.")
+    page.show("queues?name=selected-")
+    page.field("Select all").click()
+    page.press("Purge selected")
+    page.confirm("Purge 8 messages from 2 queues (selected-1, selected-2)?", "Purge")
+    page.see("Purged 8 messages from 2 queues.")
     page.show("queues/%2F/moved")
-    page.press("Move messages")
-    page.see("all messages: 4", "select")
-    page.fill(To_queue="purged")
+    page.press("Move or replay")
+    page.fill(Destination_queue="purged")
+    page.confirm("All messages (4)", "Move")
+    page.wait("/purged\\s+Done\\s+4/.test(document.querySelector('tbody')?.innerText)")
+    page.show("queues?name=purged")
+    page.field("Select purged").click()
+    page.press("Move selected")
+    page.fill(Destination_queue="moved")
     page.press("Move")
-    page.see("purged\tdone\t4", "tr")
+    page.see("Moved 4 messages from 1 queue to moved.")
 
 
 def blocked_groups(page: Page, api: Api) -> None:
-    """A blocked group is shown with its key."""
-    put(api, "queues/%2F/grouped", {"durable": True, "arguments": {"x-group-header": "customer"}})
-    for _ in range(3):
-        publish(api, "grouped", "order", customer="<b>ann</b>")
-    taking = {"count": 3, "ackmode": "manual", "encoding": "auto", "return_after_s": 600}
-    assert len(api.ask("POST", "queues/%2F/grouped/get", taking).document) == 1
-    page.show("queues/%2F/grouped")
+    """A blocked group is shown with its key, and so is the message that blocks it."""
+    api.put("queues/%2F/grouped", {"durable": True, "arguments": {"x-group-header": "customer"}})
+    for number in range(3):
+        publish(api, "grouped", f"order {number}", customer="<b>ann</b>")
+    take(api, "grouped", 3)
+    page.show("queues/%2F/grouped?tab=messages&state=blocked")
     page.see("<b>ann</b>\t2", "tr")
-    agree_to(page, "Delete", "Delete grouped with 2 messages? It also drops 1 message ")
-    page.see("The queue is deleted, with 2 messages.")
+    page.tab("Unacknowledged")
+    page.see("order 0", "summary")
+    page.see("Group: <b>ann</b>", "summary")
+    page.see("Age", "th")
+    page.press("Delete")
+    page.confirm("Delete grouped and 2 messages? This also discards 1 message ", "Delete")
+    page.see("Deleted the queue and 2 messages.")
+
+
+def dead_celery_task(page: Page, api: Api) -> None:
+    """A dead-lettered task shows its name, ID, arguments and history, and can be replayed."""
+    dead_letter = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "mail.dead"}
+    api.put("queues/%2F/mail", {"arguments": dead_letter})
+    api.put("queues/%2F/mail.dead", {})
+    body, properties = celery_task("mail.send", [42], {"to": "ann"})
+    publish(api, "mail", body, **properties["headers"])
+    take(api, "mail", 1, "reject")
+    page.show("queues/%2F/mail.dead?tab=messages")
+    page.see("mail.send42, {'to': 'ann'}", "summary")
+    page.browser.find_element(By.CSS_SELECTOR, ".message summary").click()
+    page.see(properties["headers"]["id"], "dd")
+    page.see("Rejected in mail", ".history")
+    # Polling updates the counts, but leaves the message that is being read in place.
+    publish(api, "mail.dead", "later")
+    page.see("2", ".tabs [aria-current]")
+    page.see("Rejected in mail", ".history")
+    assert page.evaluate("document.querySelectorAll('.message').length") == 1
+    page.press("Move or replay")
+    page.confirm("Leave empty to replay", "Move")
+    page.see("Done", "td")
+    assert api.ask("GET", "queues/%2F/mail").document["messages_ready"] == 1
+
+
+def unusual_messages(page: Page, api: Api) -> None:
+    """Celery's protocol 1 is decoded, and headers of unexpected types are shown as they are."""
+    api.put("queues/%2F/unusual", {})
+    publish(api, "unusual", json.dumps({"task": "old.add", "id": "1", "args": [1, 2]}))
+    for death in ("text", [None], [{"queue": "q", "reason": "constructor", "time": 2**52}]):
+        publish(api, "unusual", "null", task=5, id={}, **{"x-death": death})
+    page.show("queues/%2F/unusual?tab=messages")
+    page.see("old.add1,2", "summary")
+    page.evaluate("document.querySelectorAll('.message').forEach((row) => (row.open = true))")
+    page.see("[null]", "dd")
+    page.see("constructor in q", ".history")
 
 
 SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
     delayed_messages,
-    true_numbers,
+    message_counts,
     blocked_groups,
+    dead_celery_task,
+    unusual_messages,
 )

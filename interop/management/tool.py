@@ -1,4 +1,4 @@
-"""Every subcommand of `rabbitmqadmin`, as Debian has it, against amqbroker."""
+"""Run every subcommand of Debian's `rabbitmqadmin` against amqbroker."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pika
 
 TOOL: Final = Path("/usr/bin/rabbitmqadmin")
 
-# What is typed, and what the answer must have.
+# The arguments of each command, and a string that its output must contain.
 STEPS: Final = (
     ("declare vhost name=tool", "vhost declared"),
     ("declare user name=ann password=secret tags=monitoring", "user declared"),
@@ -50,7 +50,7 @@ STEPS: Final = (
     ("-V tool list operator_policies name", "o"),
     ("list vhost_limits vhost value", "77"),
     ("show overview rabbitmq_version", "3."),
-    ("export {folder}/definitions.json", "Exported definitions"),
+    ("export {directory}/definitions.json", "Exported definitions"),
     ("-V tool purge queue name=q/1", "queue purged"),
     (
         "-V tool delete binding source=x destination_type=queue destination=q/1"
@@ -66,30 +66,30 @@ STEPS: Final = (
     ("delete permission vhost=tool user=ann", "permission deleted"),
     ("delete user name=ann", "user deleted"),
     ("delete vhost name=tool", "vhost deleted"),
-    ("import {folder}/definitions.json", "Uploaded definitions"),
+    ("import {directory}/definitions.json", "Uploaded definitions"),
     ("-V tool list queues name", "q/1"),
     ("close connection name={connection}", "connection closed"),
 )
 
 
-def run(port: int, uri: str, folder: Path) -> list[str]:
-    """Play all steps; what went wrong."""
+def run(port: int, uri: str, directory: Path) -> list[str]:
+    """Run all steps and return the failures."""
     problems = []
     parameters = pika.URLParameters(uri)
     with pika.BlockingConnection(parameters) as connection:
         connection.channel()
         name = _only_connection(port)
-        for typed, expected in STEPS:
+        for command, expected in STEPS:
             words = [
-                word.replace("{folder}", str(folder)).replace("{connection}", name)
-                for word in typed.split(" ")
+                word.replace("{directory}", str(directory)).replace("{connection}", name)
+                for word in command.split(" ")
             ]
             done = subprocess.run(
                 [str(TOOL), "-P", str(port), *words], capture_output=True, text=True, check=False
             )
-            said = done.stdout + done.stderr
-            if done.returncode or expected not in said:
-                problems.append(f"rabbitmqadmin {typed}\n    {said.strip()[-600:]}")
+            output = done.stdout + done.stderr
+            if done.returncode or expected not in output:
+                problems.append(f"rabbitmqadmin {command}\n    {output.strip()[-600:]}")
         try:
             connection.process_data_events(5)
         except pika.exceptions.AMQPConnectionError:

@@ -99,5 +99,5 @@ def test_unacknowledged_messages_with_their_consumers(api):
         assert message["payload_bytes"] == len(b"first")
         assert message["channel_name"].endswith(" (1)")
         (consumer,) = api.get(place)["consumer_details"]
-        assert consumer["idle_reason"] == "its prefetch of 1 is full"
+        assert consumer["idle_reason"] == "the prefetch limit of 1 is reached"
     assert api.get(f"{place}/unacknowledged") == []

@@ -1,6 +1,7 @@
 """Queues that need attention."""
 
 from amqbroker.management.findings import COLUMNS, LISTED_MAX, Findings
+from amqbroker.management.queue_settings import pause_queue
 from amqbroker.traffic import SAMPLE_S
 from tests.core.house import core
 from tests.sessions.test_sampling import sample
@@ -40,7 +41,7 @@ def test_a_consumer_that_takes_nothing_although_messages_wait(house, ch):
         sample(house)
     queues, _ = findings(house)
     row = queues["idle", "q"]
-    assert (row["count"], row["reason"]) == (1, "its prefetch of 1 is full")
+    assert (row["count"], row["reason"]) == (1, "the prefetch limit of 1 is reached")
     assert row["connection"] == house.core_client(consumer.peer).name
     ch.fill("q", b"3")
     consumer.ack(last.tag)
@@ -78,3 +79,27 @@ def test_dead_letters_of_the_last_hour(house, ch):
     house.advance(3600.0)
     sample(house)
     assert findings(house) == ({}, {})
+
+
+def test_a_paused_queue_is_reported_at_once(house, ch):
+    ch.declare_queue("q")
+    pause_queue(core(house.node), "/", "q", True)
+    ch.fill("q", b"1")
+    assert findings(house)[0]["unconsumed", "q"]["reason"] == "the queue is paused"
+    house.channel().consume("q", "c")
+    assert findings(house)[0]["idle", "q"]["reason"] == "the queue is paused"
+
+
+def test_a_stuck_group_is_reported_while_other_groups_flow(house, ch):
+    ch.declare_queue("q", arguments={"x-group-header": "customer"})
+    consumer = house.channel()
+    consumer.consume("q", "c")
+    for _ in range(3):
+        ch.publish(b"m", key="q", headers={"customer": "stuck"})
+    consumer.expect_delivery()
+    assert findings(house)[0] == {}
+    for _ in range(MINUTE + 2):
+        ch.publish(b"m", key="q", headers={"customer": "fine"})
+        consumer.ack(consumer.expect_delivery().tag)
+        sample(house)
+    assert findings(house)[0]["blocked", "q"]["count"] == 2

@@ -23,11 +23,11 @@ def test_a_full_prefetch(house, reasons):
     consumer = house.channel()
     consumer.qos(2)
     consumer.consume("q", "c")
-    assert found() == ["its prefetch of 2 is full"]
+    assert found() == ["the prefetch limit of 2 is reached"]
     for _ in range(2):
         last = consumer.expect_delivery()
     consumer.ack(last.tag, multiple=True)
-    assert found() == ["its prefetch of 2 is full"]
+    assert found() == ["the prefetch limit of 2 is reached"]
     house.channel().purge("q")
     assert found() == [""]
 
@@ -37,7 +37,7 @@ def test_a_full_prefetch_of_the_channel(house, reasons):
     consumer = house.channel()
     consumer.qos(3, global_=True)
     consumer.consume("q", "c")
-    assert found() == ["the prefetch of its channel, 3, is full"]
+    assert found() == ["the channel prefetch limit of 3 is reached"]
 
 
 def test_another_consumer_is_the_active_one(house, reasons):
@@ -46,7 +46,10 @@ def test_another_consumer_is_the_active_one(house, reasons):
         consumer = house.channel()
         consumer.qos(1)
         consumer.consume("q", tag)
-    assert found() == ["its prefetch of 1 is full", "another consumer is the active one"]
+    assert found() == [
+        "the prefetch limit of 1 is reached",
+        "another consumer is the single active consumer",
+    ]
 
 
 def test_messages_of_groups_that_are_out(house, ch):
@@ -55,7 +58,7 @@ def test_messages_of_groups_that_are_out(house, ch):
         ch.publish(b"m", key="q", headers={"customer": "ann"})
     house.channel().consume("q", "c")
     (consumer,) = house.queue("q").consumers.all
-    assert idle_reason(consumer) == "all waiting messages are of groups that are out"
+    assert idle_reason(consumer) == "all ready messages are blocked by their groups"
 
 
 def test_a_client_that_does_not_read(house, reasons, ch):
@@ -63,4 +66,4 @@ def test_a_client_that_does_not_read(house, reasons, ch):
     consumer = house.channel()
     house.core_client(consumer.peer).output_size_max = 0
     consumer.consume("q", "c")
-    assert found() == ["its client does not read what it is sent"]
+    assert found() == ["the client is not reading from its socket"]

@@ -1,149 +1,125 @@
-// The frame of the page: who is logged in, which view is shown, and when it is drawn again.
+// The entry point: renders the view that the URL names, polls for changes, and handles the session.
 
-import { here, link } from "./parts/address.js";
-import { Silence, forget, get, has, session } from "./parts/api.js";
-import { h } from "./parts/dom.js";
-import { draw } from "./parts/draw.js";
-import { forgive } from "./parts/notices.js";
+import { closeDialog, resumeDialog, suspendDialog } from "./components/dialogs.js";
+import { card, emptyState, link } from "./components/elements.js";
+import { dismissError } from "./components/toasts.js";
+import { NetworkError, get, logOut, session } from "./lib/api.js";
+import { h } from "./lib/dom.js";
+import { render } from "./lib/render.js";
+import { currentRoute } from "./lib/router.js";
 import { showLogin } from "./login.js";
-import { alarms } from "./views/alarms.js";
-import { channels, connection, connections } from "./views/connections.js";
-import { consumers } from "./views/consumers.js";
-import { definitions } from "./views/definitions.js";
-import { exchange, exchanges } from "./views/exchanges.js";
-import { features } from "./views/features.js";
-import { limits } from "./views/limits.js";
-import { overview } from "./views/overview.js";
-import { operatorPolicy, policies, policy } from "./views/policies.js";
-import { queue } from "./views/queue.js";
-import { queues } from "./views/queues.js";
-import { user, users } from "./views/users.js";
-import { vhosts } from "./views/vhosts.js";
+import { ROUTES } from "./routes.js";
+import { fetchCluster, renderCluster, renderNavigation, setAlarm } from "./shell.js";
 
-const REFRESH_MS = 5000;
-// The first part of the address, the title in the menu, the view of all, and that of one.
-const VIEWS = [
-  ["overview", "Overview", overview],
-  ["queues", "Queues", queues, queue],
-  ["exchanges", "Exchanges", exchanges, exchange],
-  ["connections", "Connections", connections, connection],
-  ["channels", "Channels", channels],
-  ["consumers", "Consumers", consumers],
-  ["policies", "Policies", policies, policy],
-  ["operator-policies", "", policies, operatorPolicy],
-  ["vhosts", "Virtual hosts", vhosts],
-  ["limits", "Limits", limits],
-  ["users", "Users", users, user],
-  ["definitions", "Definitions", definitions],
-  ["features", "Features", features],
-];
-const FOR_ADMINISTRATORS = ["users", "definitions"];
+const POLL_MS = 5000;
+const main = document.getElementById("main");
+// Counts updates, so that a slow response cannot overwrite a newer one.
+let generation = 0;
+let pollTimer = 0;
 
-const part = (id) => document.getElementById(id);
-const main = part("main");
-const alarm = part("alarm");
-// The number of the newest drawing: the answers to older questions come too late.
-let newest = 0;
-let next = 0;
+const routeFor = (id) => ROUTES.find((route) => route.id === id) ?? ROUTES[0];
 
-function drawFrame(name) {
-  part("header").hidden = false;
-  part("who").textContent = session.user.name;
-  const open = VIEWS.filter(([view, title]) => title && (has() || !FOR_ADMINISTRATORS.includes(view)));
-  draw(
-    part("nav"),
-    open.map(([view, title]) =>
-      h("a", { key: view, href: link([view]), "aria-current": view === name && "page" }, title),
-    ),
-  );
-}
-
-// What the address names, with the alarms of the broker.
-async function look() {
-  const { names, query } = here();
-  const [name, , all, one] = VIEWS.find(([view]) => view === names[0]) ?? VIEWS[0];
+async function load() {
+  const {
+    names: [id, ...names],
+    query,
+  } = currentRoute();
+  const route = routeFor(id);
+  const section = routeFor(route.parent ?? id);
   session.user ??= await get("whoami");
-  drawFrame(name);
-  const view = names.length > 1 && one ? one : all;
-  return Promise.all([view(names.slice(1), query), alarms()]);
+  renderNavigation(section);
+  const isDetail = names.length > 0 && route.detail;
+  const [view, cluster] = await Promise.allSettled([
+    (isDetail ? route.detail : route.index)(names, query),
+    fetchCluster(),
+  ]);
+  return () => {
+    if (cluster.value) renderCluster(cluster.value);
+    if (view.value) renderView(view.value, isDetail && section);
+    else renderError(view.reason, isDetail && section);
+  };
 }
 
-function drawView([{ title, body }, lines]) {
+function renderView({ title, description, badges, actions, body }, parent) {
   document.title = `${title} · amqbroker`;
-  draw(main, [h("h1", {}, title), ...body.flat(Infinity).filter(Boolean)]);
-  ring(lines);
-}
-
-function ring(text) {
-  if (alarm.textContent !== text) alarm.textContent = text;
-  alarm.hidden = !text;
-}
-
-function failed(error) {
-  if (!session.login) return;
-  if (error instanceof Silence) {
-    ring(`${error.message} What you see may be old. Trying again.`);
-    return;
-  }
-  const isGone = error.status === 404;
-  main.replaceChildren(
-    h("h1", {}, isGone ? `${here().names.at(-1)} is not there` : "This cannot be shown"),
-    h("p", {}, isGone ? "Perhaps somebody has deleted it." : error.message),
+  const header = h(
+    "div",
+    { class: "page-header", key: "header" },
+    h(
+      "div",
+      {},
+      parent && h("p", { class: "breadcrumb", key: "parent" }, link([parent.id], parent.label), " /"),
+      h("div", { class: "title" }, h("h1", {}, title), badges),
+      description && h("p", { class: "muted" }, description),
+    ),
+    h("div", { class: "actions" }, actions),
   );
+  render(main, [header, body]);
 }
 
-async function show() {
-  clearTimeout(next);
-  if (!session.login) {
-    lock("");
+function renderError(error, parent) {
+  if (!session.credentials) return;
+  if (error instanceof NetworkError) {
+    document.getElementById("shell").hidden = false;
+    setAlarm(`${error.message} The data shown may be out of date. Retrying…`);
     return;
   }
-  newest += 1;
-  const own = newest;
+  const [title, text] =
+    error.status === 404
+      ? ["Not found", `"${currentRoute().names.at(-1)}" does not exist. It may have been deleted.`]
+      : ["Cannot load this page", error.message];
+  renderView({ title, body: card("", emptyState(text)) }, parent);
+}
+
+async function update() {
+  clearTimeout(pollTimer);
+  if (!session.credentials) return requireLogin("");
+  const current = (generation += 1);
   main.ariaBusy = "true";
-  let finish;
-  try {
-    const found = await look();
-    finish = () => drawView(found);
-  } catch (error) {
-    finish = () => failed(error);
-  }
-  if (own !== newest) return;
+  const finish = await load().catch((error) => () => renderError(error));
+  if (current !== generation) return;
   finish();
   main.ariaBusy = "false";
-  next = setTimeout(() => document.hidden || show(), REFRESH_MS);
+  pollTimer = setTimeout(() => document.hidden || update(), POLL_MS);
 }
 
-function lock(reason) {
-  newest += 1;
-  clearTimeout(next);
-  // If the login has ended by itself, the reader may still choose another page.
-  if (!part("login").hasChildNodes()) part("header").hidden = !reason;
-  main.hidden = true;
+// The view and any open dialog are only hidden, so that unsaved input survives an expired session.
+function requireLogin(reason) {
+  generation += 1;
+  clearTimeout(pollTimer);
+  document.getElementById("shell").hidden = true;
   main.ariaBusy = "false";
-  ring("");
-  showLogin(reason, () => {
-    main.hidden = false;
-    show();
-  });
+  setAlarm("");
+  suspendDialog();
+  showLogin(reason, () => update().then(resumeDialog));
 }
 
-// Another page, and not the same one again.
-function turnPage() {
-  forgive();
-  main.replaceChildren(h("p", { class: "loading", role: "status" }, "Loading…"));
-  main.focus({ preventScroll: true });
-  scrollTo(0, 0);
-  show();
+function onNavigate({ oldURL, newURL }) {
+  dismissError();
+  closeDialog();
+  // A tab link changes only the query. Keep the view, the scroll position and the focus.
+  const isTabSwitch = oldURL.split("?")[0] === newURL.split("?")[0] && document.activeElement.closest("main nav");
+  if (!isTabSwitch) {
+    main.replaceChildren(h("p", { class: "loading", role: "status" }, "Loading…"));
+    main.focus({ preventScroll: true });
+    scrollTo(0, 0);
+  }
+  update();
 }
 
-part("logout").addEventListener("click", () => {
-  forget();
+document.getElementById("logout").addEventListener("click", () => {
+  logOut();
+  closeDialog();
   main.replaceChildren();
-  lock("");
+  requireLogin("");
 });
-addEventListener("locked", ({ detail }) => lock(detail));
-addEventListener("changed", show);
-addEventListener("hashchange", turnPage);
-document.addEventListener("visibilitychange", () => document.hidden || show());
-show();
+// Following the link would replace the route in the URL fragment.
+document.getElementById("skip").addEventListener("click", (event) => {
+  event.preventDefault();
+  main.focus();
+});
+addEventListener("loggedout", ({ detail }) => requireLogin(detail));
+addEventListener("refresh", update);
+addEventListener("hashchange", onNavigate);
+document.addEventListener("visibilitychange", () => document.hidden || update());
+update();

@@ -1,27 +1,32 @@
-// The form for user and password. What was shown before stays behind it.
+// The login form.
 
-import { logIn } from "./parts/api.js";
-import { h } from "./parts/dom.js";
-import { form } from "./parts/forms.js";
+import { notice } from "./components/elements.js";
+import { form } from "./components/forms.js";
+import { logIn } from "./lib/api.js";
+import { h } from "./lib/dom.js";
 
-const place = document.getElementById("login");
+const container = document.getElementById("login");
 const FIELDS = [
-  { name: "name", label: "User", required: true, autocomplete: "username" },
-  { name: "password", label: "Password", kind: "password", autocomplete: "current-password" },
+  { name: "name", label: "Username", required: true, autocomplete: "username" },
+  { name: "password", label: "Password", type: "password", autocomplete: "current-password" },
 ];
 
-// `reason` says why the last login no longer holds.
-export function showLogin(reason, entered) {
-  if (place.firstChild) return;
-  const enter = async ({ name, password }) => {
+// `reason` explains why the previous session ended, if the user did not end it.
+export function showLogin(reason, onSuccess) {
+  if (container.firstChild) return;
+  const submit = async ({ name, password }) => {
     await logIn(name, password);
-    place.replaceChildren();
-    entered();
+    container.replaceChildren();
+    onSuccess();
   };
-  place.replaceChildren(
-    h("h1", {}, "amqbroker"),
-    reason && h("p", { role: "alert" }, reason),
-    form(FIELDS, "Log in", enter),
+  container.replaceChildren(
+    h(
+      "div",
+      { class: "card", role: "main" },
+      h("h1", {}, h("img", { src: "icon.svg", alt: "", width: 32, height: 32 }), "amqbroker"),
+      reason && h("div", { role: "alert" }, notice("warning", `You were logged out: ${reason}`)),
+      form(FIELDS, "Log in", submit),
+    ),
   );
-  place.querySelector("input").focus();
+  container.querySelector("input").focus();
 }

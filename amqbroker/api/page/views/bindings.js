@@ -1,54 +1,75 @@
-// Bindings of a queue or an exchange.
+// The bindings of a queue or an exchange.
 
-import { changed, link } from "../parts/address.js";
-import { ask } from "../parts/api.js";
-import { h } from "../parts/dom.js";
-import { typed, write } from "../parts/exact.js";
-import { folded, form } from "../parts/forms.js";
-import { path } from "../parts/names.js";
-import { action, attempt, say } from "../parts/notices.js";
-import { table } from "../parts/table.js";
+import { confirmAction, dialogButton } from "../components/dialogs.js";
+import { button, card, code, link, muted, pairs } from "../components/elements.js";
+import { actionsColumn, table } from "../components/table.js";
+import { get, request } from "../lib/api.js";
+import { parseInput } from "../lib/json.js";
+import { path } from "../lib/paths.js";
 
-const remove = ({ vhost, source, destination, destination_type: type, properties_key: key }) =>
-  confirm(`Remove the binding from ${source} to ${destination}? Later messages may find no queue.`) &&
-  attempt("The binding is removed.", () =>
-    ask("DELETE", `bindings/${path(vhost, "e", source, type[0], destination, key)}`),
+const confirmUnbind = ({ vhost, source, destination, destination_type: type, properties_key: key }) =>
+  confirmAction({
+    title: "Remove binding",
+    text: `Remove the binding from ${source} to ${destination}? Messages that match no other binding become unroutable.`,
+    label: "Remove",
+    submit: () =>
+      request("DELETE", `bindings/${path(vhost, "e", source, type[0], destination, key)}`).then(
+        () => "Binding removed.",
+      ),
+  });
+
+const COLUMNS = [
+  {
+    title: "Source",
+    className: "name",
+    cell: ({ vhost, source }) => (source ? link(["exchanges", vhost, source], source) : muted("(default exchange)")),
+  },
+  {
+    title: "Destination",
+    className: "name",
+    cell: ({ vhost, destination, destination_type: type }) => link([`${type}s`, vhost, destination], destination),
+  },
+  { title: "Routing key", cell: (binding) => code(binding.routing_key) },
+  { title: "Arguments", cell: (binding) => pairs(binding.arguments) },
+  actionsColumn(
+    (binding) => binding.source && button("Remove", () => confirmUnbind(binding), { variant: "small danger" }),
+  ),
+];
+
+export const bindingsCard = (bindings, ...actions) =>
+  card(
+    "Bindings",
+    table("Bindings", COLUMNS, bindings, { keyOf: (row) => `${row.source} ${row.destination} ${row.properties_key}` }),
+    actions,
   );
 
-const end = (kind, vhost, name) => h("a", { href: link([`${kind}s`, vhost, name]) }, name);
+export const ARGUMENTS_FIELD = {
+  name: "json",
+  label: "Arguments (JSON)",
+  type: "textarea",
+  placeholder: "{}",
+  errors: /JSON|argument/,
+};
 
-export const bindingTable = (bindings) =>
-  table(
-    [
-      {
-        title: "From",
-        show: (one) => (one.source ? end("exchange", one.vhost, one.source) : "the default exchange"),
-      },
-      { title: "To", show: (one) => end(one.destination_type, one.vhost, one.destination) },
-      { title: "Key", show: (one) => one.routing_key },
-      { title: "Arguments", show: (one) => Object.keys(one.arguments).length > 0 && write(one.arguments) },
-      { title: "", show: (one) => one.source && action("Remove", () => remove(one)) },
-    ],
-    bindings,
-    {
-      empty: "There are no bindings.",
-      keyOf: (one) => `${one.source} ${one.destination} ${one.properties_key}`,
-    },
-  );
-
-export function bindingForm(vhost, name) {
-  const bind = async ({ source, key, others }) => {
-    await ask("POST", `bindings/${path(vhost, "e", source, "q", name)}`, {
+const bindDialog = ({ vhost, name }) => ({
+  title: "Add binding",
+  label: "Add binding",
+  fields: [
+    { name: "source", label: "Source exchange", required: true, half: true, errors: /exchange/ },
+    { name: "key", label: "Routing key", half: true },
+    ARGUMENTS_FIELD,
+  ],
+  async submit({ source, key, json }) {
+    await request("POST", `bindings/${path(vhost, "e", source, "q", name)}`, {
       routing_key: key,
-      arguments: typed(others),
+      arguments: parseInput(json),
     });
-    say("The binding is there.");
-    changed();
-  };
-  const fields = [
-    { name: "source", label: "From exchange", required: true, about: /exchange/ },
-    { name: "key", label: "Key" },
-    { name: "others", label: "Arguments (JSON)", kind: "textarea", about: /JSON|argument/ },
-  ];
-  return folded("Add a binding", form(fields, "Bind", bind));
-}
+    return "Binding added.";
+  },
+});
+
+export const queueBindings = async (queue, resource) =>
+  bindingsCard(
+    await get(`${resource}/bindings`),
+    dialogButton("Add binding", () => bindDialog(queue), { icon: "add" }),
+  );

@@ -1,119 +1,136 @@
 // Connections and channels.
 
-import { go, link } from "../parts/address.js";
-import { ask, get } from "../parts/api.js";
-import { h } from "../parts/dom.js";
-import { bytes, number } from "../parts/figures.js";
-import { form } from "../parts/forms.js";
-import { list } from "../parts/list.js";
-import { path } from "../parts/names.js";
-import { say } from "../parts/notices.js";
-import { table } from "../parts/table.js";
+import { confirmAction } from "../components/dialogs.js";
+import { badge, button, card, count, link, properties, status } from "../components/elements.js";
+import { list } from "../components/list.js";
+import { VHOST_COLUMN, table } from "../components/table.js";
+import { get, request } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { bytes, dateTime } from "../lib/format.js";
+import { display } from "../lib/json.js";
+import { path } from "../lib/paths.js";
+import { navigate } from "../lib/router.js";
+import { prefetch } from "./consumers.js";
 
-const CONNECTIONS = [
-  { title: "Name", key: "name", show: (one) => nameOf(one) },
-  { title: "User", key: "user", show: (one) => one.user },
-  { title: "Virtual host", key: "vhost", show: (one) => one.vhost },
-  { title: "State", key: "state", show: (one) => one.state },
-  { title: "Node", key: "node", show: (one) => one.node },
-  { title: "Channels", key: "channels", n: true, show: (one) => number(one.channels) },
+const TONES = { running: "ok", flow: "warning", blocked: "critical" };
+const connectionStatus = ({ state }) => status(state, TONES[state]);
+const byteRate = (value) => `${bytes(value)}/s`;
+
+const CONNECTION_COLUMNS = [
   {
-    title: "In",
+    title: "Name",
+    key: "name",
+    className: "name",
+    cell: ({ name, user_provided_name: label }) => [
+      link(["connections", name], label || name),
+      label && h("small", {}, name),
+    ],
+  },
+  { title: "User", key: "user", cell: (row) => row.user },
+  VHOST_COLUMN,
+  { title: "State", key: "state", cell: connectionStatus },
+  { title: "Node", key: "node", cell: (row) => row.node },
+  { title: "Channels", key: "channels", numeric: true, cell: (row) => count(row.channels) },
+  {
+    title: "From client",
     key: "recv_oct_details.rate",
-    n: true,
-    show: (one) => `${bytes(one.recv_oct_details.rate)}/s`,
+    numeric: true,
+    cell: (row) => count(row.recv_oct_details.rate, byteRate),
   },
   {
-    title: "Out",
+    title: "To client",
     key: "send_oct_details.rate",
-    n: true,
-    show: (one) => `${bytes(one.send_oct_details.rate)}/s`,
+    numeric: true,
+    cell: (row) => count(row.send_oct_details.rate, byteRate),
   },
 ];
 
-const CHANNELS = [
+const CHANNEL_COLUMNS = [
   {
     title: "Channel",
     key: "name",
-    show: (one) => h("a", { href: link(["connections", one.connection_details.name]) }, one.name),
+    className: "name",
+    cell: (row) => link(["connections", row.connection_details.name], row.name),
   },
-  { title: "User", key: "user", show: (one) => one.user },
-  { title: "Mode", show: (one) => (one.confirm ? "confirms" : one.transactional ? "transactions" : "") },
-  { title: "Prefetch", key: "prefetch_count", n: true, show: (one) => number(one.prefetch_count) },
-  { title: "Consumers", key: "consumer_count", n: true, show: (one) => number(one.consumer_count) },
+  { title: "User", key: "user", cell: (row) => row.user },
   {
-    title: "Unacknowledged",
+    title: "Mode",
+    cell: (row) =>
+      (row.confirm && badge("Confirms", "accent")) || (row.transactional && badge("Transactions", "accent")),
+  },
+  {
+    title: "Prefetch",
+    key: "prefetch_count",
+    numeric: true,
+    cell: (row) => prefetch(row.prefetch_count, row.global_prefetch_count),
+  },
+  { title: "Consumers", key: "consumer_count", numeric: true, cell: (row) => count(row.consumer_count) },
+  {
+    title: "Unacked",
     key: "messages_unacknowledged",
-    n: true,
-    show: (one) => number(one.messages_unacknowledged),
+    numeric: true,
+    cell: (row) => count(row.messages_unacknowledged),
   },
-  {
-    title: "Unconfirmed",
-    key: "messages_unconfirmed",
-    n: true,
-    show: (one) => number(one.messages_unconfirmed),
-  },
+  { title: "Unconfirmed", key: "messages_unconfirmed", numeric: true, cell: (row) => count(row.messages_unconfirmed) },
   {
     title: "Published",
     key: "message_stats.publish",
-    n: true,
-    show: (one) => number(one.message_stats?.publish ?? 0),
+    numeric: true,
+    cell: (row) => count(row.message_stats?.publish ?? 0),
   },
   {
     title: "Delivered",
     key: "message_stats.deliver_get",
-    n: true,
-    show: (one) => number(one.message_stats?.deliver_get ?? 0),
+    numeric: true,
+    cell: (row) => count(row.message_stats?.deliver_get ?? 0),
   },
 ];
 
-// The name that the client gave itself, and its address.
-function nameOf({ name, user_provided_name: own }) {
-  const address = link(["connections", name]);
-  return own ? [h("a", { href: address }, own), h("small", {}, name)] : h("a", { href: address }, name);
-}
+export const connections = async (_names, query) => ({
+  title: "Connections",
+  body: await list("connections", "connection", CONNECTION_COLUMNS, query, { empty: "No clients are connected." }),
+});
 
-export async function connections(_names, query) {
-  return {
-    title: "Connections",
-    body: await list("connections", CONNECTIONS, query, { empty: "No client is connected." }),
-  };
-}
+export const channels = async (_names, query) => ({
+  title: "Channels",
+  body: await list("channels", "channel", CHANNEL_COLUMNS, query, { empty: "No open channels." }),
+});
 
-export async function channels(_names, query) {
-  return {
-    title: "Channels",
-    body: await list("channels", CHANNELS, query, { empty: "No client has a channel." }),
-  };
-}
+const confirmClose = (title, resource) =>
+  confirmAction({
+    title: "Close connection",
+    text: `Close ${title}? Its unacknowledged messages are requeued, and its exclusive queues are deleted.`,
+    fields: [{ name: "reason", label: "Reason", hint: "Sent to the client.", value: "Closed by an operator" }],
+    label: "Close connection",
+    async submit({ reason }) {
+      await request("DELETE", resource, undefined, { headers: { "X-Reason": reason } });
+      navigate("connections");
+      return "Connection closed.";
+    },
+  });
 
 export async function connection([name]) {
-  const source = `connections/${path(name)}`;
-  const [found, open] = await Promise.all([get(source), get(`${source}/channels`)]);
-  const { product = "an unknown client", version = "" } = found.client_properties;
-  const close = async ({ reason }) => {
-    await ask("DELETE", source, undefined, { "X-Reason": reason });
-    say("The connection is closed.");
-    go("connections");
-  };
-  const reason = {
-    name: "reason",
-    label: "Reason, which the client is told",
-    value: "closed by an operator",
-  };
+  const resource = `connections/${path(name)}`;
+  const [data, open] = await Promise.all([get(resource), get(`${resource}/channels`)]);
+  const { product, version } = data.client_properties;
+  const title = data.user_provided_name || name;
+  const details = properties([
+    ["Address", name],
+    ["Client library", [product, version].filter(Boolean).map(display).join(" ") || "Unknown"],
+    ["User", data.user],
+    ["Virtual host", data.vhost],
+    ["Node", data.node],
+    ["TLS", data.ssl ? data.ssl_protocol : "Off"],
+    ["Heartbeat", data.timeout ? `${data.timeout} s` : "Off"],
+    ["Connected at", dateTime(data.connected_at)],
+  ]);
   return {
-    title: found.user_provided_name || name,
+    title,
+    badges: connectionStatus(data),
+    actions: button("Close connection", () => confirmClose(title, resource), { icon: "close", variant: "danger" }),
     body: [
-      h(
-        "p",
-        {},
-        `${name}: ${found.user} in virtual host ${found.vhost}, ${found.state}, ${found.ssl ? found.ssl_protocol : "without TLS"}, since ${new Date(found.connected_at).toLocaleString()}.`,
-      ),
-      h("p", { class: "faint" }, `The client is ${product} ${version}.`),
-      h("h2", {}, "Channels"),
-      table(CHANNELS, open, { empty: "The connection has no channel." }),
-      h("h2", {}, "Close"),
-      form([reason], "Close the connection", close, "bad"),
+      card("Details", details),
+      card("Channels", table("Channels", CHANNEL_COLUMNS, open, { empty: "No open channels." })),
     ],
   };
 }

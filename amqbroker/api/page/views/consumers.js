@@ -1,56 +1,71 @@
-// Consumers, with the reason if one is idle.
+// Consumers: the list of all, and the tab of a queue.
 
-import { link } from "../parts/address.js";
-import { h } from "../parts/dom.js";
-import { number } from "../parts/figures.js";
-import { list } from "../parts/list.js";
-import { table } from "../parts/table.js";
+import { card, count, link, muted, status } from "../components/elements.js";
+import { list } from "../components/list.js";
+import { table } from "../components/table.js";
+import { get } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { capitalize, number } from "../lib/format.js";
 
-const QUEUE = {
-  title: "Queue",
-  key: "queue.name",
-  show: ({ queue }) => h("a", { href: link(["queues", queue.vhost, queue.name]) }, queue.name),
-};
+// Celery limits prefetch per channel, which the API reports with the channel, not the consumer.
+async function addChannelPrefetch(rows) {
+  const unlimited = rows.filter((row) => row.ack_required && !row.prefetch_count && row.channel_details);
+  if (!unlimited.length) return;
+  const channels = await get("channels?columns=name,global_prefetch_count");
+  const limits = new Map(channels.map((channel) => [channel.name, channel.global_prefetch_count]));
+  for (const row of unlimited) row.channelPrefetch = limits.get(row.channel_details.name) ?? null;
+}
+
+export function prefetch(perConsumer, perChannel) {
+  const limits = [perConsumer > 0 && number(perConsumer), perChannel > 0 && `${number(perChannel)} per channel`];
+  // null: the user may not see the channel, so its limit is unknown.
+  return limits.filter(Boolean).join(", ") || muted(perChannel === null ? "No consumer limit" : "Unlimited");
+}
+
+function client({ channel_details: channel, user_provided_name: name }) {
+  if (!channel) return "HTTP or internal client";
+  return [link(["connections", channel.connection_name], name || channel.name), name && h("small", {}, channel.name)];
+}
+
+function consumerStatus({ idle_reason: reason, activity_status: activity }) {
+  const state = activity !== "up" ? status("standby") : reason ? status("waiting", "warning") : status("active", "ok");
+  return [state, reason && h("small", {}, capitalize(reason))];
+}
 
 const COLUMNS = [
-  { title: "Connection", key: "channel_details.name", show: clientOf },
-  { title: "Tag", key: "consumer_tag", show: (one) => one.consumer_tag },
-  { title: "Acknowledges", key: "ack_required", show: (one) => (one.ack_required ? "yes" : "no") },
+  { title: "Client", key: "channel_details.name", className: "name", cell: client },
+  { title: "Consumer tag", key: "consumer_tag", cell: (row) => row.consumer_tag },
+  { title: "State", key: "idle_reason", cell: consumerStatus },
+  { title: "Ack mode", key: "ack_required", cell: (row) => (row.ack_required ? "Manual" : "Automatic") },
   {
     title: "Prefetch",
     key: "prefetch_count",
-    n: true,
-    show: (one) => (one.prefetch_count ? number(one.prefetch_count) : "no limit"),
+    numeric: true,
+    cell: (row) => prefetch(row.prefetch_count, row.channelPrefetch),
   },
   {
-    title: "Unacknowledged",
+    title: "Unacked",
     key: "messages_unacknowledged",
-    n: true,
-    show: (one) => number(one.messages_unacknowledged),
+    numeric: true,
+    cell: (row) => count(row.messages_unacknowledged),
   },
-  { title: "State", key: "idle_reason", show: stateOf },
 ];
 
-function clientOf({ channel_details: channel, user_provided_name: own }) {
-  if (!channel) return "a program without a connection";
-  const client = (text) => h("a", { href: link(["connections", channel.connection_name]) }, text);
-  return own ? [client(own), h("small", {}, channel.name)] : client(channel.name);
+const QUEUE_COLUMN = {
+  title: "Queue",
+  key: "queue.name",
+  className: "name",
+  cell: ({ queue }) => link(["queues", queue.vhost, queue.name], queue.name),
+};
+
+const keyOf = (row) => `${row.queue.vhost} ${row.queue.name} ${row.channel_details?.name} ${row.consumer_tag}`;
+
+export async function consumersTab({ consumer_details: rows }) {
+  await addChannelPrefetch(rows);
+  return card("", table("Consumers", COLUMNS, rows, { empty: "This queue has no consumers.", keyOf }));
 }
 
-const keyOf = (one) =>
-  `${one.queue.vhost} ${one.queue.name} ${one.channel_details?.name} ${one.consumer_tag}`;
-
-function stateOf({ idle_reason: reason, activity_status: status }) {
-  if (reason) return `idle: ${reason}`;
-  return status === "up" ? "takes messages" : "waits for its turn";
-}
-
-export const consumerTable = (consumers) =>
-  table(COLUMNS, consumers, { empty: "Nobody consumes this queue.", keyOf });
-
-export async function consumers(_names, query) {
-  return {
-    title: "Consumers",
-    body: await list("consumers", [QUEUE, ...COLUMNS], query, { empty: "There are no consumers.", keyOf }),
-  };
-}
+export const consumers = async (_names, query) => ({
+  title: "Consumers",
+  body: await list("consumers", "consumer", [QUEUE_COLUMN, ...COLUMNS], query, { keyOf, prepare: addChannelPrefetch }),
+});

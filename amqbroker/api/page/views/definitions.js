@@ -1,45 +1,56 @@
-// Definitions as a file.
+// Export and import of definitions.
 
-import { send } from "../parts/api.js";
-import { saveFile } from "../parts/files.js";
-import { h } from "../parts/dom.js";
-import { parse, write } from "../parts/exact.js";
-import { form } from "../parts/forms.js";
-import { action, attempt, say } from "../parts/notices.js";
+import { dialogButton } from "../components/dialogs.js";
+import { button, card } from "../components/elements.js";
+import { perform } from "../components/toasts.js";
+import { getVerbatim, requestText } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { download } from "../lib/download.js";
+import { stringify } from "../lib/json.js";
 
-const save = () =>
-  attempt("The definitions are exported.", async () => {
-    const text = write(parse(await send("GET", "definitions"), true), 1);
-    saveFile("definitions.json", text, "application/json");
-  });
-
-async function load(_values, made) {
-  const [file] = made.elements.file.files;
-  await send("POST", "definitions", await file.text());
-  say("The definitions are imported.");
-  made.reset();
+async function exportDefinitions() {
+  download("definitions.json", stringify(await getVerbatim("definitions"), 1), "application/json");
+  return "Definitions exported.";
 }
 
-const FILE = {
-  name: "file",
-  label: "A file to import",
-  kind: "file",
-  accept: ".json,application/json",
-  required: true,
-  about: /./,
-};
+const importDialog = () => ({
+  title: "Import definitions",
+  label: "Import",
+  fields: [
+    {
+      name: "file",
+      label: "Definitions file",
+      type: "file",
+      accept: ".json,application/json",
+      required: true,
+      errors: /./,
+    },
+  ],
+  async submit(_values, form) {
+    await requestText("POST", "definitions", { body: await form.elements.file.files[0].text() });
+    return "Definitions imported.";
+  },
+});
 
-export async function definitions() {
-  return {
-    title: "Definitions",
-    body: [
-      h(
-        "p",
-        {},
-        "Users, virtual hosts, permissions, policies, exchanges, queues and bindings, in RabbitMQ's format. An import adds and changes, and deletes nothing.",
-      ),
-      h("div", { class: "row" }, action("Export", save, "main")),
-      form([FILE], "Import", load, ""),
-    ],
-  };
-}
+const panel = (title, text, action) =>
+  card(title, h("div", { class: "card-body stack" }, h("p", {}, text), h("div", {}, action)));
+
+export const definitions = async () => ({
+  title: "Definitions",
+  description:
+    "Users, virtual hosts, permissions, policies, exchanges, queues and bindings, in RabbitMQ's JSON format.",
+  body: h(
+    "div",
+    { class: "columns" },
+    panel(
+      "Export",
+      "The file includes password hashes, but no messages.",
+      button("Export definitions", () => perform(exportDefinitions), { icon: "download" }),
+    ),
+    panel(
+      "Import",
+      "An import creates and updates objects. It never deletes any.",
+      dialogButton("Import definitions", importDialog, { icon: "upload" }),
+    ),
+  ),
+});

@@ -1,91 +1,119 @@
-// Exchanges: their list, and one of them.
+// The list of exchanges, and the page of one exchange.
 
-import { go, link } from "../parts/address.js";
-import { ask, get } from "../parts/api.js";
-import { h } from "../parts/dom.js";
-import { typed } from "../parts/exact.js";
-import { rate } from "../parts/figures.js";
-import { folded, form } from "../parts/forms.js";
-import { list } from "../parts/list.js";
-import { path } from "../parts/names.js";
-import { action, attempt } from "../parts/notices.js";
-import { bindingTable } from "./bindings.js";
-import { publishForm } from "./publish.js";
+import { confirmAction, dialogButton } from "../components/dialogs.js";
+import { badge, badges, button, card, count, link, pairs, stats } from "../components/elements.js";
+import { vhostField } from "../components/forms.js";
+import { list } from "../components/list.js";
+import { VHOST_COLUMN } from "../components/table.js";
+import { get, request } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { number, rate } from "../lib/format.js";
+import { parseInput } from "../lib/json.js";
+import { path } from "../lib/paths.js";
+import { navigate } from "../lib/router.js";
+import { ARGUMENTS_FIELD, bindingsCard } from "./bindings.js";
+import { publishButton } from "./publish.js";
+import { vhostNames } from "./vhosts.js";
 
-const DEFAULT = "amq.default";
+const DEFAULT_LABEL = "(default exchange)";
+
+const features = (data) => [
+  badge(data.durable ? "Durable" : "Transient"),
+  data.auto_delete && badge("Auto-delete"),
+  data.internal && badge("Internal"),
+  data.policy && badge(`Policy: ${data.policy}`, "accent"),
+];
+
+const rateOf = (data, counter) => data.message_stats?.[`${counter}_details`].rate ?? 0;
 
 const COLUMNS = [
   {
     title: "Name",
     key: "name",
-    show: (one) =>
-      h(
-        "a",
-        { href: link(["exchanges", one.vhost, one.name || DEFAULT]) },
-        one.name || "the default exchange",
-      ),
+    className: "name",
+    cell: ({ vhost, name }) => link(["exchanges", vhost, name || "amq.default"], name || DEFAULT_LABEL),
   },
-  { title: "Virtual host", key: "vhost", show: (one) => one.vhost },
-  { title: "Type", key: "type", show: (one) => one.type },
+  VHOST_COLUMN,
+  { title: "Type", key: "type", cell: (row) => row.type },
+  { title: "Features", cell: (row) => badges(features(row)) },
   {
     title: "In",
     key: "message_stats.publish_in_details.rate",
-    n: true,
-    show: (one) => rate(one.message_stats?.publish_in_details.rate),
+    numeric: true,
+    cell: (row) => count(rateOf(row, "publish_in"), rate),
   },
   {
     title: "Out",
     key: "message_stats.publish_out_details.rate",
-    n: true,
-    show: (one) => rate(one.message_stats?.publish_out_details.rate),
+    numeric: true,
+    cell: (row) => count(rateOf(row, "publish_out"), rate),
   },
 ];
 
-async function create({ vhost, name, type, durable, others }) {
-  await ask("PUT", `exchanges/${path(vhost, name)}`, { type, durable, arguments: typed(others) });
-  go("exchanges", vhost, name);
+async function addExchangeDialog() {
+  const [{ exchange_types: types }, vhosts] = await Promise.all([get("overview?columns=exchange_types"), vhostNames()]);
+  return {
+    title: "Add exchange",
+    label: "Add exchange",
+    fields: [
+      { name: "name", label: "Name", required: true },
+      vhostField(vhosts),
+      { name: "type", label: "Type", choices: types.map(({ name }) => name), half: true, errors: /type/ },
+      {
+        name: "durable",
+        label: "Durable",
+        hint: "The exchange survives a broker restart.",
+        type: "checkbox",
+        value: true,
+      },
+      ARGUMENTS_FIELD,
+    ],
+    async submit({ vhost, name, type, durable, json }) {
+      await request("PUT", `exchanges/${path(vhost, name)}`, { type, durable, arguments: parseInput(json) });
+      navigate("exchanges", vhost, name);
+    },
+  };
 }
 
-export async function exchanges(_names, query) {
-  const [{ exchange_types: types }, body] = await Promise.all([
-    get("overview?columns=exchange_types"),
-    list("exchanges", COLUMNS, query),
-  ]);
-  const fields = [
-    { name: "vhost", label: "Virtual host", value: "/", required: true, about: /virtual host/ },
-    { name: "name", label: "Name", required: true },
-    { name: "type", label: "Type", choices: types.map((type) => type.name), about: /type/ },
-    { name: "durable", label: "Durable", kind: "checkbox", value: true, about: /durable/ },
-    { name: "others", label: "Arguments (JSON)", kind: "textarea", about: /JSON|argument/ },
-  ];
-  return { title: "Exchanges", body: [...body, folded("Add an exchange", form(fields, "Add", create))] };
-}
+export const exchanges = async (_names, query) => ({
+  title: "Exchanges",
+  actions: dialogButton("Add exchange", addExchangeDialog, { icon: "add", variant: "primary" }),
+  body: await list("exchanges", "exchange", COLUMNS, query),
+});
+
+const confirmDelete = (name, resource) =>
+  confirmAction({
+    title: "Delete exchange",
+    text: `Delete ${name} and its bindings? This cannot be undone.`,
+    label: "Delete",
+    async submit() {
+      await request("DELETE", resource);
+      navigate("exchanges");
+      return "Exchange deleted.";
+    },
+  });
 
 export async function exchange([vhost, name]) {
-  const source = `exchanges/${path(vhost, name)}`;
-  const [found, bindings] = await Promise.all([get(source), get(`${source}/bindings/source`)]);
-  const remove = () =>
-    attempt("The exchange is deleted.", async () => {
-      await ask("DELETE", source);
-      go("exchanges");
-    });
+  const resource = `exchanges/${path(vhost, name)}`;
+  const [data, bindings] = await Promise.all([get(resource), get(`${resource}/bindings/source`)]);
   return {
-    title: found.name || "The default exchange",
-    body: [
-      h(
-        "p",
-        {},
-        `${found.durable ? "Durable" : "Transient"} ${found.type} exchange in virtual host ${vhost}.`,
-      ),
-      publishForm(source),
-      h("h2", {}, "Bindings"),
-      bindingTable(bindings),
+    title: data.name || DEFAULT_LABEL,
+    badges: badges(badge(data.type, "accent"), features(data)),
+    description: `Virtual host: ${vhost}`,
+    actions: [
+      publishButton(resource),
       !name.startsWith("amq.") &&
-        h(
-          "div",
-          { class: "row" },
-          action("Delete", () => confirm(`Delete ${name} with its bindings?`) && remove(), "bad"),
-        ),
+        button("Delete", () => confirmDelete(name, resource), { icon: "trash", variant: "danger" }),
+    ],
+    body: [
+      stats([
+        ["Incoming rate", rate(rateOf(data, "publish_in"))],
+        ["Outgoing rate", rate(rateOf(data, "publish_out"))],
+        ["Bindings", number(bindings.length)],
+      ]),
+      bindingsCard(bindings),
+      Object.keys(data.arguments).length > 0 &&
+        card("Arguments", h("div", { class: "card-body" }, pairs(data.arguments))),
     ],
   };
 }

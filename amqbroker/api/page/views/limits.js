@@ -1,69 +1,66 @@
-// Limits of virtual hosts and of users.
+// Limits of virtual hosts and users.
 
-import { changed } from "../parts/address.js";
-import { ask, get, has } from "../parts/api.js";
-import { h } from "../parts/dom.js";
-import { number } from "../parts/figures.js";
-import { form } from "../parts/forms.js";
-import { path } from "../parts/names.js";
-import { action, attempt, say } from "../parts/notices.js";
-import { table } from "../parts/table.js";
+import { confirmAction, dialogButton } from "../components/dialogs.js";
+import { button, card, code } from "../components/elements.js";
+import { actionsColumn, table } from "../components/table.js";
+import { get, isAdmin, request } from "../lib/api.js";
+import { display, parseNumber } from "../lib/json.js";
+import { path } from "../lib/paths.js";
 
-// Messages and bytes that may be published in a second.
-const RATES = ["max-publish-rate", "max-publish-byte-rate"];
-const VHOSTS = {
-  place: "vhost-limits",
-  of: "vhost",
-  title: "Virtual host",
-  known: ["max-connections", "max-queues", ...RATES],
+const RATE_LIMITS = ["max-publish-rate", "max-publish-byte-rate"];
+// `owner` is the field of the API that names the virtual host or user.
+const VHOST = {
+  resource: "vhost-limits",
+  owner: "vhost",
+  label: "Virtual host",
+  names: ["max-connections", "max-queues", ...RATE_LIMITS],
 };
-const USERS = {
-  place: "user-limits",
-  of: "user",
-  title: "User",
-  known: ["max-connections", "max-channels", ...RATES],
+const USER = {
+  resource: "user-limits",
+  owner: "user",
+  label: "User",
+  names: ["max-connections", "max-channels", ...RATE_LIMITS],
 };
 
-const linesOf = ({ of }, found) =>
-  found.flatMap((one) =>
-    Object.entries(one.value).map(([limit, value]) => ({ name: one[of], limit, value })),
-  );
+const limitDialog = ({ resource, label, names }) => ({
+  title: `Set ${label.toLowerCase()} limit`,
+  label: "Save",
+  fields: [
+    { name: "name", label, required: true, errors: /user|virtual host|Not Found/ },
+    { name: "limit", label: "Limit", choices: names, hint: "Rates are per second.", half: true },
+    { name: "value", label: "Value", type: "number", min: 0, required: true, half: true, errors: /most|number/ },
+  ],
+  submit: ({ name, limit, value }) =>
+    request("PUT", `${resource}/${path(name, limit)}`, { value: parseNumber(value) }).then(() => "Limit saved."),
+});
 
-async function limitTable(kind) {
-  const remove = ({ name, limit }) =>
-    attempt("The limit is removed.", () => ask("DELETE", `${kind.place}/${path(name, limit)}`));
-  return table(
-    [
-      { title: kind.title, show: (one) => one.name },
-      { title: "Limit", show: (one) => one.limit },
-      { title: "At most", n: true, show: (one) => number(one.value) },
-      { title: "", show: (one) => has() && action("Remove", () => remove(one)) },
-    ],
-    linesOf(kind, await get(kind.place)),
-    { empty: "There are no limits.", keyOf: (one) => `${one.name} ${one.limit}` },
-  );
-}
+const confirmRemove = ({ resource }, { name, limit }) =>
+  confirmAction({
+    title: "Remove limit",
+    text: `Remove the ${limit} limit of ${name}?`,
+    label: "Remove",
+    submit: () => request("DELETE", `${resource}/${path(name, limit)}`).then(() => "Limit removed."),
+  });
 
-function limitForm(kind) {
-  const set = async ({ name, limit, value }) => {
-    await ask("PUT", `${kind.place}/${path(name, limit)}`, { value: Number(value) });
-    say("The limit is set.");
-    changed();
-  };
-  const fields = [
-    { name: "name", label: kind.title, required: true, about: /user|virtual host/ },
-    { name: "limit", label: "Limit", choices: kind.known },
-    { name: "value", label: "At most", kind: "number", min: 0, required: true, about: /most|number/ },
+async function limitsCard(kind) {
+  const rows = (await get(kind.resource)).flatMap((entry) =>
+    Object.entries(entry.value).map(([limit, value]) => ({ name: entry[kind.owner], limit, value })),
+  );
+  const columns = [
+    { title: kind.label, className: "name", cell: (row) => row.name },
+    { title: "Limit", cell: (row) => code(row.limit) },
+    { title: "Value", numeric: true, cell: (row) => display(row.value) },
+    actionsColumn((row) => isAdmin() && button("Remove", () => confirmRemove(kind, row), { variant: "small danger" })),
   ];
-  return form(fields, `Limit a ${kind.title.toLowerCase()}`, set);
+  const title = `${kind.label} limits`;
+  return card(
+    title,
+    table(title, columns, rows, { keyOf: (row) => `${row.name} ${row.limit}` }),
+    isAdmin() && dialogButton("Set limit", () => limitDialog(kind), { icon: "add" }),
+  );
 }
 
-export async function limits() {
-  const kinds = has() ? [VHOSTS, USERS] : [VHOSTS];
-  const parts = kinds.map(async (kind) => [
-    h("h2", {}, `${kind.title}s`),
-    await limitTable(kind),
-    has() && limitForm(kind),
-  ]);
-  return { title: "Limits", body: await Promise.all(parts) };
-}
+export const limits = async () => ({
+  title: "Limits",
+  body: await Promise.all((isAdmin() ? [VHOST, USER] : [VHOST]).map(limitsCard)),
+});

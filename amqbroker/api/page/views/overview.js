@@ -1,65 +1,94 @@
-// The broker at a glance.
+// The overview: totals, findings, charts and nodes.
 
-import { get, has } from "../parts/api.js";
-import { samplesFor, traffic } from "../parts/charts.js";
-import { h } from "../parts/dom.js";
-import { bytes, duration, number, rate } from "../parts/figures.js";
-import { cards, table } from "../parts/table.js";
-import { attention } from "./attention.js";
-import { rareCards } from "./states.js";
-import { welcome } from "./welcome.js";
+import { sampleParameters, trafficCharts } from "../components/charts.js";
+import { card, link, muted, stats, status } from "../components/elements.js";
+import { table } from "../components/table.js";
+import { get, hasRole, isAdmin } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { bytes, duration, number, plural, rate } from "../lib/format.js";
+import { findingsCard } from "./findings.js";
+import { stateStats } from "./message-states.js";
 
 export async function overview(_names, query) {
-  const [found, sentences, nodes] = await Promise.all([
-    get(`overview?${samplesFor(query)}`),
-    attention(),
-    has("monitoring") ? get("nodes") : null,
+  const [data, findings, nodes] = await Promise.all([
+    get(`overview?${sampleParameters(query)}`),
+    get("attention"),
+    hasRole("monitoring") ? get("nodes") : null,
   ]);
-  const { object_totals: totals, queue_totals: sizes, message_stats: stats } = found;
+  const { object_totals: totals, queue_totals: lengths, message_stats: counters } = data;
   return {
     title: "Overview",
     body: [
-      cards([
-        ["Ready", number(sizes.messages_ready)],
-        ["Unacknowledged", number(sizes.messages_unacknowledged)],
-        ...rareCards(sizes),
-        ["Published", rate(stats.publish_details.rate)],
-        ["Delivered", rate(stats.deliver_get_details.rate)],
-        ["Queues", number(totals.queues)],
-        ["Connections", number(totals.connections)],
-        ["Channels", number(totals.channels)],
-        ["Consumers", number(totals.consumers)],
+      stats([
+        ...stateStats(lengths),
+        ["Publish rate", rate(counters.publish_details.rate)],
+        ["Delivery rate", rate(counters.deliver_get_details.rate)],
+        ["Queues", number(totals.queues), plural(totals.consumers, "consumer")],
+        ["Connections", number(totals.connections), plural(totals.channels, "channel")],
       ]),
-      totals.queues ? sentences : welcome(found.listeners),
-      traffic(stats, sizes, query),
-      nodes && [h("h2", {}, "Nodes"), nodeTable(nodes)],
+      totals.queues ? findingsCard(findings) : gettingStarted(data.listeners),
+      trafficCharts(counters, lengths, query),
+      nodes && card("Nodes", table("Nodes", NODE_COLUMNS, nodes)),
     ],
   };
 }
 
-function nodeTable(nodes) {
-  // A node that is down tells nothing.
-  const known = (show) => (node) => node.running && show(node);
-  return table(
-    [
-      { title: "Node", show: (node) => node.name },
-      {
-        title: "State",
-        show: (node) => (node.running ? (node.being_drained ? "drained" : "running") : "down"),
-      },
-      {
-        title: "Memory",
-        n: true,
-        show: known((node) => `${bytes(node.mem_used)} of ${bytes(node.mem_limit)}`),
-      },
-      {
-        title: "Free disk",
-        n: true,
-        show: known((node) => `${bytes(node.disk_free)} (alarm at ${bytes(node.disk_free_limit)})`),
-      },
-      { title: "Files", n: true, show: known((node) => number(node.fd_used)) },
-      { title: "Up for", n: true, show: known((node) => duration(node.uptime / 1000)) },
-    ],
-    nodes,
+function nodeStatus(node) {
+  if (!node.running) return status("down", "critical");
+  if (node.mem_alarm) return status("memory alarm", "critical");
+  if (node.disk_free_alarm) return status("disk alarm", "critical");
+  return node.being_drained ? status("drained", "warning") : status("running", "ok");
+}
+
+function memoryUsage({ mem_used: used, mem_limit: limit }) {
+  const tone = used >= limit ? "critical" : used >= 0.8 * limit ? "warning" : "accent";
+  return [
+    h("progress", { class: tone, value: used, max: limit, "aria-label": "Memory usage" }),
+    bytes(used),
+    muted(` of ${bytes(limit)}`),
+  ];
+}
+
+const ifRunning = (cell) => (node) => node.running && cell(node);
+
+const NODE_COLUMNS = [
+  { title: "Name", className: "nowrap", cell: (node) => h("b", {}, node.name) },
+  { title: "State", cell: nodeStatus },
+  { title: "Version", cell: ifRunning((node) => node.applications[0].version) },
+  { title: "Memory", className: "nowrap", cell: ifRunning(memoryUsage) },
+  {
+    title: "Free disk space",
+    className: "nowrap",
+    cell: ifRunning((node) => [bytes(node.disk_free), muted(` (alarm at ${bytes(node.disk_free_limit)})`)]),
+  },
+  { title: "Open files", numeric: true, cell: ifRunning((node) => number(node.fd_used)) },
+  { title: "Uptime", numeric: true, cell: ifRunning((node) => duration(node.uptime / 1000)) },
+];
+
+const example = (host, port) => `import pika
+
+with pika.BlockingConnection(pika.ConnectionParameters("${host}", ${port})) as connection:
+    channel = connection.channel()
+    channel.queue_declare("orders", durable=True)
+    channel.basic_publish("", "orders", b"Hello, world")`;
+
+function gettingStarted(listeners = []) {
+  const port = listeners.find(({ protocol }) => protocol === "amqp")?.port ?? 5672;
+  return card(
+    "Get started",
+    h(
+      "div",
+      { class: "card-body stack" },
+      h("p", {}, "There are no queues yet. This Python program declares one and publishes a message:"),
+      h("pre", { tabindex: 0 }, example(location.hostname, port)),
+      h(
+        "p",
+        {},
+        "You can also ",
+        link(["queues"], "add a queue"),
+        isAdmin() && [" or ", link(["definitions"], "import definitions from RabbitMQ")],
+        ".",
+      ),
+    ),
   );
 }

@@ -1,123 +1,124 @@
-// Policies, and those of operators, which only limit.
+// Policies and operator policies.
 
-import { go, link } from "../parts/address.js";
-import { ask, get, getExactly, has } from "../parts/api.js";
-import { h } from "../parts/dom.js";
-import { numberIn, shown } from "../parts/exact.js";
-import { folded, form } from "../parts/forms.js";
-import { path } from "../parts/names.js";
-import { action, attempt, say } from "../parts/notices.js";
-import { settingFields, settingsIn } from "../parts/settings.js";
-import { table } from "../parts/table.js";
+import { confirmAction } from "../components/dialogs.js";
+import { button, card, code, link, pairs } from "../components/elements.js";
+import { form, vhostField } from "../components/forms.js";
+import { optionsEditor, policyKeys, readOptions } from "../components/options.js";
+import { VHOST_COLUMN, table } from "../components/table.js";
+import { showSuccess } from "../components/toasts.js";
+import { get, getVerbatim, hasRole, isAdmin, request } from "../lib/api.js";
+import { capitalize } from "../lib/format.js";
+import { display, parseNumber } from "../lib/json.js";
+import { path } from "../lib/paths.js";
+import { navigate } from "../lib/router.js";
+import { vhostNames } from "./vhosts.js";
 
-// The path in the API is that of the page. `use` is the letter in settings.js.
-const USERS = {
-  place: "policies",
-  one: "policy",
+// `route` is the first path segment both in the UI and in the API.
+const POLICY = {
+  route: "policies",
+  noun: "policy",
   title: "Policies",
-  use: "p",
-  maySet: () => has("policymaker"),
+  empty: "No policies. A policy sets options on every queue or exchange whose name matches a pattern.",
+  mayEdit: () => hasRole("policymaker"),
+  accepts: () => true,
 };
-const OPERATORS = {
-  place: "operator-policies",
-  one: "operator policy",
+const OPERATOR_POLICY = {
+  route: "operator-policies",
+  noun: "operator policy",
   title: "Operator policies",
-  use: "o",
-  maySet: () => has(),
+  empty: "No operator policies. An operator policy sets limits that clients and policies cannot exceed.",
+  mayEdit: isAdmin,
+  accepts: (option) => option.operator,
 };
 
-const NEW = { vhost: "/", name: "", pattern: "^", "apply-to": "queues", priority: 0, definition: {} };
-const APPLY_TO = ["queues", "classic_queues", "quorum_queues", "exchanges", "all"];
+const BLANK = { name: "", pattern: "", "apply-to": "queues", priority: 0, definition: {} };
+const TARGETS = new Map([
+  ["queues", "Queues"],
+  ["classic_queues", "Classic queues"],
+  ["quorum_queues", "Quorum queues"],
+  ["exchanges", "Exchanges"],
+  ["all", "Queues and exchanges"],
+]);
 
-const definition = (one) =>
-  Object.entries(one.definition).map(([name, value]) => h("div", { key: name }, `${name}: ${shown(value)}`));
-
-async function policyTable({ place, maySet }) {
-  const name = (one) => h("a", { href: link([place, one.vhost, one.name]) }, one.name);
-  return table(
-    [
-      { title: "Name", show: (one) => (maySet() ? name(one) : one.name) },
-      { title: "Virtual host", show: (one) => one.vhost },
-      { title: "Names with", show: (one) => one.pattern },
-      { title: "Applies to", show: (one) => one["apply-to"] },
-      { title: "Settings", show: definition },
-      { title: "Priority", n: true, show: (one) => one.priority },
-    ],
-    await get(place),
-    { empty: "There are none." },
-  );
+async function policiesCard({ route, noun, title, empty, mayEdit }) {
+  const columns = [
+    {
+      title: "Name",
+      className: "name",
+      cell: ({ vhost, name }) => (mayEdit() ? link([route, vhost, name], name) : name),
+    },
+    VHOST_COLUMN,
+    { title: "Pattern", cell: (row) => code(row.pattern) },
+    { title: "Applies to", cell: (row) => TARGETS.get(row["apply-to"]) ?? row["apply-to"] },
+    { title: "Definition", className: "name", cell: (row) => pairs(row.definition) },
+    { title: "Priority", numeric: true, cell: (row) => display(row.priority) },
+  ];
+  const add = mayEdit() && button(`Add ${noun}`, () => navigate(route, "new"), { icon: "add" });
+  return card(title, table(title, columns, await get(route), { empty }), add);
 }
 
-function policyForm({ place, one, use }, known) {
-  const set = async (values) => {
-    const { vhost, name, pattern, applies, priority } = values;
-    await ask("PUT", `${place}/${path(vhost, name)}`, {
-      pattern,
-      definition: settingsIn(use, values),
-      priority: numberIn(priority),
-      "apply-to": applies,
-    });
-    say(`The ${one} ${name} is set.`);
-    go("policies");
+export const policies = async () => ({
+  title: "Policies",
+  body: await Promise.all([POLICY, OPERATOR_POLICY].map(policiesCard)),
+});
+
+async function policyForm({ route, noun, accepts }, current) {
+  const [options, vhosts] = await Promise.all([policyKeys(), vhostNames()]);
+  const save = async ({ vhost, name, pattern, target, priority }, element) => {
+    const body = { pattern, definition: readOptions(element), priority: parseNumber(priority), "apply-to": target };
+    await request("PUT", `${route}/${path(vhost, name)}`, body);
+    showSuccess(`${capitalize(noun)} ${name} saved.`);
+    navigate("policies");
   };
   const fields = [
-    { name: "vhost", label: "Virtual host", value: known.vhost, required: true, about: /virtual host/ },
-    { name: "name", label: "Name", value: known.name, required: true },
+    { name: "name", label: "Name", value: current.name, required: true, half: true },
+    vhostField(vhosts, current.vhost),
     {
       name: "pattern",
-      label: "For names with (a regular expression)",
-      value: known.pattern,
-      about: /pattern|regular expression/,
+      label: "Pattern",
+      hint: "A regular expression, such as ^orders. An empty pattern matches every name.",
+      value: current.pattern,
+      class: "mono",
+      errors: /pattern|regular expression/,
     },
-    { name: "applies", label: "Applies to", choices: APPLY_TO, value: known["apply-to"] },
+    { name: "target", label: "Applies to", choices: [...TARGETS], value: current["apply-to"], half: true },
     {
       name: "priority",
-      label: "Priority: the highest one applies",
-      kind: "number",
-      value: shown(known.priority),
-      about: /priority/,
+      label: "Priority",
+      hint: "If several policies match, the highest priority wins.",
+      type: "number",
+      value: display(current.priority),
+      half: true,
+      errors: /priority/,
     },
-    folded("Settings", settingFields(use, known.definition)),
+    optionsEditor("Definition", options.filter(accepts), current.definition),
   ];
-  return form(fields, `Set the ${one}`, set);
+  return card("", form(fields, "Save", save, { cancel: button("Cancel", () => navigate("policies")) }));
 }
 
-export async function policies() {
-  const parts = [USERS, OPERATORS].map(async (kind) => [
-    h("h2", {}, kind.title),
-    await policyTable(kind),
-    kind.maySet() &&
-      h(
-        "p",
-        {},
-        h("a", { href: link([kind.place, "new"]) }, `Add ${kind === USERS ? "a" : "an"} ${kind.one}`),
-      ),
-  ]);
-  return { title: "Policies", body: await Promise.all(parts) };
-}
+const confirmDelete = ({ noun }, name, resource) =>
+  confirmAction({
+    title: `Delete ${noun}`,
+    text: `Delete the ${noun} ${name}? Its options stop applying immediately.`,
+    label: "Delete",
+    async submit() {
+      await request("DELETE", resource);
+      navigate("policies");
+      return `${capitalize(noun)} deleted.`;
+    },
+  });
 
-const onePolicy =
+const editor =
   (kind) =>
   async ([vhost, name]) => {
-    if (name === undefined) return { title: `New ${kind.one}`, body: [policyForm(kind, NEW)] };
-    const source = `${kind.place}/${path(vhost, name)}`;
-    const remove = () =>
-      attempt("The policy is deleted.", async () => {
-        await ask("DELETE", source);
-        go("policies");
-      });
+    if (name === undefined) return { title: `New ${kind.noun}`, body: await policyForm(kind, BLANK) };
+    const resource = `${kind.route}/${path(vhost, name)}`;
     return {
       title: name,
-      body: [
-        policyForm(kind, await getExactly(source)),
-        h(
-          "div",
-          { class: "row" },
-          action("Delete", () => confirm(`Delete the ${kind.one} ${name}?`) && remove(), "bad"),
-        ),
-      ],
+      actions: button("Delete", () => confirmDelete(kind, name, resource), { icon: "trash", variant: "danger" }),
+      body: await policyForm(kind, await getVerbatim(resource)),
     };
   };
 
-export const policy = onePolicy(USERS);
-export const operatorPolicy = onePolicy(OPERATORS);
+export const policy = editor(POLICY);
+export const operatorPolicy = editor(OPERATOR_POLICY);

@@ -1,78 +1,86 @@
-// The form that publishes a message, with fields for its properties and headers.
+// The dialog for publishing a message.
 
-import { changed } from "../parts/address.js";
-import { ask } from "../parts/api.js";
-import { parse } from "../parts/exact.js";
-import { folded, form } from "../parts/forms.js";
-import { say } from "../parts/notices.js";
+import { dialogButton } from "../components/dialogs.js";
+import { field } from "../components/forms.js";
+import { request } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { parse } from "../lib/json.js";
 
 const PROPERTIES = [
   { name: "content_type", label: "Content type", placeholder: "application/json" },
-  { name: "priority", label: "Priority", kind: "number", min: 0, max: 255 },
-  { name: "expiration", label: "Expires after (ms)", kind: "number", min: 0, about: /expiration/ },
-  { name: "correlation_id", label: "Correlation id" },
+  { name: "priority", label: "Priority", type: "number", min: 0, max: 255 },
+  { name: "expiration", label: "Expiration (milliseconds)", type: "number", min: 0 },
+  { name: "correlation_id", label: "Correlation ID" },
   { name: "reply_to", label: "Reply to" },
-  { name: "message_id", label: "Message id" },
+  { name: "message_id", label: "Message ID" },
   { name: "type", label: "Type" },
 ];
 
-function value(text) {
+function parseHeader(line) {
+  const colon = line.indexOf(":");
+  if (colon < 1) throw new Error(`Invalid header "${line}". Expected "name: value".`);
+  const [name, text] = [line.slice(0, colon).trim(), line.slice(colon + 1).trim()];
   try {
-    return parse(text);
+    return [name, parse(text)];
   } catch {
-    return text;
+    return [name, text];
   }
 }
 
-// Headers are lines such as `customer: 4711`. What is no JSON is a text.
-function headersIn(text) {
-  const lines = text.split("\n").filter((line) => line.trim());
-  return Object.fromEntries(
-    lines.map((line) => {
-      const colon = line.indexOf(":");
-      if (colon < 1) throw new Error(`A header is a name, a colon and a value, not "${line}".`);
-      return [line.slice(0, colon).trim(), value(line.slice(colon + 1).trim())];
-    }),
-  );
-}
-
-function propertiesIn(values) {
-  const given = PROPERTIES.filter(({ name }) => values[name]);
-  const headers = headersIn(values.headers);
+function propertiesOf(values) {
+  const headers = values.headers
+    .split("\n")
+    .filter((line) => line.trim())
+    .map(parseHeader);
+  const entries = PROPERTIES.filter(({ name }) => values[name]).map(({ name }) => [
+    name,
+    name === "priority" ? Number(values[name]) : values[name],
+  ]);
   return {
-    ...Object.fromEntries(
-      given.map(({ name }) => [name, name === "priority" ? Number(values[name]) : values[name]]),
-    ),
+    ...Object.fromEntries(entries),
     ...(values.persistent && { delivery_mode: 2 }),
-    ...(Object.keys(headers).length && { headers }),
+    ...(headers.length && { headers: Object.fromEntries(headers) }),
   };
 }
 
-// `exchange` is its path in the API; without a `key` there is a field for it.
-export function publishForm(exchange, key) {
-  const publish = async (values) => {
-    const { routed } = await ask("POST", `${exchange}/publish`, {
-      routing_key: key ?? values.key,
-      payload: values.payload,
-      payload_encoding: "string",
-      properties: propertiesIn(values),
-    });
-    if (!routed) throw new Error("No queue is bound for this routing key: nobody got the message.");
-    say("The message is in a queue.");
-    changed();
-  };
-  const fields = [
-    ...(key === undefined ? [{ name: "key", label: "Routing key", about: /routing key/ }] : []),
-    { name: "payload", label: "Message", kind: "textarea" },
+const publishDialog = (exchange, routingKey) => ({
+  title: "Publish message",
+  label: "Publish",
+  fields: [
+    routingKey === undefined && { name: "key", label: "Routing key", errors: /routing key/ },
+    { name: "payload", label: "Payload", type: "textarea", rows: 6 },
     {
       name: "headers",
-      label: "Headers, one a line",
-      kind: "textarea",
-      placeholder: "customer: 4711",
-      about: /header/i,
+      label: "Headers",
+      hint: "One header per line. Values are parsed as JSON if possible.",
+      type: "textarea",
+      placeholder: "customer: 42",
+      errors: /header/i,
     },
-    { name: "persistent", label: "Persistent", kind: "checkbox", value: true },
-    ...PROPERTIES,
-  ];
-  return folded("Publish a message", form(fields, "Publish", publish));
-}
+    { name: "persistent", label: "Persistent", type: "checkbox", value: true },
+    h(
+      "details",
+      {},
+      h("summary", {}, "Properties"),
+      h(
+        "div",
+        { class: "fields" },
+        PROPERTIES.map((property) => field({ ...property, half: true })),
+      ),
+    ),
+  ],
+  async submit(values) {
+    const { routed } = await request("POST", `${exchange}/publish`, {
+      routing_key: routingKey ?? values.key,
+      payload: values.payload,
+      payload_encoding: "string",
+      properties: propertiesOf(values),
+    });
+    if (!routed) throw new Error("The message was not routed: no binding matches its routing key.");
+    return "Message published.";
+  },
+});
+
+// `exchange` is an API path. Without a `routingKey`, the dialog asks for one.
+export const publishButton = (exchange, routingKey) =>
+  dialogButton("Publish", () => publishDialog(exchange, routingKey), { icon: "send" });

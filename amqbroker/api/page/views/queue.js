@@ -1,125 +1,119 @@
-// One queue: its figures, messages, consumers, bindings and rules, and what can be done with it.
+// The page of one queue: actions, statistics and tabs.
 
-import { go } from "../parts/address.js";
-import { ask, get } from "../parts/api.js";
-import { samplesFor, traffic } from "../parts/charts.js";
-import { h } from "../parts/dom.js";
-import { shown } from "../parts/exact.js";
-import { bytes, counted, duration, number } from "../parts/figures.js";
-import { path } from "../parts/names.js";
-import { action, attempt } from "../parts/notices.js";
-import { cards, table } from "../parts/table.js";
-import { bindingForm, bindingTable } from "./bindings.js";
-import { argumentForm, pauseButton } from "./changing.js";
-import { consumerTable } from "./consumers.js";
-import { lookForm, unacknowledged } from "./messages.js";
-import { movesOf, moving } from "./moving.js";
-import { publishForm } from "./publish.js";
-import { alsoLost, blockedGroups, rareCards, retryButton, stateTable, underWay, waiting } from "./states.js";
+import { sampleParameters, trafficCharts } from "../components/charts.js";
+import { confirmAction } from "../components/dialogs.js";
+import { badge, badges, button, notice, stats, tabs } from "../components/elements.js";
+import { perform } from "../components/toasts.js";
+import { get, request } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { bytes, capitalize, number, plural } from "../lib/format.js";
+import { path } from "../lib/paths.js";
+import { navigate, url } from "../lib/router.js";
+import { queueBindings } from "./bindings.js";
+import { consumersTab } from "./consumers.js";
+import { inFlightCount, inFlightWarning, stateStats, waitingCount } from "./message-states.js";
+import { moveButton, movesCard } from "./moves.js";
+import { publishButton } from "./publish.js";
+import { featureBadges, queueStatus } from "./queue-badges.js";
+import { messagesTab } from "./queue-messages.js";
+import { settingsTab } from "./queue-settings.js";
+import { replicasTab } from "./replicas.js";
+
+// `render` receives the queue, its API path and the route's query.
+const TABS = [
+  {
+    id: "overview",
+    label: "Overview",
+    render: (data, _resource, query) => trafficCharts(data.message_stats, data, query, { isQueue: true }),
+  },
+  { id: "messages", label: "Messages", render: messagesTab, total: (data) => data.messages },
+  { id: "consumers", label: "Consumers", render: consumersTab, total: (data) => data.consumers },
+  { id: "bindings", label: "Bindings", render: queueBindings },
+  { id: "replicas", label: "Replicas", render: replicasTab },
+  { id: "settings", label: "Settings", render: settingsTab },
+];
 
 export async function queue([vhost, name], query) {
-  const source = `queues/${path(vhost, name)}`;
-  const [found, bindings, moves] = await Promise.all([
-    get(`${source}?${samplesFor(query)}`),
-    get(`${source}/bindings`),
-    movesOf(vhost, name),
+  const resource = `queues/${path(vhost, name)}`;
+  const tab = TABS.find(({ id }) => id === query.get("tab")) ?? TABS[0];
+  const [data, moves] = await Promise.all([
+    get(tab === TABS[0] ? `${resource}?${sampleParameters(query)}` : resource),
+    get(`moves/${path(vhost)}`),
   ]);
-  const isDown = found.state === "down";
+  const links = TABS.map(({ id, label, total }) => ({
+    id,
+    label,
+    total: total?.(data),
+    href: url(["queues", vhost, name], { tab: id }),
+  }));
   return {
     title: name,
+    badges: badges(queueStatus(data), badge(capitalize(data.type)), featureBadges(data)),
+    description: `Virtual host: ${vhost} · ${data.in_sync ? "Leader" : "Node"}: ${data.node}`,
+    actions: [
+      publishButton(`exchanges/${path(vhost, "amq.default")}`, name),
+      moveButton(data, resource),
+      pauseButton(data, resource),
+      button("Purge", () => confirmPurge(data, resource), { icon: "purge", variant: "danger" }),
+      button("Delete", () => confirmDelete(data, resource), { icon: "trash", variant: "danger" }),
+    ],
     body: [
-      introduction(found),
-      figures(found, isDown),
-      traffic(found.message_stats, found, query, true),
-      h("h2", {}, "Messages"),
-      stateTable(found),
-      await blockedGroups(source, found),
-      retryButton(source, found),
-      lookForm(source),
-      unacknowledged(source),
-      publishForm(`exchanges/${path(vhost, "amq.default")}`, name),
-      moving(source, moves, waiting(found)),
-      h("h2", {}, "Consumers"),
-      consumerTable(found.consumer_details),
-      h("h2", {}, "Bindings"),
-      bindingTable(bindings),
-      bindingForm(vhost, name),
-      h("h2", {}, "Arguments and policy"),
-      ruleTable(found),
-      argumentForm(source, found),
-      h("h2", {}, "Pause, empty or delete"),
-      h("div", { class: "row" }, pauseButton(source, found), purge(source, found), remove(source, found)),
+      data.state === "down" && notice("critical", `This queue is unavailable because node ${data.node} is down.`),
+      data.state === "paused" &&
+        notice("warning", "This queue is paused. It accepts messages, but delivers none until you resume it."),
+      data.state !== "down" && queueStats(data),
+      movesCard(
+        moves.filter((move) => move.name === name),
+        resource,
+      ),
+      tabs("Queue", links, tab.id),
+      h("div", { class: "stack", key: `tab ${tab.id}` }, await tab.render(data, resource, query)),
     ],
   };
 }
 
-function introduction({ durable, node, state, type, vhost }) {
-  const warning = {
-    down: `This queue is down: its messages are on node ${node}, which does not run.`,
-    paused: "This queue is paused: its consumers get nothing.",
-  }[state];
-  const kind = `${durable ? "Durable" : "Transient"} ${type} queue`;
-  return [
-    h("p", {}, `${kind} in virtual host ${vhost}, on node ${node}.`),
-    warning && h("p", { class: "warning" }, warning),
-  ];
-}
-
-// A node of an older version does not tell it.
-const share = (part) => (part === null ? "unknown" : `${Math.round(part * 100)} %`);
-
-const figures = (found, isDown) =>
-  cards([
-    ["Ready", number(found.messages_ready)],
-    ["Unacknowledged", number(found.messages_unacknowledged)],
-    ...rareCards(found),
-    ["Bytes", bytes(found.message_bytes)],
-    ["Oldest message", found.messages_ready ? duration(found.oldest_message_s) : isDown ? "unknown" : "none"],
-    ["Consumers", number(found.consumers)],
-    ...(found.consumers ? [["Consumer capacity", share(found.consumer_capacity)]] : []),
+function queueStats(data) {
+  // Nodes of version 0.3 report no consumer capacity.
+  const hasCapacity = data.consumers > 0 && typeof data.consumer_capacity === "number";
+  return stats([
+    ...stateStats(data),
+    ["Size", bytes(data.message_bytes), "of ready messages"],
+    ["Consumers", number(data.consumers), hasCapacity && `${Math.round(data.consumer_capacity * 100)}% capacity`],
   ]);
-
-function ruleTable(found) {
-  const policies = [
-    found.policy && `policy ${found.policy}`,
-    found.operator_policy && `operator policy ${found.operator_policy}`,
-  ];
-  const from = policies.filter(Boolean).join(" and ");
-  const rules = [
-    ...Object.entries(found.arguments).map(([name, value]) => ({ name, value, from: "its declaration" })),
-    ...Object.entries(found.effective_policy_definition ?? {}).map(([name, value]) => ({
-      name,
-      value,
-      from,
-    })),
-  ];
-  const columns = [
-    { title: "Setting", show: (one) => one.name },
-    { title: "Value", show: (one) => shown(one.value) },
-    { title: "From", show: (one) => one.from },
-  ];
-  return table(columns, rules, { empty: "The queue has no arguments, and no policy applies." });
 }
 
-// Nobody knows the figures of a queue that is down.
-const amount = (found) => (found.state === "down" ? "all messages" : counted(waiting(found), "message"));
-
-function purge(source, found) {
-  const delayed = found.messages_delayed ? `, ${number(found.messages_delayed)} of them delayed` : "";
-  const question = `Drop ${amount(found)} of ${found.name}${delayed}? Nobody can bring them back.`;
-  const done = ({ messages }) => `${counted(messages, "message")} dropped.`;
-  const act = () => attempt(done, () => ask("DELETE", `${source}/contents?report=true`));
-  return action("Purge", () => confirm(question) && act(), "bad");
+function pauseButton({ state }, resource) {
+  const [label, icon, verb, done] =
+    state === "paused" ? ["Resume", "play", "resume", "Queue resumed."] : ["Pause", "pause", "pause", "Queue paused."];
+  const toggle = () => perform(() => request("PUT", `${resource}/${verb}`).then(() => done));
+  return button(label, toggle, { icon, key: "pause", variant: state === "paused" ? "primary" : null });
 }
 
-function remove(source, found) {
-  const question = `Delete ${found.name} with ${amount(found)}?${alsoLost(underWay(found))} Nobody can bring them back.`;
-  const done = ({ messages }) => `The queue is deleted, with ${counted(messages, "message")}.`;
-  const act = () =>
-    attempt(done, async () => {
-      const report = await ask("DELETE", `${source}?report=true`);
-      go("queues");
-      return report;
-    });
-  return action("Delete", () => confirm(question) && act(), "bad");
+// A queue that is down has no statistics.
+const contents = (data) => (data.state === "down" ? "all messages" : plural(waitingCount(data), "message"));
+
+function confirmPurge(data, resource) {
+  const delayed = data.messages_delayed ? ` (${number(data.messages_delayed)} delayed)` : "";
+  confirmAction({
+    title: "Purge queue",
+    text: `Purge ${contents(data)}${delayed} from ${data.name}? This cannot be undone.`,
+    label: "Purge",
+    async submit() {
+      const { messages } = await request("DELETE", `${resource}/contents?report=true`);
+      return `Purged ${plural(messages, "message")}.`;
+    },
+  });
+}
+
+function confirmDelete(data, resource) {
+  confirmAction({
+    title: "Delete queue",
+    text: `Delete ${data.name} and ${contents(data)}?${inFlightWarning(inFlightCount(data))} This cannot be undone.`,
+    label: "Delete",
+    async submit() {
+      const { messages } = await request("DELETE", `${resource}?report=true`);
+      navigate("queues");
+      return `Deleted the queue and ${plural(messages, "message")}.`;
+    },
+  });
 }

@@ -1,133 +1,120 @@
-// The list of queues, and the form for a new one.
+// The list of queues.
 
-import { ask, go, link } from "../parts/address.js";
-import { ask as request, get } from "../parts/api.js";
-import { h } from "../parts/dom.js";
-import { bytes, number, rate } from "../parts/figures.js";
-import { folded, form } from "../parts/forms.js";
-import { list } from "../parts/list.js";
-import { path } from "../parts/names.js";
-import { settingFields, settingsIn } from "../parts/settings.js";
-import { sparkline } from "../parts/sparkline.js";
-import { mark, markedActions } from "./marked.js";
+import { sparkline } from "../components/charts.js";
+import { dialogButton } from "../components/dialogs.js";
+import { badges, count, link } from "../components/elements.js";
+import { vhostField } from "../components/forms.js";
+import { list, querySelect } from "../components/list.js";
+import { optionsEditor, queueArguments, readOptions } from "../components/options.js";
+import { VHOST_COLUMN } from "../components/table.js";
+import { request } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { bytes, capitalize, number, rate } from "../lib/format.js";
+import { path } from "../lib/paths.js";
+import { navigate } from "../lib/router.js";
+import { featureBadges, queueStatus } from "./queue-badges.js";
+import { SELECT_COLUMN, bulkActions } from "./queue-selection.js";
+import { TYPE_ARGUMENT } from "./queue-settings.js";
+import { replicaBadge } from "./replicas.js";
+import { QUEUE_TYPES, vhostNames } from "./vhosts.js";
 
-const TYPES = ["classic", "quorum"];
-const SAMPLES = { lengths_age: 300, lengths_incr: 10 };
+const TREND_SAMPLES = { lengths_age: 300, lengths_incr: 10 };
 
-// Nobody knows the figures of a queue that is down.
-const rateOf = (one, name) => one.state !== "down" && rate(one.message_stats?.[`${name}_details`].rate);
-
-function kindOf({ type, durable, exclusive }) {
-  return [type, !durable && "transient", exclusive && "exclusive"].filter(Boolean).join(", ");
-}
-
-// The leading node, and below it the nodes with copies.
-function nodesOf({ node, members, slave_nodes: mirrors = [], in_sync: whole = [] }) {
-  const copies = (members ?? mirrors).filter((each) => each !== node);
-  const late = copies.filter((each) => !whole.includes(each));
-  return [
-    node,
-    copies.length > 0 && h("small", {}, `copies on ${copies.join(", ")}`),
-    late.length > 0 && h("small", { class: "late" }, `not in sync: ${late.join(", ")}`),
-  ];
-}
-
-const readyOf = ({ messages_ready: ready, messages_blocked: blocked }) => [
-  number(ready),
-  blocked > 0 && h("small", {}, `${number(blocked)} blocked`),
-];
-
-function history(one) {
-  const samples = one.messages_ready_details?.samples?.map(({ sample }) => sample);
+function trend(queue) {
+  const values = queue.messages_ready_details?.samples?.map(({ sample }) => sample);
   return (
-    samples &&
-    sparkline(
-      samples,
-      `Ready messages of the last 5 minutes: from ${number(samples.at(-1))} to ${number(samples[0])}`,
-    )
+    values &&
+    sparkline(values, `Ready messages in the last 5 minutes: from ${number(values.at(-1))} to ${number(values[0])}`)
   );
 }
 
+const countColumn = (title, key, format) => ({ title, key, numeric: true, cell: (queue) => count(queue[key], format) });
+
+const rateColumn = (title, counter) => ({
+  title,
+  key: `message_stats.${counter}_details.rate`,
+  numeric: true,
+  cell: (queue) => queue.state !== "down" && count(queue.message_stats?.[`${counter}_details`].rate ?? 0, rate),
+});
+
 const COLUMNS = [
+  SELECT_COLUMN,
   {
     title: "Name",
     key: "name",
-    show: (one) => [mark(one), h("a", { href: link(["queues", one.vhost, one.name]) }, one.name)],
+    className: "name",
+    cell: (queue) => [link(["queues", queue.vhost, queue.name], queue.name), " ", badges(featureBadges(queue))],
   },
-  { title: "Virtual host", key: "vhost", show: (one) => one.vhost },
-  { title: "Type", key: "type", show: kindOf },
-  { title: "State", key: "state", show: (one) => one.state },
-  { title: "Node", key: "node", show: nodesOf },
-  { title: "Ready", key: "messages_ready", n: true, show: readyOf },
-  { title: "5 minutes", show: history },
-  { title: "Delayed", key: "messages_delayed", n: true, show: (one) => number(one.messages_delayed) },
+  VHOST_COLUMN,
+  { title: "Type", key: "type", className: "secondary", cell: (queue) => capitalize(queue.type) },
+  { title: "State", key: "state", cell: queueStatus },
   {
-    title: "Unacknowledged",
-    key: "messages_unacknowledged",
-    n: true,
-    show: (one) => number(one.messages_unacknowledged),
+    title: "Node",
+    key: "node",
+    className: "nowrap secondary",
+    cell: (queue) => [queue.node, " ", replicaBadge(queue)],
+    visible: (rows) => rows.some((queue) => queue.in_sync || queue.node !== rows[0].node),
   },
-  { title: "Consumers", key: "consumers", n: true, show: (one) => number(one.consumers) },
-  { title: "In", key: "message_stats.publish_details.rate", n: true, show: (one) => rateOf(one, "publish") },
   {
-    title: "Out",
-    key: "message_stats.deliver_get_details.rate",
-    n: true,
-    show: (one) => rateOf(one, "deliver_get"),
+    ...countColumn("Ready", "messages_ready"),
+    cell: (queue) => [
+      count(queue.messages_ready),
+      queue.messages_blocked > 0 && h("small", {}, `${number(queue.messages_blocked)} blocked`),
+    ],
   },
-  { title: "Bytes", key: "message_bytes", n: true, show: (one) => bytes(one.message_bytes) },
+  { title: "Trend", numeric: true, cell: trend },
+  countColumn("Delayed", "messages_delayed"),
+  countColumn("Unacked", "messages_unacknowledged"),
+  countColumn("Consumers", "consumers"),
+  rateColumn("In", "publish"),
+  rateColumn("Out", "deliver_get"),
+  countColumn("Size", "message_bytes", bytes),
 ];
 
-// A choice that narrows the list, and is in the address.
-function filter(name, label, choices, query) {
-  const chosen = query.get(name) ?? "";
-  const option = (value) => h("option", { value, selected: value === chosen }, value || "all");
-  const choose = (event) => ask({ [name]: event.currentTarget.value, page: "" });
-  return h("label", { key: name }, label, h("select", { onchange: choose }, ["", ...choices].map(option)));
-}
-
-async function create(values) {
-  const { vhost, name, durable, type } = values;
-  const given = { ...settingsIn("q", values), ...(type !== "classic" && { "x-queue-type": type }) };
-  await request("PUT", `queues/${path(vhost, name)}`, { durable, arguments: given });
-  go("queues", vhost, name);
-}
-
-const newQueue = () =>
-  folded(
-    "Add a queue",
-    form(
-      [
-        { name: "vhost", label: "Virtual host", value: "/", required: true, about: /virtual host/ },
-        { name: "name", label: "Name", required: true },
-        { name: "type", label: "Type", choices: TYPES, about: /type/ },
-        { name: "durable", label: "Durable", kind: "checkbox", value: true, about: /durable/ },
-        folded("Arguments", settingFields("q")),
-      ],
-      "Add",
-      create,
+const addQueueDialog = async (current) => ({
+  title: "Add queue",
+  label: "Add queue",
+  fields: [
+    { name: "name", label: "Name", required: true },
+    vhostField(await vhostNames(), current),
+    { name: "type", label: "Type", choices: [["", "Virtual host default"], ...QUEUE_TYPES], half: true },
+    { name: "durable", label: "Durable", hint: "The queue survives a broker restart.", type: "checkbox", value: true },
+    optionsEditor(
+      "Arguments",
+      (await queueArguments()).filter(({ key }) => key !== TYPE_ARGUMENT),
     ),
-  );
+  ],
+  async submit({ vhost, name, durable, type }, form) {
+    const declared = { ...readOptions(form), ...(type && { [TYPE_ARGUMENT]: type }) };
+    await request("PUT", `queues/${path(vhost, name)}`, { durable, arguments: declared });
+    navigate("queues", vhost, name);
+  },
+});
+
+async function filterControls(query) {
+  const vhosts = await vhostNames();
+  const states = ["running", "paused", "down"].map((state) => [state, capitalize(state)]);
+  return [
+    vhosts.length > 1 && querySelect("vhost", "Virtual host", [["", "All virtual hosts"], ...vhosts], query),
+    querySelect("type", "Type", [["", "All types"], ...QUEUE_TYPES], query),
+    querySelect("state", "State", [["", "All states"], ...states], query),
+  ];
+}
 
 export async function queues(_names, query) {
-  const vhosts = await get("vhosts?columns=name");
-  const vhost = query.get("vhost");
-  const more = [
-    vhosts.length > 1 &&
-      filter(
-        "vhost",
-        "Virtual host",
-        vhosts.map((one) => one.name),
-        query,
-      ),
-    filter("type", "Type", TYPES, query),
-    filter("state", "State", ["running", "paused", "down"], query),
-  ];
-  const filters = { type: query.get("type") ?? "", state: query.get("state") ?? "", ...SAMPLES };
-  const empty = "There are no queues here. Clients declare them, or you add one below.";
-  const source = vhost ? `queues/${path(vhost)}` : "queues";
+  const vhost = query.get("vhost") || undefined;
+  const filters = { type: query.get("type") ?? "", state: query.get("state") ?? "" };
+  const content = await list(vhost ? `queues/${path(vhost)}` : "queues", "queue", COLUMNS, query, {
+    parameters: { ...filters, ...TREND_SAMPLES },
+    controls: filterControls(query),
+    empty:
+      filters.type || filters.state
+        ? "No queues match these filters."
+        : "No queues yet. Declare one from a client, or add one here.",
+  });
   return {
     title: "Queues",
-    body: [...(await list(source, COLUMNS, query, { filters, more, empty })), markedActions(), newQueue()],
+    actions: dialogButton("Add queue", () => addQueueDialog(vhost), { icon: "add", variant: "primary" }),
+    body: [content, bulkActions()],
   };
 }

@@ -1,131 +1,142 @@
-// Users, and what one of them may do.
+// Users and their permissions.
 
-import { changed, go, link } from "../parts/address.js";
-import { ask, get } from "../parts/api.js";
-import { h } from "../parts/dom.js";
-import { form } from "../parts/forms.js";
-import { path } from "../parts/names.js";
-import { action, attempt, say } from "../parts/notices.js";
-import { table } from "../parts/table.js";
+import { confirmAction, dialogButton } from "../components/dialogs.js";
+import { badge, badges, button, card, code, link } from "../components/elements.js";
+import { vhostField } from "../components/forms.js";
+import { actionsColumn, table } from "../components/table.js";
+import { get, request } from "../lib/api.js";
+import { capitalize } from "../lib/format.js";
+import { path } from "../lib/paths.js";
+import { navigate } from "../lib/router.js";
+import { vhostNames } from "./vhosts.js";
 
-const TAGS = "Tags, such as administrator, monitoring, policymaker or management";
-const PERMISSIONS = ["configure", "write", "read"];
-const ALL_PERMITTED = { vhost: "/", configure: ".*", write: ".*", read: ".*" };
+const PASSWORD_FIELD = {
+  name: "password",
+  label: "Password",
+  type: "password",
+  autocomplete: "new-password",
+  errors: /password/i,
+};
+const TAGS_FIELD = {
+  name: "tags",
+  label: "Tags",
+  hint: "Comma-separated. The web UI requires administrator, monitoring, policymaker or management.",
+};
+const OPERATIONS = ["configure", "write", "read"];
+const FULL_ACCESS = { configure: ".*", write: ".*", read: ".*" };
 
-async function create({ name, password, tags }) {
-  await ask("PUT", `users/${path(name)}`, { password, tags });
-  say(`The user ${name} is there, and needs permissions.`);
-  go("users", name);
-}
+const tagBadges = ({ tags }) => badges(tags.map((tag) => badge(tag, tag === "administrator" ? "accent" : "")));
 
-const NEW_USER = [
-  { name: "name", label: "Name", required: true },
-  {
-    name: "password",
-    label: "Password",
-    kind: "password",
-    required: true,
-    autocomplete: "new-password",
-    about: /password/i,
+const addUserDialog = () => ({
+  title: "Add user",
+  label: "Add user",
+  fields: [
+    { name: "name", label: "Username", required: true, half: true },
+    { ...PASSWORD_FIELD, required: true, half: true },
+    TAGS_FIELD,
+  ],
+  async submit({ name, password, tags }) {
+    await request("PUT", `users/${path(name)}`, { password, tags });
+    navigate("users", name);
+    return `User ${name} added.`;
   },
-  { name: "tags", label: TAGS },
+});
+
+const USER_COLUMNS = [
+  { title: "Username", className: "name", cell: ({ name }) => link(["users", name], name) },
+  { title: "Tags", cell: tagBadges },
 ];
 
-export async function users() {
-  const columns = [
-    { title: "Name", show: (one) => h("a", { href: link(["users", one.name]) }, one.name) },
-    { title: "Tags", show: (one) => one.tags.join(", ") },
-  ];
-  return {
-    title: "Users",
-    body: [
-      table(columns, await get("users"), { keyOf: (one) => one.name }),
-      h("h2", {}, "Add a user"),
-      form(NEW_USER, "Add", create),
-    ],
-  };
-}
+export const users = async () => ({
+  title: "Users",
+  actions: dialogButton("Add user", addUserDialog, { icon: "add", variant: "primary" }),
+  body: card("", table("Users", USER_COLUMNS, await get("users"))),
+});
 
-export async function user([name]) {
-  const source = `users/${path(name)}`;
-  const [{ tags }, permissions] = await Promise.all([get(source), get(`${source}/permissions`)]);
-  return {
-    title: name,
-    body: [
-      h("h2", {}, "Permissions"),
-      permissionTable(permissions),
-      permissionForm(name, permissions),
-      h("h2", {}, "Password and tags"),
-      changeForm(source, tags),
-      h(
-        "div",
-        { class: "row" },
-        action("Delete the user", () => confirm(`Delete the user ${name}?`) && remove(source), "bad"),
-      ),
-    ],
-  };
-}
+const editUserDialog = (resource, { tags }) => ({
+  title: "Edit user",
+  label: "Save",
+  fields: [
+    { ...PASSWORD_FIELD, label: "New password", hint: "Leave empty to keep the current password." },
+    { ...TAGS_FIELD, value: tags.join(", ") },
+  ],
+  async submit({ password, tags: text }) {
+    // Send unchanged tags as the original list, because a tag may contain a comma.
+    await request("PUT", resource, { tags: text === tags.join(", ") ? tags : text, ...(password && { password }) });
+    return "User saved.";
+  },
+});
 
-const remove = (source) =>
-  attempt("The user is deleted.", async () => {
-    await ask("DELETE", source);
-    go("users");
+const permissionsDialog = (name, vhosts, current) => ({
+  title: "Set permissions",
+  text: "Each regular expression selects queues and exchanges by name. An empty one grants no access.",
+  label: "Save",
+  fields: [
+    vhostField(vhosts, current.vhost),
+    ...OPERATIONS.map((operation) => ({
+      name: operation,
+      label: `${capitalize(operation)} regex`,
+      value: current[operation],
+      class: "mono",
+      errors: new RegExp(operation),
+    })),
+  ],
+  submit: ({ vhost, ...patterns }) =>
+    request("PUT", `permissions/${path(vhost, name)}`, patterns).then(() => "Permissions saved."),
+});
+
+const confirmRevoke = ({ vhost, user: name }) =>
+  confirmAction({
+    title: "Revoke permissions",
+    text: `Revoke the permissions of ${name} in virtual host ${vhost}?`,
+    label: "Revoke",
+    submit: () => request("DELETE", `permissions/${path(vhost, name)}`).then(() => "Permissions revoked."),
   });
 
-function permissionTable(permissions) {
-  const take = ({ vhost, user: name }) =>
-    attempt("The permission is removed.", () => ask("DELETE", `permissions/${path(vhost, name)}`));
-  return table(
-    [
-      { title: "Virtual host", show: (one) => one.vhost },
-      ...PERMISSIONS.map((each) => ({ title: each, show: (one) => one[each] })),
-      { title: "", show: (one) => action("Remove", () => take(one)) },
-    ],
-    permissions,
-    { empty: "The user may enter no virtual host.", keyOf: (one) => one.vhost },
+function permissionsCard(name, permissions, vhosts) {
+  const columns = [
+    { title: "Virtual host", className: "name", cell: (row) => row.vhost },
+    ...OPERATIONS.map((operation) => ({
+      title: `${capitalize(operation)} regex`,
+      cell: (row) => code(row[operation]),
+    })),
+    actionsColumn((row) => [
+      dialogButton("Edit", () => permissionsDialog(name, [row.vhost], row), { variant: "small" }),
+      button("Revoke", () => confirmRevoke(row), { variant: "small danger" }),
+    ]),
+  ];
+  // Offer only the other virtual hosts, so that the defaults cannot widen existing permissions.
+  const others = vhosts.filter((vhost) => !permissions.some((row) => row.vhost === vhost));
+  return card(
+    "Permissions",
+    table("Permissions", columns, permissions, { empty: "This user cannot access any virtual host." }),
+    others.length > 0 &&
+      dialogButton("Add permissions", () => permissionsDialog(name, others, FULL_ACCESS), { icon: "add" }),
   );
 }
 
-// It begins with a permission that the user has, so that saving it grants nothing more.
-function permissionForm(name, permissions) {
-  const known = permissions.find((one) => one.vhost === "/") ?? permissions[0] ?? ALL_PERMITTED;
-  const allow = async ({ vhost, ...permission }) => {
-    await ask("PUT", `permissions/${path(vhost, name)}`, permission);
-    say("The permission is set.");
-    changed();
-  };
-  const fields = [
-    { name: "vhost", label: "Virtual host", value: known.vhost, required: true, about: /virtual host/ },
-    ...PERMISSIONS.map((each) => ({
-      name: each,
-      label: `May ${each} names with`,
-      value: known[each],
-      about: new RegExp(each),
-    })),
-  ];
-  return form(fields, "Set", allow);
-}
-
-function changeForm(source, tags) {
-  const change = async (values, made) => {
-    await ask("PUT", source, {
-      // A tag may have a comma in it.
-      tags: values.tags === tags.join(", ") ? tags : values.tags,
-      ...(values.password && { password: values.password }),
-    });
-    say("The user is changed.");
-    made.elements.password.value = "";
-    changed();
-  };
-  const fields = [
-    {
-      name: "password",
-      label: "New password, or empty",
-      kind: "password",
-      autocomplete: "new-password",
-      about: /password/i,
+const confirmDelete = (name, resource) =>
+  confirmAction({
+    title: "Delete user",
+    text: `Delete the user ${name} and their permissions? This cannot be undone.`,
+    label: "Delete",
+    async submit() {
+      await request("DELETE", resource);
+      navigate("users");
+      return "User deleted.";
     },
-    { name: "tags", label: TAGS, value: tags.join(", ") },
-  ];
-  return form(fields, "Change", change);
+  });
+
+export async function user([name]) {
+  const resource = `users/${path(name)}`;
+  const [data, permissions, vhosts] = await Promise.all([get(resource), get(`${resource}/permissions`), vhostNames()]);
+  return {
+    title: name,
+    badges: tagBadges(data),
+    actions: [
+      dialogButton("Edit user", () => editUserDialog(resource, data), { icon: "edit" }),
+      button("Delete", () => confirmDelete(name, resource), { icon: "trash", variant: "danger" }),
+    ],
+    body: permissionsCard(name, permissions, vhosts),
+  };
 }

@@ -1,47 +1,53 @@
 // Virtual hosts.
 
-import { changed } from "../parts/address.js";
-import { ask, get, has } from "../parts/api.js";
-import { h } from "../parts/dom.js";
-import { number } from "../parts/figures.js";
-import { form } from "../parts/forms.js";
-import { path } from "../parts/names.js";
-import { action, attempt, say } from "../parts/notices.js";
-import { table } from "../parts/table.js";
+import { confirmAction, dialogButton } from "../components/dialogs.js";
+import { button, card, count, link } from "../components/elements.js";
+import { actionsColumn, table } from "../components/table.js";
+import { get, isAdmin, request } from "../lib/api.js";
+import { capitalize } from "../lib/format.js";
+import { path } from "../lib/paths.js";
 
-const remove = ({ name }) =>
-  confirm(
-    `Delete the virtual host ${name} with all its queues and their messages? Nobody can bring them back.`,
-  ) && attempt("The virtual host is deleted.", () => ask("DELETE", `vhosts/${path(name)}`));
-
-async function create({ name, description, type }, made) {
-  await ask("PUT", `vhosts/${path(name)}`, { description, default_queue_type: type });
-  say(`The virtual host ${name} is there.`);
-  made.reset();
-  changed();
-}
-
-const FIELDS = [
-  { name: "name", label: "Name", required: true },
-  { name: "description", label: "Description" },
-  { name: "type", label: "Type of new queues", choices: ["classic", "quorum"], about: /type/ },
+export const QUEUE_TYPES = [
+  ["classic", "Classic"],
+  ["quorum", "Quorum"],
 ];
 
-export async function vhosts() {
-  const columns = [
-    { title: "Name", show: (one) => one.name },
-    { title: "Description", show: (one) => one.description },
-    { title: "Type of new queues", show: (one) => one.default_queue_type },
-    { title: "Ready", n: true, show: (one) => number(one.messages_ready) },
-    { title: "Delayed", n: true, show: (one) => number(one.messages_delayed) },
-    { title: "Unacknowledged", n: true, show: (one) => number(one.messages_unacknowledged) },
-    { title: "", show: (one) => has() && action("Delete", () => remove(one), "bad") },
-  ];
-  return {
-    title: "Virtual hosts",
-    body: [
-      table(columns, await get("vhosts"), { keyOf: (one) => one.name }),
-      has() && [h("h2", {}, "Add a virtual host"), form(FIELDS, "Add", create)],
-    ],
-  };
-}
+export const vhostNames = async () => (await get("vhosts?columns=name")).map(({ name }) => name);
+
+const confirmDelete = ({ name }) =>
+  confirmAction({
+    title: "Delete virtual host",
+    text: `Delete the virtual host ${name} with all its queues, exchanges and messages? This cannot be undone.`,
+    label: "Delete",
+    submit: () => request("DELETE", `vhosts/${path(name)}`).then(() => "Virtual host deleted."),
+  });
+
+const addVhostDialog = () => ({
+  title: "Add virtual host",
+  label: "Add virtual host",
+  fields: [
+    { name: "name", label: "Name", required: true, half: true },
+    { name: "type", label: "Default queue type", choices: QUEUE_TYPES, half: true },
+    { name: "description", label: "Description" },
+  ],
+  async submit({ name, description, type }) {
+    await request("PUT", `vhosts/${path(name)}`, { description, default_queue_type: type });
+    return `Virtual host ${name} added.`;
+  },
+});
+
+const COLUMNS = [
+  { title: "Name", className: "name", cell: ({ name }) => link(["queues"], name, { vhost: name }) },
+  { title: "Description", cell: (row) => row.description },
+  { title: "Default queue type", cell: (row) => capitalize(row.default_queue_type ?? "") },
+  { title: "Ready", numeric: true, cell: (row) => count(row.messages_ready) },
+  { title: "Delayed", numeric: true, cell: (row) => count(row.messages_delayed) },
+  { title: "Unacked", numeric: true, cell: (row) => count(row.messages_unacknowledged) },
+  actionsColumn((row) => isAdmin() && button("Delete", () => confirmDelete(row), { variant: "small danger" })),
+];
+
+export const vhosts = async () => ({
+  title: "Virtual hosts",
+  actions: isAdmin() && dialogButton("Add virtual host", addVhostDialog, { icon: "add", variant: "primary" }),
+  body: card("", table("Virtual hosts", COLUMNS, await get("vhosts"))),
+});

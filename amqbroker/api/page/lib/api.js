@@ -1,0 +1,83 @@
+// The HTTP API client, and the session of the logged-in user.
+
+import { parse, stringify } from "./json.js";
+
+const STORAGE_KEY = "amqbroker.login";
+const TIMEOUT_MS = 30000;
+
+// The credentials are kept until the tab is closed or the user logs out.
+export const session = { credentials: sessionStorage.getItem(STORAGE_KEY) ?? "", user: null };
+
+export class ApiError extends Error {
+  constructor(status, message) {
+    super(message);
+    this.status = status;
+  }
+}
+
+export class NetworkError extends Error {}
+
+async function fetchText(method, path, { body, headers, timeout = method === "GET" }) {
+  try {
+    const response = await fetch(`api/${path}`, {
+      method,
+      body,
+      signal: timeout ? AbortSignal.timeout(TIMEOUT_MS) : null,
+      headers: { Authorization: `Basic ${session.credentials}`, "X-Requested-With": "page", ...headers },
+    });
+    return [response, await response.text()];
+  } catch {
+    throw new NetworkError("Cannot reach the broker.");
+  }
+}
+
+function errorMessage(text, response) {
+  try {
+    return parse(text).reason;
+  } catch {
+    // Not from the broker: a proxy's error page, for example.
+    return `${response.status} ${response.statusText}`;
+  }
+}
+
+// Return the response body as a string, or throw ApiError or NetworkError. By default only GET
+// requests time out, because a change such as an import can take arbitrarily long.
+export async function requestText(method, path, options = {}) {
+  const [response, text] = await fetchText(method, path, options);
+  if (response.ok) return text;
+  // 401 means either a missing permission or invalid credentials. `whoami` distinguishes them.
+  if (response.status === 401 && path !== "whoami") await get("whoami");
+  const error = new ApiError(response.status, errorMessage(text, response));
+  if (response.status === 401 && path === "whoami") {
+    logOut();
+    dispatchEvent(new CustomEvent("loggedout", { detail: error.message }));
+  }
+  throw error;
+}
+
+export async function request(method, path, json, options = {}) {
+  const body = json === undefined ? undefined : stringify(json);
+  const text = await requestText(method, path, { body, ...options });
+  return text ? parse(text) : null;
+}
+
+export const get = (path, options) => request("GET", path, undefined, options);
+
+// For a document that will be sent back: every number keeps its exact spelling.
+export const getVerbatim = async (path) => parse(await requestText("GET", path), true);
+
+export async function logIn(name, password) {
+  const bytes = new TextEncoder().encode(`${name}:${password}`);
+  session.credentials = btoa(String.fromCharCode(...bytes));
+  session.user = await get("whoami");
+  sessionStorage.setItem(STORAGE_KEY, session.credentials);
+}
+
+export function logOut() {
+  session.credentials = "";
+  session.user = null;
+  sessionStorage.removeItem(STORAGE_KEY);
+}
+
+export const isAdmin = () => Boolean(session.user?.tags.includes("administrator"));
+export const hasRole = (tag) => isAdmin() || Boolean(session.user?.tags.includes(tag));

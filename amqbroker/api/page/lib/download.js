@@ -1,0 +1,32 @@
+// File downloads, and CSV export of lists.
+
+import { get } from "./api.js";
+import { h } from "./dom.js";
+import { display } from "./json.js";
+
+// Spreadsheets evaluate a cell that starts with one of these characters.
+const FORMULA = /^[=+\-@\t\r]/;
+
+function csvCell(value) {
+  if (typeof value === "number") return String(value);
+  const text = display(value ?? "");
+  return `"${(FORMULA.test(text) ? `'${text}` : text).replaceAll('"', '""')}"`;
+}
+
+const valueAt = (item, path) => path.split(".").reduce((value, name) => value?.[name], item);
+
+// Fetch all pages in one request, because the broker sorts the whole list for each request.
+export async function downloadCsv(resource, columns, parameters) {
+  const exported = columns.filter((column) => column.key);
+  const keys = exported.map((column) => column.key);
+  const query = new URLSearchParams({ ...Object.fromEntries(parameters), page: "all", columns: keys });
+  const items = await get(`${resource}?${query}`, { timeout: false });
+  const rows = [exported.map((column) => column.title), ...items.map((item) => keys.map((key) => valueAt(item, key)))];
+  download(`${resource.split("/")[0]}.csv`, rows.map((row) => row.map(csvCell).join(",")).join("\r\n"), "text/csv");
+}
+
+export function download(name, text, type) {
+  const href = URL.createObjectURL(new Blob([text], { type }));
+  h("a", { href, download: name }).click();
+  URL.revokeObjectURL(href);
+}

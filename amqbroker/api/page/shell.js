@@ -1,0 +1,70 @@
+// The parts around every view: header, sidebar and alarm banner.
+
+import { badge, status } from "./components/elements.js";
+import { icon } from "./components/icons.js";
+import { get, hasRole, isAdmin, session } from "./lib/api.js";
+import { h } from "./lib/dom.js";
+import { render } from "./lib/render.js";
+import { url } from "./lib/router.js";
+import { ROUTES } from "./routes.js";
+
+const element = (id) => document.getElementById(id);
+
+export function renderNavigation(current) {
+  element("shell").hidden = false;
+  render(element("user"), [icon("user"), h("span", {}, session.user.name)]);
+  const routes = ROUTES.filter(({ label, adminOnly }) => label && (!adminOnly || isAdmin()));
+  const item = (route) =>
+    h(
+      "a",
+      { key: route.id, href: url([route.id]), "aria-current": route === current && "page" },
+      icon(route.icon),
+      route.label,
+    );
+  render(
+    element("nav"),
+    [...Map.groupBy(routes, (route) => route.group)].map(([group, members]) =>
+      h(
+        "div",
+        { key: group, role: "group", "aria-label": group || null },
+        group && h("p", { "aria-hidden": "true" }, group),
+        members.map(item),
+      ),
+    ),
+  );
+}
+
+// The name and version are fetched once per login: the overview is expensive with many queues.
+export async function fetchCluster() {
+  const { user } = session;
+  const [identity, nodes] = await Promise.all([
+    user.cluster ?? get("overview?columns=cluster_name,product_version"),
+    hasRole("monitoring") ? get("nodes?columns=name,running,mem_alarm,disk_free_alarm") : [],
+  ]);
+  user.cluster = identity;
+  return { ...identity, nodes };
+}
+
+const alarmsOf = (node) => [
+  !node.running && `Node ${node.name} is down.`,
+  node.mem_alarm && `Memory alarm on node ${node.name}: publishers are blocked.`,
+  node.disk_free_alarm && `Disk alarm on node ${node.name}: publishers are blocked.`,
+];
+
+export function renderCluster({ cluster_name: name, product_version: version, nodes }) {
+  const running = nodes.filter((node) => node.running).length;
+  render(element("cluster"), [
+    icon("server"),
+    h("b", { title: "Cluster name" }, name),
+    badge(`v${version}`, "", "amqbroker version"),
+    nodes.length > 1 && status(`${running} of ${nodes.length} nodes up`, running === nodes.length ? "ok" : "critical"),
+  ]);
+  setAlarm(nodes.flatMap(alarmsOf).filter(Boolean).join(" "));
+}
+
+export function setAlarm(text) {
+  const banner = element("alarm");
+  // Screen readers announce every change, so leave the same text untouched.
+  if (banner.textContent !== text) banner.replaceChildren(...(text ? [icon("critical"), text] : []));
+  banner.hidden = !text;
+}

@@ -1,0 +1,118 @@
+// The overview's findings. The API ranks them by severity.
+
+import { card, link, muted } from "../components/elements.js";
+import { icon } from "../components/icons.js";
+import { h } from "../lib/dom.js";
+import { capitalize, duration, number, plural } from "../lib/format.js";
+
+const queueLink = ({ vhost, name }, query) => [
+  link(["queues", vhost, name], name, query),
+  vhost !== "/" && ` (virtual host ${vhost})`,
+];
+
+const backlog = ({ count, oldest_message_s: age }, state = "ready") =>
+  `${plural(count, "message")} ${state}${age >= 1 ? `, oldest ${duration(age)}` : ""}.`;
+
+const idleCause = ({ connection, client, reason }) =>
+  reason && [
+    ` ${capitalize(reason)}`,
+    connection && [" (", link(["connections", connection], client || connection), ")"],
+    ".",
+  ];
+
+const paused = (finding) => [[queueLink(finding), " is paused."], backlog(finding)];
+
+// For each kind: `describe` returns [headline, detail], and `more` describes the unlisted queues.
+const KINDS = {
+  idle: {
+    describe: (finding) => [
+      [queueLink(finding, { tab: "consumers" }), " has stalled consumers."],
+      [backlog(finding), idleCause(finding)],
+    ],
+    more: "paused or stalled",
+  },
+  blocked: {
+    describe: (finding) => [
+      [queueLink(finding, { tab: "messages", state: "blocked" }), " has blocked groups."],
+      backlog(finding, "blocked"),
+    ],
+    more: "with blocked groups",
+  },
+  growing: {
+    describe: (finding) => [
+      [queueLink(finding), ` is growing by ${plural(finding.growth, "message")} per second.`],
+      backlog(finding),
+    ],
+    more: "with a growing backlog",
+  },
+  unconsumed: {
+    // The broker lowers the severity for a dead-letter queue.
+    describe: (finding) => [
+      finding.severity === "info"
+        ? [queueLink(finding, { tab: "messages" }), " holds dead letters."]
+        : [queueLink(finding), " has no consumers."],
+      backlog(finding),
+    ],
+    more: "without consumers",
+  },
+  dying: {
+    describe: (finding) => [
+      [queueLink(finding), ` dead-lettered ${plural(finding.count, "message")} in the last hour.`],
+    ],
+    more: "with dead-lettered messages",
+  },
+  unreplicated: {
+    describe: (finding) => [
+      [queueLink(finding, { tab: "replicas" }), " is not replicated."],
+      "It is unavailable whenever its node is down. Set cluster.copies or an ha-mode policy.",
+    ],
+    more: "without replication",
+  },
+  behind: {
+    describe: ({ name, count }) => [
+      `Node ${name} is out of sync for ${plural(count, "queue")}.`,
+      "Its replicas resynchronize automatically whenever it is up.",
+    ],
+  },
+};
+
+function item(finding) {
+  const { kind, vhost, name, severity } = finding;
+  const [headline, detail] = (finding.paused ? paused : KINDS[kind].describe)(finding);
+  return h(
+    "li",
+    { key: `${kind} ${vhost} ${name}` },
+    h("span", { class: `badge ${severity}` }, icon(severity), capitalize(severity)),
+    h("p", {}, headline, " ", muted(detail)),
+  );
+}
+
+const unlisted = (findings, counts) =>
+  Object.entries(counts).flatMap(([kind, total]) => {
+    const rest = total - findings.filter((finding) => finding.kind === kind).length;
+    if (rest <= 0 || !KINDS[kind]?.more) return [];
+    const text = `${plural(rest, "more queue")} ${KINDS[kind].more}`;
+    return h("li", { key: kind }, h("span", {}), link(["queues"], text, { sort: "messages_ready", down: 1 }));
+  });
+
+const EXPANDED_MAX = 6;
+
+export function findingsCard({ findings: all, counts }) {
+  // A node of a later version may report more kinds.
+  const findings = all.filter(({ kind }) => kind in KINDS);
+  if (!findings.length)
+    return card("Needs attention", h("p", { class: "all-clear", key: "ok" }, icon("ok"), "No problems found."));
+  const shown = Math.max(EXPANDED_MAX, findings.filter(({ severity }) => severity === "critical").length);
+  const collapsed = findings.slice(shown).map(item);
+  const rest = unlisted(findings, counts);
+  return card("Needs attention", [
+    h("ul", { class: "findings" }, findings.slice(0, shown).map(item), !collapsed.length && rest),
+    collapsed.length > 0 &&
+      h(
+        "details",
+        { class: "more-findings" },
+        h("summary", {}, `Show ${number(collapsed.length)} more`),
+        h("ul", { class: "findings" }, collapsed, rest),
+      ),
+  ]);
+}

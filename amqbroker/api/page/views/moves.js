@@ -1,0 +1,80 @@
+// Moving messages to another queue, and replaying dead letters to their original queues.
+
+import { dialogButton } from "../components/dialogs.js";
+import { button, card, count, status } from "../components/elements.js";
+import { table } from "../components/table.js";
+import { perform } from "../components/toasts.js";
+import { request } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { number } from "../lib/format.js";
+import { waitingCount } from "./message-states.js";
+
+const TONES = { running: "info", waiting: "warning", done: "ok", failed: "critical" };
+
+const COLUMNS = [
+  { title: "Destination", className: "name", cell: (move) => move.destination || "Original queues" },
+  {
+    title: "State",
+    cell: (move) => [
+      status(move.state, TONES[move.state]),
+      [move.reason, move.warning].map((text) => text && h("small", {}, text)),
+    ],
+  },
+  { title: "Moved", numeric: true, cell: (move) => count(move.moved) },
+  { title: "Skipped", numeric: true, cell: (move) => count(move.skipped) },
+  { title: "Remaining", numeric: true, cell: (move) => count(move.left) },
+];
+
+export function movesCard(moves, resource) {
+  const isActive = moves.some(({ state }) => state === "running" || state === "waiting");
+  const stop = () => perform(() => request("DELETE", `${resource}/move`).then(() => "Move stopped."));
+  return (
+    moves.length > 0 && card("Recent moves", table("Moves", COLUMNS, moves), isActive && button("Stop move", stop))
+  );
+}
+
+const moveDialog = (queue, resource) => ({
+  title: "Move or replay messages",
+  label: "Move",
+  fields: [
+    {
+      name: "destination",
+      label: "Destination queue",
+      hint: "Leave empty to replay dead letters to their original queues.",
+      errors: /queue|destination/,
+    },
+    {
+      name: "reason",
+      label: "Messages to move",
+      half: true,
+      choices: [
+        ["", `All messages (${number(waitingCount(queue))})`],
+        ["rejected", "Dead letters: rejected"],
+        ["expired", "Dead letters: expired"],
+        ["maxlen", "Dead letters: length limit exceeded"],
+        ["delivery_limit", "Dead letters: delivery limit exceeded"],
+      ],
+    },
+    {
+      name: "rate",
+      label: "Rate limit (messages per second)",
+      placeholder: "Unlimited",
+      type: "number",
+      min: 1,
+      half: true,
+      errors: /\brate\b/,
+    },
+  ],
+  async submit({ destination, rate, reason }) {
+    await request("POST", `${resource}/move`, {
+      destination,
+      wait: false,
+      ...(rate && { rate: Number(rate) }),
+      ...(reason && { where: { reason } }),
+    });
+    return "Move started.";
+  },
+});
+
+export const moveButton = (queue, resource) =>
+  dialogButton("Move or replay", () => moveDialog(queue, resource), { icon: "move" });

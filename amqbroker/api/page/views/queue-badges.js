@@ -1,0 +1,34 @@
+// Badges for a queue's state and features.
+
+import { badge, status } from "../components/elements.js";
+
+const STATE_TONES = { running: "ok", paused: "warning", down: "critical" };
+
+export const queueStatus = ({ state }) => status(state, STATE_TONES[state]);
+
+// [badge, tooltip, pattern of the arguments and policy keys that enable the feature]
+const FEATURES = [
+  ["TTL", "Message TTL", /^message-ttl$/],
+  ["Expires", "Deleted when unused", /^expires$/],
+  ["Limit", "Length limit", /^max-length/],
+  ["DLX", "Dead-letter exchange", /^dead-letter-exchange$/],
+  ["Retry", "Delayed retries", /^delayed-retry-type$/],
+  ["Groups", "Ordered message groups", /^group-header$/],
+  ["Dedup", "Deduplication", /^message-deduplication$/],
+  ["Priority", "Priority queue", /^max-priority$/],
+  ["SAC", "Single active consumer", /^single-active-consumer$/],
+];
+
+export function featureBadges(queue) {
+  const declared = Object.entries(queue.arguments).map(([key, value]) => [key.replace(/^x-/, ""), value]);
+  const settings = { ...queue.effective_policy_definition, ...Object.fromEntries(declared) };
+  const enabled = Object.keys(settings).filter((key) => settings[key] !== false && settings[key] !== "disabled");
+  return [
+    !queue.durable && badge("Transient", "", "Does not survive a restart"),
+    queue.exclusive && badge("Exclusive", "", "Used by one connection only"),
+    queue.auto_delete && badge("Auto-delete", "", "Deleted when its last consumer is cancelled"),
+    FEATURES.filter(([, , pattern]) => enabled.some((key) => pattern.test(key))).map(([text, title]) =>
+      badge(text, "accent", title),
+    ),
+  ];
+}
