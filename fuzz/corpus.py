@@ -24,7 +24,7 @@ END: Final = b"\xce"
 HEARTBEAT: Final = b"\x08\x00\x00\x00\x00\x00\x00\xce"
 PROTOCOL_HEADER: Final = b"AMQP\x00\x00\x09\x01"
 
-# Most names are of things that exist, so that commands meet each other.
+# Most names refer to existing objects, so that commands interact.
 ODD_NAMES: Final = (
     "",
     "nothing",
@@ -55,7 +55,7 @@ POOLS: Final[dict[str, tuple[object, ...]]] = {
     "prefetch_count": (0, 1, 1, 2, 10, 65535),
     "prefetch_size": (0,) * 12 + (1,),
 }
-# How likely a bit is set; those that end the connection are rare.
+# The probability that each flag is set. Flags that close the connection are rare.
 BITS: Final[dict[str, float]] = {
     "immediate": 0.01,
     "passive": 0.1,
@@ -133,7 +133,7 @@ TEXT_PROPERTIES: Final[dict[str, tuple[str, ...]]] = {
     "reply_to": ("q", "q2", "amq.rabbitmq.reply-to", "amq.rabbitmq.reply-to.1", ""),
 }
 TEXTS: Final = ("", "a", "a", "\u00e9", "n" * 30)
-# Arguments that are in order.
+# Valid queue arguments.
 QUEUE_ARGUMENTS: Final[dict[str, tuple[FieldValue, ...]]] = {
     "x-message-ttl": (0, 1, 1000),
     "x-expires": (1, 1000),
@@ -150,7 +150,7 @@ QUEUE_ARGUMENTS: Final[dict[str, tuple[FieldValue, ...]]] = {
 NUMBERS: Final = (0, 0, 1, 1, 2, 3, 10, 255, 65535)
 BODIES: Final = (b"", b"a", b"abc", b"\xce" * 5, b"x" * 40)
 METHODS: Final = tuple(each for each in methods.ALL if each is not methods.BasicPublish)
-# What clients send, and how often.
+# The methods that clients send, weighted by frequency.
 CLIENT_METHODS: Final = (
     (methods.QueueDeclare, 40),
     (methods.QueueBind, 20),
@@ -182,23 +182,23 @@ CLIENT_METHODS: Final = (
 
 
 def on_channel(frame: bytes, channel: int) -> bytes:
-    """The same frame on another channel."""
+    """Return a copy of the frame for another channel."""
     return frame[:1] + channel.to_bytes(2, "big") + frame[3:]
 
 
 def envelope(kind: int, payload: bytes) -> bytes:
-    """A frame on channel 1."""
+    """Wrap a payload in a frame for channel 1."""
     return bytes([kind, 0, 1]) + len(payload).to_bytes(4, "big") + payload + END
 
 
 def table(rng: random.Random) -> FieldTable:
-    """A few arguments, more often none."""
+    """Return a table with a few random arguments, or often none."""
     count = rng.choice((0, 0, 0, 1, 1, 2, 4))
     return {rng.choice(ARGUMENTS): rng.choice(VALUES) for _ in range(count)}
 
 
 def method(rng: random.Random, frame_class: type[Frame]) -> bytes:
-    """A method with values from the pools."""
+    """Return a method frame with values from the pools."""
     frame = frame_class.__new__(frame_class)
     for name in frame_class.attributes():
         setattr(frame, name, _argument(rng, name, frame_class.amqp_type(name)))
@@ -220,7 +220,7 @@ def _argument(rng: random.Random, name: str, kind: str) -> object:
 
 
 def declare(rng: random.Random, queue: str) -> bytes:
-    """A queue of some kind that exists afterwards."""
+    """Return a valid queue.declare with random arguments."""
     names = rng.sample(sorted(QUEUE_ARGUMENTS), rng.choice((0, 0, 1, 2, 3)))
     if "x-dead-letter-routing-key" in names:
         names.append("x-dead-letter-exchange")
@@ -237,7 +237,7 @@ def declare(rng: random.Random, queue: str) -> bytes:
 
 
 def publish(rng: random.Random) -> list[bytes]:
-    """basic.publish with its content."""
+    """Return the frames of a basic.publish and its content."""
     octets = rng.choice(BODIES)
     properties: FieldTable = {}
     for name in FLAGS:
@@ -267,7 +267,7 @@ def _property(rng: random.Random, name: str) -> FieldValue:
 
 
 def round_trip(rng: random.Random) -> list[bytes]:
-    """Messages to a queue, taken from it and settled in some way, perhaps in a transaction."""
+    """Return frames that publish, consume and settle messages, possibly in a transaction."""
     frames: list[bytes] = []
     count = 1 + rng.randrange(3)
     for _ in range(count):
@@ -294,7 +294,7 @@ def round_trip(rng: random.Random) -> list[bytes]:
 
 
 class Corpus:
-    """The pieces: lists of frames that belong together, as often as they are wanted."""
+    """Lists of related frames, repeated in proportion to how often they should be chosen."""
 
     def __init__(self) -> None:
         rng = random.Random(20)
@@ -303,10 +303,10 @@ class Corpus:
             self.pieces.extend([method(rng, frame_class)] for _ in range(count))
         self.pieces.extend(publish(rng) for _ in range(300))
         self.pieces.extend(round_trip(rng) for _ in range(200))
-        # Methods out of place: of servers, and of the start of a connection.
+        # Unexpected methods, such as server-only and handshake methods.
         self.strangers = [method(rng, frame_class) for frame_class in METHODS for _ in range(3)]
         self.starts = [_start(rng) for _ in range(20)]
-        # What later frames meet: each list is a step that is taken or left out.
+        # Setup steps that create objects for later frames. Each may be skipped.
         self.openers = [
             [declare(rng, "q") for _ in range(60)],
             [declare(rng, "q2") for _ in range(20)],
@@ -335,7 +335,7 @@ class Corpus:
 
 
 def _start(rng: random.Random) -> list[bytes]:
-    """A client's side of the start of a connection, and its first channels."""
+    """Return a client's handshake, including the opening of its first channels."""
     properties: FieldTable = {
         "capabilities": {"consumer_cancel_notify": rng.random() < 0.5, "basic.nack": True},
         "product": rng.choice(VALUES),

@@ -22,7 +22,7 @@ LENGTHS: Final = (0, 1, 4, 4087, 4096, 131072, 2**31 - 1, 2**31, 2**32 - 1)
 
 
 class Stream:
-    """What a client sends: `start` to a connection, then `tail`."""
+    """The bytes that a client sends: the handshake in `start`, followed by `tail`."""
 
     def __init__(self, start: bytes, tail: bytes) -> None:
         self.start = start
@@ -30,7 +30,7 @@ class Stream:
 
 
 def make_stream(rng: random.Random) -> Stream:
-    """The stream of a freshly seeded generator."""
+    """Generate a stream from a freshly seeded generator."""
     frames = conversation(rng)
     start_frames = rng.choice(CORPUS.starts)
     kind = rng.random()
@@ -44,7 +44,7 @@ def make_stream(rng: random.Random) -> Stream:
 
 
 def conversation(rng: random.Random) -> list[bytes]:
-    """Frames of a few valid commands, most of them on one channel."""
+    """Return the frames of a few valid commands, mostly on one channel."""
     frames = [
         rng.choice(step)
         for step, likelihood in zip(CORPUS.openers, STEP_LIKELIHOODS, strict=True)
@@ -58,7 +58,7 @@ def conversation(rng: random.Random) -> list[bytes]:
 
 
 def moved(rng: random.Random, frames: list[bytes]) -> list[bytes]:
-    """The frames on one channel of a few."""
+    """Move the frames to a randomly chosen channel."""
     channel = rng.choice(CHANNELS)
     if channel == 1:
         return frames
@@ -66,7 +66,10 @@ def moved(rng: random.Random, frames: list[bytes]) -> list[bytes]:
 
 
 def damaged(rng: random.Random, frames: list[bytes]) -> bytes:
-    """A few damages: to frames, which mostly stay frames, or to octets, which ends most streams."""
+    """Apply a few mutations, to whole frames or to raw bytes.
+
+    Frame mutations mostly keep the framing valid, while byte mutations usually end the connection.
+    """
     frames = list(frames)
     for _ in range(1 + rng.randrange(3)):
         rng.choice(FRAME_DAMAGES)(rng, frames)
@@ -79,31 +82,29 @@ def damaged(rng: random.Random, frames: list[bytes]) -> bytes:
 
 
 def swap_frames(rng: random.Random, frames: list[bytes]) -> None:
-    """Two frames change places."""
     if frames:
         first, second = rng.randrange(len(frames)), rng.randrange(len(frames))
         frames[first], frames[second] = frames[second], frames[first]
 
 
 def drop_frame(rng: random.Random, frames: list[bytes]) -> None:
-    """One frame is missing."""
     if frames:
         del frames[rng.randrange(len(frames))]
 
 
 def repeat_frame(rng: random.Random, frames: list[bytes]) -> None:
-    """One frame comes again, somewhere."""
+    """Duplicate one frame at a random position."""
     if frames:
         frames.insert(rng.randrange(len(frames)), rng.choice(frames))
 
 
 def foreign_frame(rng: random.Random, frames: list[bytes]) -> None:
-    """A frame of another conversation breaks in."""
+    """Insert a frame from another conversation."""
     frames.insert(rng.randrange(len(frames) + 1), rng.choice(rng.choice(CORPUS.pieces)))
 
 
 def lie_about_length(rng: random.Random, frames: list[bytes]) -> None:
-    """The size of a frame is not its size."""
+    """Corrupt the size field of a frame."""
     if frames:
         index = rng.randrange(len(frames))
         frame = frames[index]
@@ -114,7 +115,7 @@ def lie_about_length(rng: random.Random, frames: list[bytes]) -> None:
 
 
 def cut_payload(rng: random.Random, frames: list[bytes]) -> None:
-    """A frame in good order whose payload ends early."""
+    """Truncate a payload, keeping the framing valid."""
     if frames:
         index = rng.randrange(len(frames))
         frame = frames[index]
@@ -124,7 +125,7 @@ def cut_payload(rng: random.Random, frames: list[bytes]) -> None:
 
 
 def damage_payload(rng: random.Random, frames: list[bytes]) -> None:
-    """A frame in good order with one wrong octet in its payload."""
+    """Corrupt one byte of a payload, keeping the framing valid."""
     if frames:
         index = rng.randrange(len(frames))
         frame = bytearray(frames[index])
@@ -134,40 +135,36 @@ def damage_payload(rng: random.Random, frames: list[bytes]) -> None:
 
 
 def flip_bit(rng: random.Random, octets: bytearray) -> None:
-    """One bit."""
     octets[rng.randrange(len(octets))] ^= 1 << rng.randrange(8)
 
 
 def set_octet(rng: random.Random, octets: bytearray) -> None:
-    """One octet."""
+    """Overwrite one byte with a boundary value."""
     octets[rng.randrange(len(octets))] = rng.choice(INTERESTING)
 
 
 def insert_octets(rng: random.Random, octets: bytearray) -> None:
-    """Octets from nowhere."""
     place = rng.randrange(len(octets))
     octets[place:place] = rng.randbytes(1 + rng.randrange(8))
 
 
 def delete_octets(rng: random.Random, octets: bytearray) -> None:
-    """A gap."""
     place = rng.randrange(len(octets))
     del octets[place : place + 1 + rng.randrange(8)]
 
 
 def splice(rng: random.Random, octets: bytearray) -> None:
-    """A part of the stream again in another place."""
+    """Copy a part of the stream to another position."""
     source, place = rng.randrange(len(octets)), rng.randrange(len(octets))
     octets[place:place] = octets[source : source + rng.randrange(32)]
 
 
 def truncate(rng: random.Random, octets: bytearray) -> None:
-    """The end is missing."""
     del octets[rng.randrange(len(octets)) :]
 
 
 def set_number(rng: random.Random, octets: bytearray) -> None:
-    """Four octets that may be a size."""
+    """Overwrite four bytes, which may be a size field."""
     place = rng.randrange(len(octets))
     octets[place : place + 4] = rng.choice(LENGTHS).to_bytes(4, "big")
 

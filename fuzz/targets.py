@@ -38,11 +38,11 @@ DEADLINES: Final = 3
 
 
 class Failure(Exception):
-    """The broker did what it must not do."""
+    """The broker violated an invariant."""
 
 
 def fuzz_parser(stream: Stream) -> None:
-    """The parser reads the tail, whole and octet by octet."""
+    """Parse the tail all at once and byte by byte, and compare the results."""
     whole = Parser(FRAME_SIZE_MAX, MESSAGE_SIZE_MAX)
     commands = whole.receive(stream.tail)
     cut = Parser(FRAME_SIZE_MAX, MESSAGE_SIZE_MAX)
@@ -62,7 +62,7 @@ def fuzz_parser(stream: Stream) -> None:
 
 
 def read(command: object) -> tuple[object, ...]:
-    """A command as plain values, everything in it decoded once."""
+    """Decode a command completely into plain values."""
     if isinstance(command, Ack):
         return (command.channel, command.delivery_tag, command.multiple)
     if isinstance(command, Method):
@@ -79,7 +79,7 @@ def read(command: object) -> tuple[object, ...]:
 
 
 def reason(parser: Parser) -> tuple[object, ...]:
-    """A parser's error as plain values."""
+    """Return a parser's error as plain values."""
     error = parser.error
     if error is None:
         return ()
@@ -87,13 +87,13 @@ def reason(parser: Parser) -> tuple[object, ...]:
 
 
 def expect_equal(what: str, whole: object, pieces: object) -> None:
-    """Two readings of one stream."""
+    """Fail if two parses of the same stream differ."""
     if whole != pieces:
         raise Failure(f"{what} differ: {whole!r} at once, {pieces!r} octet by octet")
 
 
 def fuzz_node(stream: Stream) -> None:
-    """A node meets the stream twice, as two clients one after the other, and starts again."""
+    """Feed the stream to a node from two consecutive clients, then restart the node."""
     node = Node(CONFIG, Journal(), None, Random(0), 0.0)
     disk: list[bytes] = []
     session = Session(node, disk)
@@ -111,7 +111,7 @@ def fuzz_node(stream: Stream) -> None:
 
 
 def restart(octets: bytes) -> None:
-    """A new node begins with this journal file."""
+    """Start a new node from this journal content."""
     recovered = fold(None, [(1, file_header(JOURNAL_MAGIC, 1, bytes(8)) + octets)])
     if recovered.problems or recovered.torn_tail is not None:
         raise Failure(f"unreadable: {recovered.problems} {recovered.torn_tail} in {octets.hex()}")
@@ -120,7 +120,7 @@ def restart(octets: bytes) -> None:
 
 
 class Session:
-    """One client of a node, and the edges around them; `disk` gets what the journal writes."""
+    """A client connection and a stand-in for the I/O layer. `disk` collects journal writes."""
 
     def __init__(self, node: Node, disk: list[bytes]) -> None:
         self.node = node
@@ -129,13 +129,13 @@ class Session:
         node.client_connected(CLIENT, PEER, self.now)
 
     def receive(self, data: bytes) -> None:
-        """One read of the socket, and its turn."""
+        """Simulate one socket read and the turn that follows."""
         if data:
             self.node.client_received(CLIENT, data, self.now)
             self.turn()
 
     def turn(self) -> None:
-        """Settle and drain until there is nothing more to do."""
+        """Run turns and drain the output until the node is idle."""
         node = self.node
         for _ in range(TURNS_MAX):
             node.end_turn(self.now)
@@ -153,7 +153,7 @@ class Session:
         raise Failure(f"still busy after {TURNS_MAX} turns")
 
     def end(self) -> None:
-        """A few deadlines pass, then the socket closes."""
+        """Let a few timers fire, then close the socket."""
         for _ in range(DEADLINES):
             deadline = self.node.next_deadline()
             if deadline is None:
@@ -166,7 +166,7 @@ class Session:
 
 
 def check_frames(output: bytes) -> None:
-    """All that is sent must be whole frames, or the protocol header."""
+    """Check that the output consists of complete frames or the protocol header."""
     position = 0
     while position < len(output):
         if output[position : position + 4] == b"AMQP":

@@ -25,7 +25,7 @@ _TAIL_LINES: Final = 40
 
 
 class BrokerFailedError(Exception):
-    """The broker did not start, or ended before its time; the text has the end of its log."""
+    """The broker failed to start or exited unexpectedly. The message includes the log's tail."""
 
 
 class Broker:
@@ -53,12 +53,12 @@ class Broker:
         return f"amqp://guest:guest@127.0.0.1:{self._port}/%2F"
 
     def check(self) -> None:
-        """Raise if the broker has ended by itself."""
+        """Raise if the broker has exited unexpectedly."""
         if (code := self._process.poll()) is not None:
             raise BrokerFailedError(f"the broker ended with code {code}\n{self.log_tail()}")
 
     def log_tail(self) -> str:
-        """The last lines that the broker has written."""
+        """Return the last lines of the broker's log."""
         lines = self._log.read_text(errors="replace").splitlines()
         return "\n".join(f"    {line}" for line in lines[-_TAIL_LINES:])
 
@@ -72,7 +72,7 @@ class Broker:
             time.sleep(_POLL_S)
 
     def control(self, *arguments: str) -> str:
-        """Run an `amqbroker ctl` command on it and return what it printed."""
+        """Run an `amqbroker ctl` command and return its output."""
         done = subprocess.run(
             [
                 *(sys.executable, "-m", "amqbroker", "ctl", "--data-dir", str(self.data)),
@@ -90,7 +90,7 @@ class Broker:
         return done.stdout
 
     def restart(self, *, kill: bool) -> None:
-        """End the broker, by force if it is to be killed, and start it again as it was."""
+        """Stop or kill the broker, then start it again with the same port and data."""
         if kill:
             self.kill()
         else:
@@ -98,17 +98,17 @@ class Broker:
         self.start_again()
 
     def kill(self) -> None:
-        """End the broker without a word."""
+        """Kill the broker with SIGKILL."""
         self._process.kill()
         self._process.wait()
 
     def start_again(self) -> None:
-        """Start the broker that has ended, as it was."""
+        """Start the stopped broker again with the same port and data."""
         self._process = self._launch()
         self.wait_ready()
 
     def stop(self) -> None:
-        """End the broker in order, or by force if it does not listen."""
+        """Stop the broker gracefully, and kill it if it does not exit."""
         if self._process.poll() is None:
             self._process.terminate()
         try:
@@ -120,7 +120,7 @@ class Broker:
 
 @contextmanager
 def started(command: str = DEFAULT_COMMAND) -> Iterator[Broker]:
-    """A broker of its own on a free loopback port, its data in a temporary folder."""
+    """Run a broker on a free loopback port, with a temporary data directory."""
     with TemporaryDirectory(prefix="amqbroker-interop-") as folder:
         port = free_port()
         log = Path(folder, "broker.log")
@@ -140,7 +140,7 @@ def started(command: str = DEFAULT_COMMAND) -> Iterator[Broker]:
 
 
 def answers(port: int) -> bool:
-    """Whether a broker offers connection.start there."""
+    """Return whether a broker on this port replies with connection.start."""
     try:
         with socket.create_connection(("127.0.0.1", port), timeout=2) as sock:
             sock.sendall(b"AMQP\x00\x00\x09\x01")

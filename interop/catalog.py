@@ -32,7 +32,7 @@ _KEYS: Final = {"name", "command", "needs", "build", "install", "timeout_s", "ch
 
 @dataclass(frozen=True, slots=True)
 class Client:
-    """One row of the catalogue, its placeholders filled in."""
+    """A catalogue entry with its placeholders expanded."""
 
     name: str
     folder: Path
@@ -45,12 +45,12 @@ class Client:
 
     @property
     def has_own_checks(self) -> bool:
-        """Whether the client runs other checks than the checklist."""
+        """Whether the client runs its own checks instead of the standard checklist."""
         return self.checks != tuple(CHECKS)
 
 
 def load(suite: Path = SUITE) -> list[Client]:
-    """All clients below the folder: the Python ones first, then by name of their folder."""
+    """Return all clients below `suite`: Python clients first, then by directory name."""
     files = sorted(
         suite.glob("clients/*/client.yaml"), key=lambda f: (f.parent.name != "python", f)
     )

@@ -28,11 +28,11 @@ _POLL_S: Final = 0.1
 
 
 class NoBrokerError(Exception):
-    """A broker did not start, or did not obey; the text says why."""
+    """A broker failed to start or to execute a command."""
 
 
 class Broker:
-    """A broker that scenarios run on. One that was started for the run has `controls`."""
+    """A broker that scenarios run on. It has `controls` only if the run started it."""
 
     def __init__(self, name: str, address: Address, controls: Controls | None = None) -> None:
         self.name = name
@@ -41,11 +41,11 @@ class Broker:
 
 
 class Controls(ABC):
-    """What an operator does to a broker that runs."""
+    """Operator actions on a running broker."""
 
     @abstractmethod
     def control(self, *arguments: str) -> str:
-        """Run a command of rabbitmqctl, or of amqbroker ctl, and return what it printed."""
+        """Run a rabbitmqctl or `amqbroker ctl` command and return its output."""
 
     @abstractmethod
     def set_policy(
@@ -56,15 +56,15 @@ class Controls(ABC):
         *,
         of_operator: bool = False,
     ) -> None:
-        """Set a policy of the virtual host `/`, or take it away."""
+        """Set or clear a policy in the virtual host `/`."""
 
     @abstractmethod
     def limit_memory(self, tight: bool) -> None:
-        """Let all memory be too much, or none."""
+        """Raise the memory alarm if `tight`, and otherwise clear it."""
 
     @abstractmethod
     def limit_disk(self, tight: bool) -> None:
-        """Let no disk be enough, or any."""
+        """Raise the disk alarm if `tight`, and otherwise clear it."""
 
     @abstractmethod
     def trace(self, on: bool) -> None:
@@ -72,7 +72,7 @@ class Controls(ABC):
 
 
 class Node(Controls):
-    """A RabbitMQ node of ours, on which Erlang functions can be called."""
+    """A RabbitMQ node started by the run, on which Erlang functions can be called."""
 
     def __init__(
         self, name: str, installed: Installed, cookie: str, environment: dict[str, str]
@@ -83,7 +83,7 @@ class Node(Controls):
         self.environment = environment
 
     def control(self, *arguments: str) -> str:
-        """Run rabbitmqctl on it and return what it printed."""
+        """Run rabbitmqctl and return its output."""
         done = subprocess.run(
             [str(self.installed.scripts / "rabbitmqctl"), "-q", "-n", self._name, *arguments],
             env=self.environment,
@@ -98,7 +98,7 @@ class Node(Controls):
         return done.stdout
 
     def call(self, expression: str) -> str:
-        """Evaluate an Erlang expression there and return its value, as Erlang prints it."""
+        """Evaluate an Erlang expression on the node and return the printed result."""
         done = subprocess.run(
             ["erl_call", "-sname", self._name, "-c", self._cookie, "-e"],
             input=f"{expression}.\n",
@@ -120,7 +120,7 @@ class Node(Controls):
         *,
         of_operator: bool = False,
     ) -> None:
-        # As rabbitmqctl does it, which takes seconds to start.
+        # Call the same function as rabbitmqctl, which would take seconds to start.
         kind = "_op" if of_operator else ""
         if definition is None:
             done = self.call(f"rabbit_policy:delete{kind}({_binary('/')}, {_binary(name)}, <<>>)")
@@ -143,7 +143,7 @@ class Node(Controls):
 
 
 class Own(Controls):
-    """An amqbroker of ours, with its configuration file, which begins with `section`."""
+    """An amqbroker started by the run. Its configuration file begins with `section`."""
 
     def __init__(self, broker: amqbroker.Broker, settings: Path, section: str) -> None:
         self._broker = broker
@@ -153,7 +153,7 @@ class Own(Controls):
 
     @staticmethod
     def configuration(memory: bool = False, disk: bool = False) -> str:
-        """The file's contents."""
+        """Return the contents of the configuration file."""
         return (
             "log: {level: warning}\n"
             f"memory: {{high_watermark: {'1MiB' if memory else '1.0'}}}\n"
@@ -200,8 +200,10 @@ def rabbitmq(
     http_port: int = 0,
     installed: Installed | None = None,
 ) -> Iterator[Broker]:
-    """The reference, or another RabbitMQ, as a node of its own with its own epmd; `furnished` with
-    what `definitions` names, and with its HTTP API if there is a port for it."""
+    """Run a RabbitMQ node (by default the reference version) with a private epmd.
+
+    `furnished` imports the scenarios' definitions. The HTTP API is enabled if a port is given.
+    """
     installed = installed or reference()
     with ExitStack() as stack:
         epmd = stack.enter_context(_names(installed))
@@ -211,7 +213,7 @@ def rabbitmq(
 
 @contextmanager
 def rabbitmq_cluster(count: int) -> Iterator[list[Broker]]:
-    """So many nodes of the system's RabbitMQ that are one cluster, with nothing in it."""
+    """Run an empty cluster of `count` nodes of the system's RabbitMQ."""
     with ExitStack() as stack:
         epmd = stack.enter_context(_names(SYSTEM))
         names = [f"beside{os.getpid()}-{number}@localhost" for number in range(count)]
@@ -225,7 +227,7 @@ def rabbitmq_cluster(count: int) -> Iterator[list[Broker]]:
 
 @contextmanager
 def _names(installed: Installed) -> Iterator[int]:
-    """The port of an epmd of our own, by which nodes find each other."""
+    """Run a private epmd, through which nodes discover each other, and yield its port."""
     port = free_port()
     epmd = shutil.which("epmd", path=installed.path)
     if epmd is None:
@@ -263,7 +265,7 @@ def _rabbitmq(
 
 @contextmanager
 def ours(in_cluster: bool = False) -> Iterator[Broker]:
-    """amqbroker as it is in this checkout, with the same definitions; or a node of a cluster."""
+    """Run this checkout's amqbroker with the scenarios' definitions, alone or in a cluster."""
     with TemporaryDirectory(prefix="beside-amqbroker-") as folder, ExitStack() as stack:
         section = stack.enter_context(cluster.others()).section if in_cluster else ""
         settings = Path(folder, "amqbroker.yaml")
@@ -280,7 +282,7 @@ def ours(in_cluster: bool = False) -> Iterator[Broker]:
 def _environment(
     folder: Path, node: str, port: int, distribution: int, epmd: int, furnished: bool
 ) -> dict[str, str]:
-    """What makes it a node apart from the system's."""
+    """Return the environment that isolates a node from the system's RabbitMQ."""
     plugins = folder / "plugins"
     plugins.write_text("[rabbitmq_consistent_hash_exchange].\n" if furnished else "[].\n")
     contents = folder / "definitions.json"
@@ -317,7 +319,7 @@ def _environment(
 
 
 def _add_management(folder: Path, port: int) -> None:
-    """The plug-in with the HTTP API."""
+    """Enable the management plugin, which provides the HTTP API."""
     plugins, settings = folder / "plugins", folder / "rabbitmq.conf"
     names = plugins.read_text().strip().removeprefix("[").removesuffix("].")
     plugins.write_text(f"[{', '.join(filter(None, [names, 'rabbitmq_management']))}].\n")
@@ -332,7 +334,7 @@ def _running(
     environment: dict[str, str] | None = None,
     log: Path | None = None,
 ) -> Iterator[subprocess.Popen[bytes]]:
-    """A process in a session of its own, ended with all its children."""
+    """Run a process in its own session, and terminate it and its children on exit."""
     with (log or Path(os.devnull)).open("wb") as output:
         process = subprocess.Popen(
             command,
@@ -355,7 +357,7 @@ def _running(
 
 
 def _binary(text: str) -> str:
-    """A text as Erlang writes a binary."""
+    """Format a string as an Erlang binary literal."""
     return f"<<{','.join(map(str, text.encode()))}>>"
 
 

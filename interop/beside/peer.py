@@ -18,7 +18,7 @@ from pika import frame, spec
 from interop.beside.record import Recorder, describe, describe_content
 from interop.clients.python.address import Address
 
-#: Longest wait for anything that a scenario says will come.
+#: Timeout for a frame that a scenario expects, in seconds.
 WAIT_S: Final = 5.0
 FRAME_MAX: Final = 131072
 CAPABILITIES: Final = {
@@ -35,11 +35,11 @@ _ROOM_BYTES: Final = 65536
 
 
 class NothingCameError(Exception):
-    """The broker did not send what the scenario waits for."""
+    """The broker did not send a frame that the scenario expected."""
 
 
 class Content(NamedTuple):
-    """A message as it came: basic.deliver, basic.get-ok or basic.return, and what it carries."""
+    """A received basic.deliver, basic.get-ok or basic.return, with its content."""
 
     method: Any
     properties: spec.BasicProperties
@@ -47,13 +47,13 @@ class Content(NamedTuple):
 
     @property
     def tag(self) -> int:
-        """Its delivery tag."""
+        """The delivery tag."""
         tag: int = self.method.delivery_tag
         return tag
 
 
 class Connection:
-    """One connection; `closed` is why it ended, or empty."""
+    """One connection. `closed` is the reason why it ended, or empty while it is open."""
 
     def __init__(self, address: Address, record: Recorder, name: str) -> None:
         self.name = name
@@ -69,7 +69,7 @@ class Connection:
     # Opening.
 
     def start(self) -> Any:
-        """Send the protocol header, return connection.start."""
+        """Send the protocol header and return connection.start."""
         self.send_bytes(frame.ProtocolHeader().marshal())
         return self.next_method()
 
@@ -82,7 +82,7 @@ class Connection:
         response: bytes | None = None,
         capabilities: dict[str, bool] | None = None,
     ) -> Any:
-        """Send connection.start-ok, return connection.tune, a close, or None if it was dropped."""
+        """Send connection.start-ok. Return connection.tune, a close, or None on disconnection."""
         user = self._address.user if user is None else user
         password = self._address.password if password is None else password
         known = CAPABILITIES if capabilities is None else capabilities
@@ -105,19 +105,19 @@ class Connection:
         frame_max: int = FRAME_MAX,
         heartbeat: int = 0,
     ) -> Any:
-        """Send connection.tune-ok and connection.open, return the answer."""
+        """Send connection.tune-ok and connection.open, and return the reply."""
         self.send(0, spec.Connection.TuneOk(channel_max, frame_max, heartbeat))
         self.send(0, spec.Connection.Open(self._address.vhost if vhost is None else vhost))
         return self.next_method()
 
     def channel(self, number: int | None = None) -> Channel:
-        """An open channel."""
+        """Open and return a channel."""
         channel = self.unopened_channel(number)
         channel.open()
         return channel
 
     def unopened_channel(self, number: int | None = None) -> Channel:
-        """A channel that the broker knows nothing of."""
+        """Return a channel object without sending channel.open."""
         number = number or max(self.channels, default=0) + 1
         channel = self.channels[number] = Channel(self, number)
         return channel
@@ -129,7 +129,7 @@ class Connection:
         self.send_bytes(frame.Method(channel, method).marshal())
 
     def send_bytes(self, data: bytes) -> None:
-        """Send what may be no frame at all; a broker that has gone shows when reading."""
+        """Send raw bytes. A closed socket is reported only by the next read."""
         if self.closed:
             return
         try:
@@ -138,7 +138,7 @@ class Connection:
             self._end("dropped")
 
     def next_method(self) -> Any:
-        """The next method on channel 0; None if the connection ends without one."""
+        """Return the next method on channel 0, or None if the connection ends first."""
         self.wait(lambda: bool(self.methods), "a method on channel 0")
         return self.methods.pop(0) if self.methods else None
 
@@ -150,7 +150,7 @@ class Connection:
                 raise NothingCameError(what)
 
     def read(self, deadline: float = 0.0) -> bool:
-        """Take one frame and hand it on; False if none has come by then."""
+        """Read and dispatch one frame. Return False if none arrives by the deadline."""
         while not self.closed and not self._take_frame():
             left = deadline - time.monotonic()
             self._socket.settimeout(max(left, 0.0001))
@@ -206,7 +206,7 @@ class Connection:
     # Closing.
 
     def close(self) -> None:
-        """Close in order."""
+        """Close the connection cleanly."""
         if not self.closed:
             self.send(0, spec.Connection.Close(200, "done", 0, 0))
             self.wait(
@@ -216,7 +216,7 @@ class Connection:
         self._end("closed")
 
     def drop(self) -> None:
-        """Close the socket without a word."""
+        """Close the socket without the AMQP closing handshake."""
         self._end("dropped by the client")
 
     def _end(self, why: str) -> None:
@@ -228,7 +228,7 @@ class Connection:
 
 
 class Channel:
-    """One channel. What comes is recorded as it comes; `order` has the names of its methods."""
+    """A channel that records frames as they arrive. `order` lists the received method names."""
 
     def __init__(self, connection: Connection, number: int) -> None:
         self.connection = connection
@@ -247,10 +247,10 @@ class Channel:
         self._body = b""
         self._stream = f"{connection.name}.{number}"
 
-    # What comes.
+    # Incoming frames.
 
     def take_method(self, method: Any) -> None:
-        """Note a method that the connection has read."""
+        """Record a method that the connection has read."""
         self.order.append(method.NAME)
         if isinstance(method, spec.Basic.Deliver | spec.Basic.GetOk | spec.Basic.Return):
             self._assembling = method
@@ -277,7 +277,7 @@ class Channel:
         self.outcomes.update(dict.fromkeys(news, kind))
 
     def take_content(self, kind: int, payload: bytes) -> None:
-        """Note a content header or body that the connection has read."""
+        """Record a content header or body frame that the connection has read."""
         if kind == spec.FRAME_HEADER:
             self._header, self._body = payload, b""
         else:
@@ -300,10 +300,10 @@ class Channel:
         else:
             self.delivered.append(content)
 
-    # Asking.
+    # Requests.
 
     def open(self) -> Any:
-        """Open the channel, or open it again; what was counted before is forgotten."""
+        """Open or reopen the channel, resetting its counters."""
         self.closed = self._confirming = False
         self.published = 0
         self.outcomes = {}
@@ -311,7 +311,7 @@ class Channel:
         return self._ask(spec.Channel.Open())
 
     def call(self, method: Any) -> Any:
-        """Send a method and return its answer, or the close that came instead, or None."""
+        """Send a method and return its reply, a close, or None on disconnection."""
         if self.connection.closed:
             raise NothingCameError(f"an answer: the connection is {self.connection.closed}")
         if self.closed:
@@ -323,29 +323,29 @@ class Channel:
         return self.answer(method.NAME)
 
     def answer(self, what: str = "a method") -> Any:
-        """The next answer, or the close that came instead; None if the connection was dropped."""
+        """Return the next reply, a close, or None on disconnection."""
         self.connection.wait(lambda: bool(self.answers), f"an answer to {what}")
         if self.answers:
             return self.answers.pop(0)
         return self.connection.methods[-1] if self.connection.methods else None
 
     def send(self, method: Any) -> None:
-        """Send a method that has no answer."""
+        """Send a method that has no reply."""
         if self.closed:
             self.open()
         self.connection.send(self.number, method)
 
     def sync(self) -> None:
-        """Return when the broker's channel has done all that was sent before."""
+        """Wait until the broker has processed everything sent on this channel."""
         if not self.closed and not self.connection.closed:
             self._ask(spec.Channel.Flow(True))
 
     def wait_closed(self) -> Any:
-        """Wait for the close that what was sent before will bring, and return it."""
+        """Wait for and return the close that an earlier frame is expected to cause."""
         return self.answer("what was sent: a close")
 
     def close(self) -> None:
-        """Close the channel in order."""
+        """Close the channel cleanly."""
         self._ask(spec.Channel.Close(200, "done", 0, 0))
         self.closed = True
 
@@ -432,7 +432,7 @@ class Channel:
         immediate: bool = False,
         **properties: Any,
     ) -> None:
-        """basic.publish; waits for nothing."""
+        """Send basic.publish without waiting."""
         if self.closed:
             self.open()
         size = FRAME_MAX - 8
@@ -456,7 +456,7 @@ class Channel:
         return answer
 
     def confirms(self) -> dict[int, str]:
-        """Wait until every publish has its confirm, and record them, however they were batched."""
+        """Wait for all confirms and record them individually, even if they were batched."""
         self.connection.wait(
             lambda: len(self.outcomes) >= self.published or self.closed, "confirms of all publishes"
         )
@@ -465,7 +465,7 @@ class Channel:
         return self.outcomes
 
     def wait_returns(self, count: int) -> list[Content]:
-        """Wait for so many returns, and take them."""
+        """Wait for `count` returned messages and take them."""
         return self._collect(self.returned, count, "returns")
 
     # Consuming.
@@ -483,7 +483,7 @@ class Channel:
         return self.call(spec.Basic.Cancel(consumer_tag=tag))
 
     def deliveries(self, count: int) -> list[Content]:
-        """Wait for so many deliveries, and take them."""
+        """Wait for `count` deliveries and take them."""
         return self._collect(self.delivered, count, "deliveries")
 
     def _collect(self, contents: list[Content], count: int, what: str) -> list[Content]:
@@ -500,11 +500,11 @@ class Channel:
         self.connection.wait(lambda: bool(self.cancelled), "basic.cancel")
 
     def get(self, queue: str, *, no_ack: bool = True) -> Any:
-        """basic.get; the message, or basic.get-empty."""
+        """Send basic.get, and return the message or basic.get-empty."""
         return self.call(spec.Basic.Get(queue=queue, no_ack=no_ack))
 
     def qos(self, count: int, *, everywhere: bool = False, size: int = 0) -> Any:
-        """basic.qos; `everywhere` is its flag global."""
+        """Send basic.qos. `everywhere` sets the `global` flag."""
         return self.call(spec.Basic.Qos(size, count, everywhere))
 
     def ack(self, tag: int, *, multiple: bool = False) -> None:

@@ -27,19 +27,19 @@ _FIXED: Final = {
     "t": ">?",
 }
 _LENGTH: Final = struct.Struct(">I")
-#: A time this close to the clock is the time of the run, and no difference.
+#: Timestamps within this many seconds of the current time are treated as equal.
 _NOW_S: Final = 600.0
 
 
 class Typed(NamedTuple):
-    """A value in the wire's own type, by its octet: `Typed("d", 1.5)`."""
+    """A value with an explicit wire type tag, such as `Typed("d", 1.5)`."""
 
     kind: str
     value: Any
 
 
 def _encode_table(pieces: list[bytes], table: dict[str, Any] | None) -> int:
-    """pika's function of this name, for `Typed` values too."""
+    """Replace pika's table encoder with one that also supports `Typed` values."""
     items: list[bytes] = []
     for name, value in (table or {}).items():
         data.encode_short_string(items, name)
@@ -73,7 +73,7 @@ data.encode_table = _encode_table
 
 
 def render(table: bytes) -> str:
-    """A table, its length included, as text: `{count=l:1, queue=S:q}`, sorted by key."""
+    """Format a length-prefixed table, sorted by key: `{count=l:1, queue=S:q}`."""
     return "{" + ", ".join(sorted(_items(table[4 : 4 + _LENGTH.unpack_from(table)[0]]))) + "}"
 
 

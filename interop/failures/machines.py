@@ -21,7 +21,7 @@ from tests.cluster.real_zookeeper import JARS, MAIN, QUICK, SETTINGS
 CLIENT_PORT: Final = 17672
 PEER_PORT: Final = 17673
 KEEPER_PORT: Final = 17181
-# So the queues begin that clients make and delete all the time.
+# Name prefix of the short-lived queues that clients keep declaring and deleting.
 PASSING: Final = "passing-"
 DISK_BYTES: Final = 512 << 20
 
@@ -32,11 +32,11 @@ _POLL_S: Final = 0.05
 
 
 class FailedError(Exception):
-    """The cluster did not do in time what it must."""
+    """The cluster did not reach an expected state in time."""
 
 
 def wait_for(what: Callable[[], Any], description: str, timeout_s: float = START_S) -> Any:
-    """What this says, once it says anything."""
+    """Poll `what` until it returns a true value, and return that value."""
     deadline = time.monotonic() + timeout_s
     while not (found := what()):
         if time.monotonic() > deadline:
@@ -46,7 +46,7 @@ def wait_for(what: Callable[[], Any], description: str, timeout_s: float = START
 
 
 class Program:
-    """A process that can be ended, stopped, and started again with its data."""
+    """A process that can be killed, suspended, and restarted with the same data."""
 
     def __init__(self, words: list[str], log: Path) -> None:
         self.words = words
@@ -55,7 +55,6 @@ class Program:
         self._started_at = 0
 
     def start(self) -> None:
-        """Start it."""
         with self.log.open("ab") as log:
             self._started_at = log.tell()
             self.process = subprocess.Popen(
@@ -67,37 +66,36 @@ class Program:
             )
 
     def signal(self, number: int) -> None:
-        """Send a signal."""
         assert self.process is not None
         self.process.send_signal(number)
 
     def kill(self) -> None:
-        """End it without a word."""
+        """Kill the process with SIGKILL."""
         if self.process is not None:
             self.process.kill()
             self.process.wait()
 
     def stop(self) -> None:
-        """Ask it to end."""
+        """Ask the process to shut down."""
         assert self.process is not None
         self.process.terminate()
         self.process.wait(_STOP_S)
 
     def check(self) -> None:
-        """Raise if it has ended by itself."""
+        """Raise if the process has exited unexpectedly."""
         if self.process is not None and (code := self.process.poll()) is not None:
             tail = "\n".join(self.text().splitlines()[-30:])
             raise FailedError(f"{self.log.name} ended with code {code}:\n{tail}")
 
     def text(self) -> str:
-        """The log since its last start."""
+        """Return the log output since the last start."""
         with self.log.open("rb") as log:
             log.seek(self._started_at)
             return log.read().decode(errors="replace")
 
 
 class Machines:
-    """All of them, by the names of their machines."""
+    """All broker and ZooKeeper processes, keyed by host name."""
 
     def __init__(self, folder: Path, network: Network) -> None:
         self.folder = folder
@@ -155,11 +153,11 @@ class Machines:
         return Program([*self.network.enter(name), *words], self.folder / f"{name}.log")
 
     def data(self, name: str) -> Path:
-        """The disk of this broker."""
+        """Return the directory that serves as this broker's disk."""
         return self.folder / f"disk-{name}"
 
     def start(self) -> None:
-        """Start them all; return when they are one cluster."""
+        """Start all processes and wait until the brokers have formed a cluster."""
         for keeper in self.keepers.values():
             keeper.start()
         wait_for(self.keeper_that_leads, "ZooKeeper has a leader")
@@ -172,7 +170,7 @@ class Machines:
         wait_for(lambda: len(self.members()) == len(BROKERS), "all brokers are members")
 
     def show_stacks(self) -> None:
-        """End the brokers; the log of each then says where it was."""
+        """Terminate the brokers, making each dump its stack to its log."""
         for broker in self.brokers.values():
             if broker.process is not None and broker.process.poll() is None:
                 broker.signal(signal.SIGCONT)
@@ -180,12 +178,12 @@ class Machines:
                 broker.process.wait(_STOP_S)
 
     def end(self) -> None:
-        """End them all."""
+        """Terminate all processes."""
         for program in (*self.brokers.values(), *self.keepers.values()):
             program.kill()
 
     def wait_ready(self, name: str) -> None:
-        """Return when this broker serves clients."""
+        """Wait until this broker accepts clients."""
 
         def is_ready() -> bool:
             self.brokers[name].check()
@@ -193,10 +191,10 @@ class Machines:
 
         wait_for(is_ready, f"broker {name} is ready")
 
-    # What brokers say.
+    # Queries to the brokers.
 
     def ask(self, node: str, command: str, **arguments: object) -> tuple[Any, list[list[Any]]]:
-        """The result and the rows of a command; None if the broker does not answer."""
+        """Return a command's result and rows. The result is None if the broker does not reply."""
         rows: list[list[Any]] = []
         try:
             with ControlClient(self.data(node) / "broker", _ASK_S) as client:
@@ -208,7 +206,7 @@ class Machines:
         return answer.get("result"), rows
 
     def members(self, asked: Sequence[str] = BROKERS) -> dict[str, bool]:
-        """The members that run; which of them is the controller."""
+        """Map each running member to whether it is the controller."""
         for name in asked:
             result, _ = self.ask(name, "cluster_status")
             if result is not None and result["state"] == "ready":
@@ -220,7 +218,7 @@ class Machines:
         return {}
 
     def queues(self, asked: Sequence[str] = BROKERS) -> dict[str, tuple[str, list[str]]]:
-        """The leader of each queue that lasts, and the nodes that are in sync."""
+        """Map each long-lived queue to its leader and its in-sync nodes."""
         for name in asked:
             columns = ["name", "leader", "in_sync", "durable"]
             _, rows = self.ask(name, "list_queues", columns=columns)
@@ -230,13 +228,15 @@ class Machines:
         return {}
 
     def names(self, name: str) -> set[str]:
-        """All queues that a broker knows."""
+        """Return the names of all queues that this broker knows."""
         _, rows = self.ask(name, "list_queues", columns=["name"])
         return {row[0] for row in rows}
 
     def is_whole(self) -> bool:
-        """Whether all nodes are members, and in sync for every queue. Each is asked: one that has
-        just come back may not know what the others decided."""
+        """Return whether all nodes are members and in sync for every queue.
+
+        Every node is queried, because one that has just restarted may have stale information.
+        """
         for name in BROKERS:
             queues = self.queues([name])
             if len(self.members([name])) < len(BROKERS) or not queues or self.short(queues):
@@ -244,11 +244,11 @@ class Machines:
         return True
 
     def short(self, queues: dict[str, tuple[str, list[str]]]) -> dict[str, tuple[str, list[str]]]:
-        """Those of these queues that have too few copies."""
+        """Return the queues that are under-replicated."""
         return {name: found for name, found in queues.items() if len(found[1]) < len(BROKERS)}
 
     def wait_whole(self) -> None:
-        """Return when all nodes are members, and in sync for every queue."""
+        """Wait until all nodes are members and in sync for every queue."""
         try:
             wait_for(self.is_whole, "all queues have all copies")
         except FailedError as error:
@@ -256,7 +256,7 @@ class Machines:
             raise FailedError(f"{error}: {found}") from None
 
     def keeper_that_leads(self) -> str:
-        """The machine of ZooKeeper's leader; empty if there is none."""
+        """Return the host of ZooKeeper's leader, or an empty string if there is none."""
         for name in KEEPERS:
             try:
                 said = _ask_keeper(self.network.addresses[name])
@@ -269,7 +269,7 @@ class Machines:
     # Disks.
 
     def fill(self, name: str) -> None:
-        """Leave no room on the disk of this broker."""
+        """Fill this broker's disk."""
         with (self.data(name) / "filler").open("ab", buffering=0) as filler:
             for size in (1 << 16, 1 << 12):
                 try:
@@ -279,12 +279,12 @@ class Machines:
                     pass
 
     def free(self, name: str) -> None:
-        """Give it back."""
+        """Free the space that `fill` used."""
         (self.data(name) / "filler").unlink(missing_ok=True)
 
 
 def _ask_keeper(address: str) -> str:
-    """What a ZooKeeper server says of itself."""
+    """Return a ZooKeeper server's status report."""
     with socket.create_connection((address, KEEPER_PORT), timeout=1) as connection:
         connection.sendall(b"srvr")
         said = b""

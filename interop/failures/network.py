@@ -19,41 +19,41 @@ KEEPERS: Final = ("ka", "kb", "kc")
 _OWN: Final = ("--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child")
 _INSIDE: Final = "FAILURES_INSIDE"
 _NAMES: Final = Path("/run/netns")
-# No machine has this address.
+# A MAC address that no host has.
 _NOWHERE: Final = "02:00:00:00:00:ff"
 
 
 class Network:
-    """Where each process runs, and who can reach whom."""
+    """The simulated hosts and the connectivity between them."""
 
     def __init__(self) -> None:
         self.can_cut = bool(os.environ.get(_INSIDE))
         first = "10.77.0" if self.can_cut else "127.77.0"
         names = (*BROKERS, *KEEPERS)
         self.addresses = {name: f"{first}.{number}" for number, name in enumerate(names, 1)}
-        # Where clients reach a broker.
+        # The address at which clients reach each broker.
         self.fronts = dict(self.addresses)
         if self.can_cut:
             self._build()
 
     def enter(self, name: str) -> list[str]:
-        """The words before a command that is to run on this machine."""
+        """Return the command prefix that runs a program on this host."""
         return ["nsenter", f"--net={_NAMES / name}"] if self.can_cut else []
 
     def cut(self, name: str, *others: str) -> None:
-        """Lose all packets between a machine and these others, without a word."""
+        """Silently drop all packets between a host and the given others."""
         self._route(name, others, f"replace {{}} lladdr {_NOWHERE} nud permanent")
 
     def join(self, name: str, *others: str) -> None:
-        """Let them through again."""
+        """Undo `cut`."""
         self._route(name, others, "del {}")
 
     def pull(self, name: str) -> None:
-        """Pull the cable out of this machine."""
+        """Take this host's link down."""
         _ip(f"link set s-{name} down")
 
     def plug(self, name: str) -> None:
-        """Plug it in again."""
+        """Bring this host's link back up."""
         _ip(f"link set s-{name} up")
 
     def _route(self, name: str, others: tuple[str, ...], change: str) -> None:
@@ -84,19 +84,21 @@ class Network:
                 _ip(f"-n {name} link set eth1 up")
 
     def heal(self) -> None:
-        """All cables are in, and nothing is lost."""
+        """Restore full connectivity."""
         for name in self.addresses:
             self.plug(name)
             _ip(f"-n {name} neigh flush nud permanent dev eth0")
 
     def pairs(self) -> list[tuple[str, str]]:
-        """Two brokers each."""
+        """Return every pair of brokers."""
         return list(combinations(BROKERS, 2))
 
 
 def enter_own_namespaces(module: str) -> None:
-    """Run this module again with the same options, in namespaces of its own, and end with it. Where
-    that is not allowed it says so, and returns."""
+    """Rerun this module with the same options in new namespaces, and exit when it does.
+
+    If namespaces are not permitted, print a notice and return.
+    """
     if os.environ.get(_INSIDE):
         return
     words = ["unshare", *_OWN]
@@ -116,7 +118,7 @@ def enter_own_namespaces(module: str) -> None:
 
 
 def mount_memory(folder: Path, size: int) -> None:
-    """Make this folder a small disk."""
+    """Mount a tmpfs of `size` bytes on this directory."""
     words = ["mount", "-t", "tmpfs", "-o", f"size={size}", "amqbroker", str(folder)]
     subprocess.run(words, check=True, timeout=10)
 

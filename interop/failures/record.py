@@ -10,19 +10,19 @@ SHOWN = 5
 
 
 class Sent:
-    """One message that a client has published to one queue."""
+    """The state of one published message."""
 
     __slots__ = ("came", "confirmed", "done_at", "queue", "refused", "unmarked")
 
     def __init__(self, queue: str) -> None:
         self.queue = queue
         self.confirmed = False
-        # A basic.nack said that it may not be in the queue.
+        # Whether the publish was nacked, in which case the message may not be in the queue.
         self.refused = False
-        # How often it was delivered, and how often without `redelivered`.
+        # The number of deliveries, in total and without `redelivered`.
         self.came = 0
         self.unmarked = 0
-        # When a client has acknowledged it.
+        # The time at which a client acknowledged the message.
         self.done_at = 0.0
 
 
@@ -30,7 +30,7 @@ Key = tuple[int, int]
 
 
 class Record:
-    """All messages by the number of their connection and their own, and all that is wrong."""
+    """All messages, keyed by connection and sequence number, and all violations found."""
 
     def __init__(self) -> None:
         self.sent: dict[Key, Sent] = {}
@@ -38,40 +38,43 @@ class Record:
         self.confirmed = 0
         self.delivered = 0
         self.refused = 0
-        # How many of those came all the same.
+        # The number of nacked messages that were delivered anyway.
         self.came_though_refused = 0
         self.refusals: list[str] = []
-        # The fault of this moment.
+        # The fault currently being injected.
         self.fault = ""
-        # For each fault so far, the nodes that it may have taken out of the cluster.
+        # For each fault so far, the nodes that it may have removed from the cluster.
         self.disturbed: list[set[str]] = [set()]
         self.came_back = 0
         self._connections = 0
 
     def new_connection(self) -> int:
-        """The number of a connection that publishes."""
+        """Allocate a number for a publishing connection."""
         self._connections += 1
         return self._connections
 
     def publish(self, key: Key, queue: str) -> bytes:
-        """The body of this message."""
+        """Record a publish and return the message body."""
         self.sent[key] = Sent(queue)
         return make_body(key)
 
     def confirm(self, key: Key) -> None:
-        """The broker has taken it."""
+        """Record a publisher confirm."""
         self.sent[key].confirmed = True
         self.confirmed += 1
 
     def refuse(self, key: Key, who: str) -> None:
-        """The broker has not taken it, or does not know."""
+        """Record a nack: the broker rejected the message or does not know its fate."""
         self.sent[key].refused = True
         self.refused += 1
         self.refusals.append(f"{self.fault}: {who}")
 
     def deliver(self, body: bytes, queue: str, redelivered: bool, last: dict[int, int]) -> Key:
-        """A client got a message. `last` has what came on this channel from this queue for the
-        first time, by connection."""
+        """Record and check a delivery.
+
+        `last` maps each publishing connection to its latest first delivery on this channel and
+        queue.
+        """
         key = read_body(body)
         found = self.sent.get(key) if key is not None else None
         if key is None or found is None or found.queue != queue:
@@ -96,16 +99,16 @@ class Record:
         return key
 
     def finish(self, key: Key, now: float) -> None:
-        """A client has acknowledged it."""
+        """Record a consumer's acknowledgement."""
         if key in self.sent:
             self.sent[key].done_at = now
 
     def wrong(self, problem: str) -> None:
-        """Something that must never be."""
+        """Record a violated guarantee."""
         self.problems.append(problem)
 
     def awaited(self, queues: Iterable[str]) -> list[Key]:
-        """Confirmed messages of these queues that no client has had."""
+        """Return the confirmed messages of these queues that have not been delivered."""
         names = set(queues)
         return [
             key
@@ -114,7 +117,7 @@ class Record:
         ]
 
     def check_contents(self, queue: str, found: list[Key]) -> None:
-        """These are all messages of a queue that had no consumers."""
+        """Check the complete contents of a queue that had no consumers."""
         if len(set(found)) != len(found):
             self.wrong(f"{queue}: {len(found) - len(set(found))} messages are there twice")
         last: dict[int, int] = defaultdict(int)
@@ -124,19 +127,19 @@ class Record:
             last[source] = number
 
     def forget(self) -> None:
-        """All is quiet, and the queues are empty."""
+        """Forget all messages. Call this only when clients are idle and the queues are empty."""
         self.sent = {}
 
 
 def make_body(key: Key) -> bytes:
-    """Most are short."""
+    """Generate the deterministic body for a key. Most bodies are short."""
     made = random.Random(key[0] << 32 | key[1])
     size = made.choice((0, 10, 100, 100, 1000, 5000))
     return b"%d %d " % key + made.randbytes(size)
 
 
 def read_body(body: bytes) -> Key | None:
-    """Its key, if it is as it was made."""
+    """Return the key of a body, or None if the body is corrupt."""
     try:
         source, number, _ = body.split(b" ", 2)
         key = int(source), int(number)
@@ -146,7 +149,7 @@ def read_body(body: bytes) -> Key | None:
 
 
 class Pulse:
-    """How long a client waited at most since somebody asked last."""
+    """Tracks a client's longest pause since the last call to `take`."""
 
     def __init__(self, node: str, name: str, now: float) -> None:
         self.node = node
@@ -155,16 +158,16 @@ class Pulse:
         self.longest = 0.0
 
     def beat(self, now: float) -> None:
-        """It works."""
+        """Record that the client made progress."""
         self.longest = max(self.longest, now - self.beat_at)
         self.beat_at = now
 
     def rest(self, now: float) -> None:
-        """It had nothing to do until now."""
+        """Record that the client was idle until now, which does not count as a pause."""
         self.beat_at = now
 
     def take(self, now: float) -> float:
-        """The longest pause, that of this moment included; the next one begins now."""
+        """Return the longest pause, including the current one, and start a new measurement."""
         longest = max(self.longest, now - self.beat_at)
         self.longest = 0.0
         return longest

@@ -21,17 +21,17 @@ from tests.sim.parts import Part, log_in
 
 
 class GoneError(Exception):
-    """The process that carried out a command is dead."""
+    """The process that was executing a command has died."""
 
 
 @types.coroutine
 def turn():
-    """Until the node has had another turn."""
+    """Suspend until the node has run another turn."""
     yield
 
 
 class Hand:
-    """What commands need of a server: one life of a node."""
+    """The server interface that commands need, for one incarnation of a node."""
 
     is_stopping = False
 
@@ -55,7 +55,7 @@ class Hand:
 
 
 def commands_of(node):
-    """A node's hand, and the commands that it knows."""
+    """Return a node's server stand-in and its command registry."""
     hand, known = Hand(node), Commands()
     QueueCommands(hand, known)
     MoveCommands(hand, known)
@@ -63,7 +63,7 @@ def commands_of(node):
 
 
 class Administrator:
-    """Gives one command after the other."""
+    """Runs commands one after another."""
 
     def __init__(self, part, name):
         self.part, self.name = part, name
@@ -124,19 +124,19 @@ class Administrator:
             self.running = None
 
     def close(self):
-        """The administrator presses Control-C."""
+        """Interrupt the running command, as Ctrl-C would."""
         if self.running is not None:
             self.give_up()
 
     def give_up(self):
-        """Nobody learns what came of it."""
+        """Abandon the running command, leaving its outcome unknown."""
         running, self.running = self.running, None
         with suppress(GoneError):
             running.close()
 
 
 class Client:
-    """Publishes to all of these queues, and consumes from some of them."""
+    """Publishes to all of this part's queues, and consumes from some."""
 
     def __init__(self, part, name):
         self.part, self.name = part, name
@@ -189,7 +189,7 @@ class Client:
             self.peer.transport.close()
 
     def hear(self, item):
-        """False if the rest of what came is of no use any more."""
+        """Handle a received frame. Return False if the remaining frames should be discarded."""
         if isinstance(item, Message):
             self.part.delivered(item)
             self.unacked.append((item.method.delivery_tag, item.body))
@@ -202,7 +202,7 @@ class Client:
                     else:
                         self.part.refuse(body)
         elif isinstance(item, commands.Channel.Close):
-            # A queue that is not there.
+            # The queue is unavailable.
             self.peer.send(1, commands.Channel.CloseOk())
             self.open()
         elif isinstance(item, commands.Connection.Close):
@@ -216,14 +216,16 @@ class Client:
 
 
 class Administrators(Part):
-    """Queues that one node has: those `of` clients, and those that messages are moved from (`in`)
-    and to (`out`). One queue of clients has mirrors."""
+    """Unreplicated queues: `of` for clients, and `in` and `out` as source and target of moves.
+
+    One of the clients' queues is replicated.
+    """
 
     def __init__(self, run):
         super().__init__(run)
         self.names = list(self.cluster.nodes)
         self.published, self.confirmed, self.acked = {}, set(), set()
-        # What was refused, and in which step of the run.
+        # Maps each refused message to the step in which it was refused.
         self.refused = {}
 
     def declare(self, channel):
@@ -242,7 +244,7 @@ class Administrators(Part):
         ]
 
     def leader(self, queue):
-        """The node that has this queue, if it is up."""
+        """Return the node that hosts this queue, if it is running."""
         for node in self.cluster.up():
             found = node.node.broker.vhosts["/"].queues.get(queue)
             if found is not None and found.leader == node.name:
@@ -261,10 +263,10 @@ class Administrators(Part):
         self.refused[body] = self.cluster.steps
 
     def delivered(self, message):
-        """What was refused may be there, if its node could not say so. Then it is marked."""
+        """Check a delivery. A refused message may arrive only if it is marked `redelivered`."""
         body, is_marked = message.body, message.method.redelivered
         assert body in self.published, f"{body} came from nowhere"
-        # What came in the same step may have come before.
+        # A delivery in the same step as the refusal may have preceded it.
         is_late = self.cluster.steps > self.refused.get(body, self.cluster.steps)
         assert is_marked or not is_late, f"{body} was refused, and is delivered unmarked"
 

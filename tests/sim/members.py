@@ -16,7 +16,7 @@ from amqbroker.store.journal import Journal
 
 
 class Dictionary(Definitions):
-    """Definitions without a broker."""
+    """Definitions stored in a dictionary instead of a broker."""
 
     def __init__(self, journal):
         self.journal = journal
@@ -45,14 +45,14 @@ class Dictionary(Definitions):
 
 
 class Around(ClusterHost):
-    """What a node would do."""
+    """A stub of the node that hosts the cluster logic."""
 
     def __init__(self, world, node):
         self.world = world
         self.node = node
         self.lines = []
         self.left = []
-        # The clients that wait for changes at these positions are closed.
+        # Journal positions of abandoned changes. Clients waiting for them are disconnected.
         self.given_up = range(0)
 
     def log(self, level, text):
@@ -112,7 +112,7 @@ class Around(ClusterHost):
 
 
 class Node:
-    """A disk, and the process on it."""
+    """A simulated process and its disk."""
 
     def __init__(self, world, name):
         self.world = world
@@ -148,7 +148,7 @@ class Node:
         self.disk = (dict(self.definitions.values), dict(self.definitions.own))
 
     def change(self, key, value):
-        """As the controller."""
+        """Make a change as the controller, and return its journal position."""
         self.definitions.carry_out([Change(key, value, False)])
         self.changes.append(Change(key, value, False))
         position = self.journal.define(key, value)
@@ -160,15 +160,15 @@ class World:
 
     def __init__(self, names="abc", seed=1):
         self.random = random.Random(seed)
-        # Writes that are on their way to the register, and how often one comes late.
+        # Register writes in flight, and the probability that one is delayed.
         self.writes = []
         self.lateness = 0.0
         self.now = 100.0
         self.register = None
         self.register_is_away = False
         self.cuts = set()
-        # Whether firewalls refuse connections, instead of dropping their packets: at once, or when
-        # the old connection has been silent for long.
+        # Whether firewalls reject connections instead of dropping packets, either immediately or
+        # after the old connection has timed out.
         self.refuses_at_once = False
         self.refuses = False
         self.nodes = {name: Node(self, name) for name in names}
@@ -183,7 +183,7 @@ class World:
         return frozenset((a, b)) in self.cuts
 
     def links(self):
-        """Connections come and go as nodes and cables do."""
+        """Open and close links to match the running nodes and the network cuts."""
         for node in self.up():
             for peer in list(node.cluster.links):
                 other = self.nodes[peer]
@@ -220,7 +220,7 @@ class World:
         return frozenset(((node.name, node.life), (other.name, other.life)))
 
     def turn(self, seconds=0.05):
-        """Everything that can happen happens once."""
+        """Advance the clock and run one turn on every node."""
         self.now += seconds
         self.links()
         for node in self.up():
@@ -235,11 +235,11 @@ class World:
             node.cluster.end_turn(self.now)
 
     def packets_of(self, node):
-        """What this node's turn has for the others, by their ids."""
+        """Return this node's outgoing packets, each with the id of its recipient."""
         return node.cluster.take_outputs(self.now)
 
     def ask_register(self, node):
-        """A node reads the register and writes its wish; a write may come late, or never."""
+        """Perform a node's register read and write. The write may be delayed or lost."""
         election = node.cluster.election
         if self.register_is_away:
             return
@@ -257,12 +257,12 @@ class World:
             election.doubt()
 
     def write(self, wish):
-        """Compare and set."""
+        """Write the register with compare-and-set semantics."""
         if wish.version == (self.register.version + 1 if self.register else 1):
             self.register = wish
 
     def restore_register(self):
-        """ZooKeeper was emptied: an operator lets the node that knows most write it anew."""
+        """Restore an emptied ZooKeeper from the newest known register, as an operator would."""
         self.writes = []
         elections = [node.cluster.election for node in self.up()]
         known = [(election.register or election.remembered, election) for election in elections]
@@ -285,7 +285,7 @@ class World:
 
 
 class Run:
-    """One seed: faults at random while definitions change, then all heals."""
+    """One seed: definitions change under random faults, and then all faults are healed."""
 
     def __init__(self, seed):
         self.world = World("abcd"[: 2 + seed % 3], seed)
@@ -296,7 +296,7 @@ class Run:
         self.waiting = []
 
     def step(self, number):
-        """Something fails or heals, somebody changes something, time passes."""
+        """Maybe inject or heal a fault, maybe change a definition, and advance the clock."""
         world = self.world
         chance = world.random
         event = chance.random()
@@ -316,7 +316,7 @@ class Run:
         elif event < 0.15:
             self.suspect()
         elif event < 0.152:
-            # What was on its way is gone with it.
+            # Emptying ZooKeeper also discards the writes in flight.
             world.register, world.writes = None, []
         elif world.register is None and len(world.up()) == len(world.nodes):
             world.restore_register()
@@ -328,7 +328,7 @@ class Run:
         self.collect()
 
     def suspect(self):
-        """A node takes another one for dead, wrongly."""
+        """Make nodes wrongly suspect that some of their peers are dead."""
         world = self.world
         for node in world.up():
             for neighbour in node.cluster.election.neighbours.values():
@@ -336,7 +336,7 @@ class Run:
                     neighbour.heard_at = world.now - 100.0
 
     def collect(self):
-        """Which changes were answered to their clients."""
+        """Record the changes that have been acknowledged to clients."""
         for entry in list(self.waiting):
             asked, life, position, key = entry
             if not asked.is_up or asked.life != life or position in asked.around.given_up:
@@ -346,7 +346,7 @@ class Run:
                 self.promised[key] = b"v"
 
     def heal(self):
-        """All is well again, and the cluster must go on with all that was promised."""
+        """Heal all faults, and check that the cluster works and has every acknowledged change."""
         world = self.world
         world.cuts = set()
         world.register_is_away = False
@@ -371,7 +371,7 @@ class Run:
 
 
 def play(seed, steps=400):
-    """A whole run; raises AssertionError for a broken promise."""
+    """Run one seed and return the number of acknowledged changes, or raise AssertionError."""
     run = Run(seed)
     for number in range(steps):
         run.step(number)

@@ -15,9 +15,9 @@ PERSISTENT = Basic.Properties(delivery_mode=2)
 
 
 class Caller:
-    """A client with one channel, which waits for nothing and connects again when it must."""
+    """A non-blocking client with one channel, which reconnects after losing its connection."""
 
-    # What it begins with on its channel.
+    # Methods sent right after the channel is opened.
     opening = ()
 
     def __init__(self, part):
@@ -25,7 +25,7 @@ class Caller:
         self.peer = None
 
     def step(self):
-        """Read what came, and do something."""
+        """Process received frames, then perform a random action."""
         if self.peer is None or self.peer.transport.closed:
             self.connect()
             return
@@ -43,7 +43,7 @@ class Caller:
             self.act(self.peer.channel(1))
 
     def connect(self):
-        """To any node."""
+        """Connect to a random node."""
         node = self.random.choice(self.cluster.up() or [None])
         if node is None:
             return
@@ -52,14 +52,14 @@ class Caller:
             self.peer.send(1, frame)
 
     def close(self):
-        """It goes, whatever is under way."""
+        """Disconnect, abandoning any requests in flight."""
         if self.peer is not None and not self.peer.transport.closed:
             self.peer.transport.close()
         self.peer = None
 
 
 class Worker(Caller):
-    """Hands tokens over from each of two queues to the other one."""
+    """Moves tokens back and forth between two queues."""
 
     opening = (Tx.Select(), Basic.Qos(prefetch_count=3))
 
@@ -88,7 +88,7 @@ class Worker(Caller):
                 self.peer.send(1, Basic.Consume(queue=name, consumer_tag=name))
 
     def act(self, channel):
-        """Hand some over, each to the other queue."""
+        """Move some received tokens to the other queue, in one transaction."""
         if self.is_committing or not self.taken or self.random.random() > 0.2:
             return
         for _ in range(self.random.randint(1, len(self.taken))):
@@ -101,7 +101,7 @@ class Worker(Caller):
 
 
 class Transactions(Part):
-    """Two queues with mirrors, and two without, each led by another node."""
+    """A pair of replicated queues and a pair of unreplicated ones, each split across nodes."""
 
     places = (("in", "out"), ("in alone", "out alone"))
 
@@ -124,7 +124,7 @@ class Transactions(Part):
 
     def check(self, channel):
         if any(part.loses for part in self.run.parts):
-            # Queues go with the only node that has them.
+            # Unreplicated queues are lost with their node.
             return
         for places in self.places:
             found = [body for name in places for body in channel.get_bodies(name)]

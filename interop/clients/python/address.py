@@ -8,7 +8,7 @@ from urllib.parse import quote, unquote, urlsplit
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """Where the broker listens and who logs in."""
+    """A broker address with credentials and a virtual host."""
 
     host: str
     port: int
@@ -18,7 +18,7 @@ class Address:
 
     @classmethod
     def parse(cls, uri: str) -> Address:
-        """Read `amqp://user:password@host:port/vhost`; an absent part has the customary default."""
+        """Parse `amqp://user:password@host:port/vhost`, using the usual defaults."""
         parts = urlsplit(uri)
         if parts.scheme != "amqp":
             raise ValueError(f"not an amqp:// URI: {uri}")
@@ -36,5 +36,5 @@ class Address:
         return f"amqp://{user}:{password}@{self.host}:{self.port}/{vhost}"
 
     def at(self, host: str, port: int) -> Address:
-        """The same login through another host and port."""
+        """Return a copy with a different host and port."""
         return replace(self, host=host, port=port)

@@ -24,7 +24,7 @@ CONNECTION_CLOSE_OK: Final = (10, 51)
 
 
 class Seen:
-    """What passed in one direction."""
+    """The frames observed in one direction."""
 
     def __init__(self, skip_bytes: int) -> None:
         self.heartbeats = 0
@@ -33,7 +33,7 @@ class Seen:
         self._skip_bytes = skip_bytes
 
     def feed(self, data: bytes) -> None:
-        """Take bytes as they come and note the frames that they complete."""
+        """Buffer incoming bytes and record each complete frame."""
         buffer = self._buffer
         buffer += data
         if self._skip_bytes:
@@ -53,9 +53,9 @@ class Seen:
 
 
 class Relay:
-    """Listens on a free loopback port and forwards each connection to the broker.
+    """A relay that listens on a free loopback port and forwards connections to the broker.
 
-    `from_client` and `from_broker` tell of the newest connection.
+    `from_client` and `from_broker` describe the most recent connection.
     """
 
     def __init__(self, broker: Address) -> None:
@@ -75,13 +75,13 @@ class Relay:
         self.cut()
 
     def cut(self) -> None:
-        """Lose all connections: both sides get a reset, neither a close."""
+        """Abort all connections with a TCP reset to both sides."""
         for sock in self._sockets:
             try:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
                 sock.shutdown(socket.SHUT_RDWR)
             except OSError:
-                continue  # it is closed already
+                continue  # already closed
             finally:
                 sock.close()
         self._sockets.clear()
@@ -115,4 +115,4 @@ def _pump(source: socket.socket, target: socket.socket, seen: Seen) -> None:
             target.sendall(data)
         target.shutdown(socket.SHUT_WR)
     except OSError:
-        return  # one of the two is gone, and the other is told by `cut` or by its peer
+        return  # one side has closed; `cut` or the peer notifies the other
