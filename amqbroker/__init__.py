@@ -2,20 +2,20 @@
 
 from typing import Final
 
-# setup.py writes it into a package that it could not compile.
+# setup.py writes this file, with the reason, when it cannot compile the package.
 REASON_FILE: Final = "interpreted.txt"
 __version__: Final = "0.4.0"
 
 
 def build() -> str:
-    """Whether the package is "compiled" or "interpreted"."""
+    """Return "compiled" or "interpreted", depending on how the package was built."""
     from amqbroker import errors
 
     return "interpreted" if errors.__file__.endswith(".py") else "compiled"
 
 
 def slowness() -> str:
-    """Why an interpreted package was not compiled, and what to do; nothing for a compiled one."""
+    """Explain why the package was not compiled and how to fix it; return "" if it is compiled."""
     if build() == "compiled":
         return ""
     from importlib import resources

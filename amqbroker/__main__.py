@@ -1,4 +1,4 @@
-"""`python -m amqbroker` is the command `amqbroker`."""
+"""Runs the `amqbroker` command for `python -m amqbroker`."""
 
 from amqbroker.cli import main
 

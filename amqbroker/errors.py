@@ -1,9 +1,9 @@
-"""Reply codes of AMQP 0-9-1 and the two exceptions that carry them.
+"""AMQP 0-9-1 reply codes, the exceptions that carry them, and disk errors.
 
-A peer's mistake is a `ChannelException` (closes the channel) or a `ConnectionException` (closes the
-connection); both are raised anywhere in the pure floors and caught in one place, `Client.receive`,
-which answers with the close method. Which codes are soft and which are hard follows RabbitMQ's
-table, not the caller's wish: the constructors below are the only way the broker raises them.
+A client's error raises `ChannelException`, which closes the channel, or `ConnectionException`,
+which closes the connection. Both can be raised anywhere in the core. They are caught in
+`Client.receive`, which sends the close method. The functions below construct them, so that each
+code closes the channel or the connection exactly as in RabbitMQ.
 
 Source: AMQP 0-9-1 section 1.1 (constants), RabbitMQ's `rabbit_framing_amqp_0_9_1`.
 """
@@ -53,15 +53,15 @@ REPLY_NAMES: Final[dict[int, str]] = {
     INTERNAL_ERROR: "INTERNAL_ERROR",
 }
 
-# A short string holds 255 bytes; RabbitMQ cuts at 252 and says so with three dots.
+# A short string holds 255 bytes. RabbitMQ truncates longer texts to 252 and appends "...".
 REPLY_TEXT_BYTES_MAX: Final = 255
 
 
 class AmqpError(Exception):
-    """A peer's mistake: what to answer with.
+    """A protocol error to report to the client.
 
-    `class_id` and `method_id` are 0 where no method is to blame. `explanation` is RabbitMQ's text,
-    and `plain` says the same to an administrator.
+    `class_id` and `method_id` are 0 if no method caused it. `explanation` is RabbitMQ's wording,
+    and `plain` is a clearer version for administrators.
     """
 
     def __init__(
@@ -86,16 +86,16 @@ class AmqpError(Exception):
 
 
 class ChannelException(AmqpError):
-    """Closes the channel; the connection lives on."""
+    """An error that closes the channel and leaves the connection open."""
 
 
 class ConnectionException(AmqpError):
-    """Closes the connection."""
+    """An error that closes the connection."""
 
 
 def reply_text(code: int, explanation: str) -> str:
-    """`NAME - explanation`, cut to 255 bytes with RabbitMQ's three dots."""
-    # A routing key that is not UTF-8 shows its bad octets as question marks.
+    """Return `NAME - explanation`, truncated to 255 bytes with "..." as in RabbitMQ."""
+    # Invalid UTF-8 bytes in a routing key become question marks.
     raw = f"{REPLY_NAMES[code]} - {explanation}".encode(errors="replace")
     if len(raw) <= REPLY_TEXT_BYTES_MAX:
         return raw.decode()
@@ -103,80 +103,82 @@ def reply_text(code: int, explanation: str) -> str:
 
 
 def access_refused(explanation: str) -> ChannelException:
-    """403: permissions, reserved names, exclusive consumers, internal exchanges."""
+    """Return a 403 error: no permission, reserved name, exclusive consumer or internal exchange."""
     return ChannelException(ACCESS_REFUSED, explanation)
 
 
 def not_found(explanation: str) -> ChannelException:
-    """404: no such queue or exchange."""
+    """Return a 404 error: the queue or exchange does not exist."""
     return ChannelException(NOT_FOUND, explanation)
 
 
 def resource_locked(explanation: str) -> ChannelException:
-    """405: another connection's exclusive queue."""
+    """Return a 405 error: the queue is exclusive to another connection."""
     return ChannelException(RESOURCE_LOCKED, explanation)
 
 
 def precondition_failed(explanation: str, plain: str = "") -> ChannelException:
-    """406: inequivalent or bad arguments, unknown delivery tags, in use, not empty."""
+    """Return a 406 error: bad or inequivalent argument, unknown delivery tag, in use, not empty."""
     return ChannelException(PRECONDITION_FAILED, explanation, plain=plain)
 
 
 def broken_journal() -> ConnectionException:
-    """541: the disk failed, so that nothing will be durable any more."""
+    """Return a 541 error: the disk has failed, so nothing can be made durable."""
     return ConnectionException(
         INTERNAL_ERROR, "the broker's disk failed: nothing can be made durable, see its log"
     )
 
 
 def frame_error(explanation: str) -> ConnectionException:
-    """501: a frame that cannot be read."""
+    """Return a 501 error: a malformed frame."""
     return ConnectionException(FRAME_ERROR, explanation)
 
 
 def syntax_error(explanation: str) -> ConnectionException:
-    """502: method fields that cannot be read."""
+    """Return a 502 error: malformed method fields."""
     return ConnectionException(SYNTAX_ERROR, explanation)
 
 
 def command_invalid(explanation: str) -> ConnectionException:
-    """503: an unknown method."""
+    """Return a 503 error: an unknown method."""
     return ConnectionException(COMMAND_INVALID, explanation)
 
 
 def channel_error(explanation: str) -> ConnectionException:
-    """504: a channel that is not open or already is, a method in the wrong connection state."""
+    """Return a 504 error: the channel or connection is in the wrong state for the method."""
     return ConnectionException(CHANNEL_ERROR, explanation)
 
 
 def unexpected_frame(explanation: str) -> ConnectionException:
-    """505: method, header and body out of order."""
+    """Return a 505 error: method, header and body frames are out of order."""
     return ConnectionException(UNEXPECTED_FRAME, explanation)
 
 
 def not_allowed(explanation: str) -> ConnectionException:
-    """530: virtual hosts, limits, tune values out of range, a consumer tag used twice."""
+    """Return a 530 error: vhost refused, limit reached, bad tune value or duplicate consumer
+    tag.
+    """
     return ConnectionException(NOT_ALLOWED, explanation)
 
 
 def not_implemented(explanation: str) -> ConnectionException:
-    """540: what RabbitMQ does not implement either."""
+    """Return a 540 error: a feature that RabbitMQ does not implement either."""
     return ConnectionException(NOT_IMPLEMENTED, explanation)
 
 
-# What clients and administrators are told whose change of definitions may come to nothing.
+# The error text for a definition change that may have been lost in a controller failover.
 CONTROLLER_CHANGED: Final = (
     "another node became the controller of the cluster, and may not have the change: ask again"
 )
 
 
 class GivenUpError(Exception):
-    """A change of definitions may come to nothing, as the node is not the controller any more."""
+    """A definition change may have been lost, because this node is no longer the controller."""
 
 
 class DiskError(Exception):
-    """The disk refused a write, a sync or a read: the world's fault, an input like any other."""
+    """A write, fsync or read failed. This is an expected condition, not a bug."""
 
 
 class DiskFullError(DiskError):
-    """There is no room for a write. Nothing is lost by it, and it can be tried again."""
+    """A write failed for lack of space. No data is lost, and the write can be retried."""

@@ -1,4 +1,4 @@
-"""Lines for the log, as data: the core decides what is worth a line, the edge writes it."""
+"""Log records as plain data. The core produces them and the I/O layer writes them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ERROR: Final = logging.ERROR
 
 @final
 class LogLine:
-    """One event. `fields` go into structured logs as they are."""
+    """One log record. `fields` are passed unchanged to structured logs."""
 
     def __init__(self, level: int, text: str, fields: dict[str, object]) -> None:
         self.level = level

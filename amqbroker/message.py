@@ -1,8 +1,7 @@
-"""A message as it came, and its place in a queue.
+"""`Message`, a published message, and `Entry`, its position in a queue.
 
-Both are the words that the parser, the queues and the store share: the parser makes a `Message`, a
-queue makes one `Entry` for each message that it holds, the store writes both. There is one of each
-for every message in memory, so they hold bytes and native numbers, nothing decoded.
+The parser creates a `Message`, each queue creates an `Entry` for it, and the store writes both.
+These objects exist for every message in memory, so they hold only raw bytes and native integers.
 """
 
 from __future__ import annotations
@@ -11,31 +10,29 @@ from typing import Final, final
 
 from mypy_extensions import i64, mypyc_attr
 
-# Message.bits
+# Flags in Message.bits.
 MANDATORY: Final = 1
 IMMEDIATE: Final = 2
-# It comes from another queue, by an administrator's word.
+# An administrator moved the message from another queue.
 MOVED: Final = 4
 
-# Entry.state: how far the journal is with this entry.
+# Values of Entry.state, which tracks the entry's progress through the journal.
 VOLATILE: Final = 0  # never journaled: a transient message, or a queue that is not durable
-PENDING: Final = 1  # waits for the next batch
-WRITTEN: Final = 2  # is in a batch that was taken for writing: settling it needs a record
-SETTLED: Final = (
-    3  # settled, or in a segment, before its batch was taken: the journal never writes it
-)
-REPLACED: Final = 4  # settled, and on disk until the messages that take its place are there
+PENDING: Final = 1  # waiting for the next batch
+WRITTEN: Final = 2  # in a batch taken for writing, so settling it needs a record
+SETTLED: Final = 3  # settled or moved to a segment before its batch was taken, so never journaled
+REPLACED: Final = 4  # settled, but kept on disk until its replacement messages are stored
 
-# Entry.file of an entry that is in a segment of its queue, not in a journal file.
+# The Entry.file of an entry that is stored in a queue segment instead of a journal file.
 IN_SEGMENT: Final = -1
-# Entry.file of what a client has of a queue that another node of the cluster leads.
+# The Entry.file of a delivery from a queue that another node leads.
 HELD_ELSEWHERE: Final = -3
 
-# In a cluster an index has the number of the leader's term before so many bits, which count the
-# messages of that term (queues/replica.py).
+# In a cluster, the low 40 bits of an index count the messages within a leader's term, and the
+# higher bits hold the term (queues/replica.py).
 TERM_BITS: Final = 40
 
-# What objects cost besides the bytes in them, measured on CPython 3.11 with compiled classes.
+# Per-object memory overhead, measured on CPython 3.11 with compiled classes.
 MESSAGE_OVERHEAD_BYTES: Final = 190
 ENTRY_OVERHEAD_BYTES: Final = 150
 
@@ -43,15 +40,16 @@ ENTRY_OVERHEAD_BYTES: Final = 150
 @final
 @mypyc_attr(acyclic=True)
 class Message:
-    """A published message, as it came.
+    """A published message in its wire encoding.
 
     `channel` is the channel number of the publish. `address` is the exchange and the routing key as
-    two AMQP short strings, length octets included: the key of the route cache and the tail of every
-    basic.deliver. `bits` are MANDATORY and IMMEDIATE. `header` is the payload of the content header
-    frame (class 60, weight, body size, property flags, properties). `body` is the whole body.
-    `persistent` is delivery_mode = 2.
+    two AMQP short strings, including their length bytes; it serves as the route cache key and as
+    the tail of every basic.deliver. `bits` holds flags such as MANDATORY. `header` is the payload
+    of the content header frame (class 60, weight, body size, property flags, properties). `body` is
+    the whole body. `persistent` means delivery_mode = 2.
 
-    `cost` is what it takes in memory, in bytes; `holders` is how many entries of queues have it.
+    `cost` is the message's memory footprint in bytes, and `holders` is the number of queue entries
+    that refer to it.
     """
 
     __slots__ = ("address", "bits", "body", "channel", "cost", "header", "holders", "persistent")
@@ -69,36 +67,36 @@ class Message:
         self.holders: i64 = 0
 
     def is_absent(self) -> bool:
-        """Whether it stands for one that is only on disk: every other one has a header."""
+        """Return whether this is a placeholder for a paged-out message, which has no header."""
         return not self.header
 
     def body_bytes(self) -> i64:
-        """The size of the body, wherever that is."""
+        """Return the body size, even if the message is paged out."""
         return self.channel if not self.header else i64(len(self.body))
 
 
 def absent_message(body_bytes: i64) -> Message:
-    """Make the message that stands for one with a body of this size that is only on disk."""
+    """Return a placeholder for a paged-out message. Its `channel` field holds the body size."""
     return Message(body_bytes, b"", 0, b"", b"", False)
 
 
-# What an entry has that is settled while something still knows the entry.
+# Replaces the message of a settled entry that is still referenced, so that the body can be freed.
 LET_GO: Final = absent_message(0)
 
 
 @mypyc_attr(acyclic=True)
 class Entry:
-    """A message's place in one queue.
+    """A message's position in one queue.
 
-    `queue_id` is the id of the line that it stands in: a queue has one line, or one for each
-    priority, and the store knows lines only.
+    `queue_id` is the id of the entry's line. A queue has one line, or one per priority, and the
+    store deals only with lines.
 
-    `index` grows with every message of the queue and never falls or repeats: a requeued entry
-    returns to its place by it, and it names the message on disk. Once `state` is WRITTEN, `file` is
-    the number of the journal file that holds it, or IN_SEGMENT.
+    `index` increases with every message in the queue and is never reused. It restores the order of
+    a requeued entry and identifies the message on disk. Once `state` is WRITTEN, `file` is the
+    number of the journal file that holds the entry, or IN_SEGMENT.
 
-    `expires_at` is wall time in milliseconds, 0 for never; `deliveries` says how often it was
-    delivered and came back. Both are kept on disk.
+    `expires_at` is a wall-clock time in milliseconds, or 0 for never. `deliveries` counts how often
+    the entry was delivered and requeued. Both are persisted.
     """
 
     __slots__ = (
@@ -124,5 +122,5 @@ class Entry:
 
 
 def index_of(entry: Entry) -> int:
-    """The sort key of entries."""
+    """Return the entry's index, for use as a sort key."""
     return entry.index

@@ -1,11 +1,11 @@
-"""One broker node without I/O: the same calls, in the same order, give the same outputs.
+"""A deterministic broker node without I/O: the same sequence of calls gives the same outputs.
 
-The edges call these methods from one thread and then drain the outputs. No method awaits, reads a
-clock, or raises for what a client or a disk did. `now` is a monotonic time in seconds that never
-goes back, read once a turn; made-up names come from the `random.Random` given at the start.
+The I/O layer calls these methods from one thread and then drains the outputs. No method awaits,
+reads a clock, or raises because of a client or disk error. `now` is a monotonic time in seconds,
+read once per turn. Generated names come from the `random.Random` passed to the constructor.
 
-A turn: every input that is there, `end_turn` once, then the edge takes the outputs of `outputs()`,
-the journal's batch from `take_batch()`, the password checks and the log lines.
+In each turn, the I/O layer passes in all available input and calls `end_turn` once. It then
+collects `outputs()`, the journal batch from `take_batch()`, the password checks and the log lines.
 """
 
 from __future__ import annotations
@@ -48,18 +48,18 @@ from amqbroker.store.recovery import Recovered
 from amqbroker.wire.handshake import Offer, server_properties
 from amqbroker.wire.outbox import Piece
 
-# So long after consumers were outrun their acks may be on the way.
+# How long publishers yield after outrunning the consumers, whose acks may still be in transit.
 OUTRUN_S: Final = 0.001
 
-# A clock that is further from the monotonic one than it was was set, or the machine slept.
+# If the wall clock moves this far relative to the monotonic clock, it was set or the machine slept.
 CLOCK_STEP_S: Final = 0.1
 
 
 @final
 class PeerInfo:
-    """The addresses of a new connection, and the offers of its listener.
+    """The addresses, SASL mechanisms and TLS details of a new connection.
 
-    No `mechanisms` are the usual ones; `tls` is None on a connection without.
+    Empty `mechanisms` selects the defaults. `tls` is None on a plain connection.
     """
 
     __slots__ = ("host", "local_host", "local_port", "mechanisms", "port", "tls")
@@ -86,22 +86,22 @@ class PeerInfo:
 
 @final
 class Counts:
-    """How much there is of everything."""
+    """A snapshot of a node's object and message counts."""
 
     def __init__(self) -> None:
         self.connections = 0
         self.vhosts = 0
         self.queues = 0
-        # Messages that wait, and those that were delivered and not settled.
+        # Ready and unacknowledged messages.
         self.ready = 0
         self.unacked = 0
-        # Why publishers are blocked; empty if they are not.
+        # The reason why publishers are blocked; empty if they are not.
         self.alarm = ""
 
 
 @final
 class Node:
-    """All of a broker but its sockets, files and clock."""
+    """A complete broker except for its sockets, files and clock."""
 
     def __init__(
         self,
@@ -113,34 +113,33 @@ class Node:
         clock: Callable[[], float] | None = None,
         identity: Identity | None = None,
     ) -> None:
-        """`clock` tells the time of day, in seconds since 1970. A node of a cluster has an
-        `identity`."""
+        """Create a node. `clock` returns Unix time, and `identity` is given only in a cluster."""
         users = UserStore([], config.loopback_users)
         self._broker = Broker(config, make_offer(config), users, journal, random)
         self._broker.now = now
         self._broker.turn.clock = clock
-        self._clock_ahead = 0.0 if clock is None else clock() - now
+        self._clock_offset = 0.0 if clock is None else clock() - now
         self._journal = journal
         journal.settle_delay_s = config.store.settle_delay_ms / 1000
         self._base_bytes = 0
-        # Whether clients can connect: not while it joins a cluster.
+        # Whether clients can connect. False while the node is joining a cluster.
         self.serves = False
         self._batch_bytes: i64 = 0
         self._alarm_watch = Watch(self._broker)
         if recovered is not None:
             restore(self._broker, recovered)
         self.cluster: Cluster | None = None
-        self._others: ClusterGateway | None = None
+        self._gateway: ClusterGateway | None = None
         if identity is None:
             apply_config(self._broker)
         else:
             numbers = {} if recovered is None else recovered.numbers
-            self.cluster, self._others = join(self._broker, identity, numbers)
+            self.cluster, self._gateway = join(self._broker, identity, numbers)
 
     # Inputs.
 
     def client_connected(self, connection_id: int, peer: PeerInfo, now: float) -> None:
-        """A socket was accepted."""
+        """Register a newly accepted connection."""
         self._broker.now = now
         client = Client(self._broker, connection_id, str(peer), peer.host, now, peer.tls)
         if peer.mechanisms:
@@ -150,13 +149,16 @@ class Node:
         self._broker.clients[connection_id] = client
 
     def client_received(self, connection_id: int, data: bytes, now: float) -> None:
-        """A socket was read."""
+        """Process bytes read from a connection."""
         self._broker.now = now
         self._broker.clients[connection_id].receive(data)
 
     def client_ended(self, connection_id: int, now: float) -> bool:
-        """The peer sends no more, not even close-ok; True if it is owed the end of a close, or the
-        answers to input that still waits."""
+        """Handle the end of a client's input stream.
+
+        Return True if the client is still owed the rest of a close handshake, or replies to
+        buffered input.
+        """
         self._broker.now = now
         client = self._broker.clients[connection_id]
         if client.state == CLOSING:
@@ -164,12 +166,14 @@ class Node:
         return client.state == DONE or read_ahead.depart(client, has_socket=True)
 
     def client_last_heard(self, connection_id: int, seconds: float, now: float) -> None:
-        """Word of a connection of `take_unheard`: its last bytes came so long ago."""
+        """Report how many seconds ago a paused connection last sent data, for the heartbeat
+        check.
+        """
         self._broker.now = now
         self._broker.clients[connection_id].last_heard(seconds)
 
     def client_stalled(self, connection_id: int, seconds: float, now: float) -> None:
-        """Bytes wait for a client, and for so long its socket has accepted none."""
+        """Drop a client whose socket has accepted none of its pending output for `seconds`."""
         self._broker.now = now
         client = self._broker.clients[connection_id]
         if client.state != DONE:
@@ -180,7 +184,7 @@ class Node:
             )
 
     def client_broke(self, connection_id: int, now: float) -> None:
-        """A bug of the broker's showed on this connection: 541."""
+        """Close a connection with 541 after an internal error in the broker."""
         self._broker.now = now
         client = self._broker.clients[connection_id]
         if client.state != DONE:
@@ -191,26 +195,28 @@ class Node:
             )
 
     def client_lost(self, connection_id: int, reason: str, now: float) -> None:
-        """A socket is closed, by either side; `reason` is what the edge knows, empty for a plain
-        end of stream. Input that still waits is carried out later."""
+        """Handle a socket that either side has closed. Buffered input is still processed later.
+
+        `reason` is the I/O error, or empty for a normal end of stream.
+        """
         broker = self._broker
         broker.now = now
         client = broker.clients[connection_id]
-        stays = read_ahead.depart(client, has_socket=False)
+        has_buffered_input = read_ahead.depart(client, has_socket=False)
         client.log_loss(reason)
-        if not stays:
+        if not has_buffered_input:
             del broker.clients[connection_id]
             client.lost()
 
     def password_checked(self, check: PasswordCheck, right: bool, now: float) -> None:
-        """A PasswordCheck was carried out."""
+        """Continue a login with the result of its password check."""
         self._broker.now = now
         client = self._broker.clients.get(check.connection_id)
         if client is not None:
             connection_methods.password_checked(client, check, right)
 
     def journal_synced(self, position: int) -> None:
-        """The batch of this position is durable, and all before it."""
+        """Record that all batches up to this position are durable."""
         self._journal.synced(position)
         self._broker.alarms.disk_written(self._batch_bytes)
         if position != RELIEF:
@@ -219,19 +225,23 @@ class Node:
     def messages_read(
         self, request: ReadRequest, data: bytes | None, reason: str, now: float
     ) -> None:
-        """A ReadRequest was carried out; no data means that it failed, for this reason."""
+        """Deliver the result of a `ReadRequest`. If it failed, `data` is None and `reason` is
+        set.
+        """
         self._broker.now = now
         messages_read(self._broker.turn, request, data, reason)
 
     def journal_refused(self, reason: str, now: float) -> None:
-        """The disk is full: the batch waits for room, publishers are blocked, consumers go on."""
+        """Handle a full disk: keep the batch for a retry and block publishers, but not
+        consumers.
+        """
         self._broker.now = now
         full_disk.refused(self._broker, reason)
         if self._journal.broken:
             self.journal_failed(reason)
 
     def journal_failed(self, reason: str) -> None:
-        """The disk failed: nothing is confirmed any more, publishers are blocked."""
+        """Handle a disk failure: stop confirming messages and block publishers."""
         broker = self._broker
         self._journal.failed(reason)
         broker.memory.stored_ended(False)
@@ -247,7 +257,7 @@ class Node:
             channel.confirms_waiting = False
             channel.confirms_changed()
         broker.unconfirmed = []
-        self._let_part()
+        self._retry_closes()
         waiting = broker.waiting
         broker.waiting = []
         for channel in waiting:
@@ -256,20 +266,26 @@ class Node:
                 client.close(broken_journal())
 
     def limit_memory(self, watermark_bytes: int, queue_bytes_max: int) -> None:
-        """Publishers are blocked while more than `watermark_bytes` are in use; messages of queues
-        go to disk beyond `queue_bytes_max`."""
+        """Set the memory limits.
+
+        Publishers are blocked above `watermark_bytes`, and messages are paged out above
+        `queue_bytes_max`.
+        """
         self._broker.alarms.memory_watermark = watermark_bytes
         self._broker.memory.bytes_max = queue_bytes_max
         self._broker.turn.blocked_quota.limit_to(watermark_bytes)
         self._broker.turn.delayed_quota.limit_to(watermark_bytes)
 
     def limit_disk(self, free_bytes: int) -> None:
-        """Publishers are blocked while the disk takes less than this."""
+        """Set the free disk space below which publishers are blocked."""
         self._broker.alarms.disk_free_limit = free_bytes
 
     def reconfigure(self, config: Config, now: float) -> int:
-        """Another configuration holds: for connections that come, and at once for users, virtual
-        hosts and consumer timeouts. The journal position to wait for."""
+        """Apply a new configuration, and return the journal position to wait for.
+
+        Users, virtual hosts and consumer timeouts change immediately. Other settings apply to new
+        connections.
+        """
         broker = self._broker
         broker.now = now
         before = broker.config
@@ -279,17 +295,20 @@ class Node:
         if config.limits.consumer_timeout_ms != before.limits.consumer_timeout_ms:
             broker.change_consumer_timeout(config.limits.consumer_timeout_ms)
         if self.cluster is not None:
-            # Users and virtual hosts are the cluster's: `ctl reload` asks the controller.
+            # Users and virtual hosts are cluster-wide, so `ctl reload` sends them to the
+            # controller.
             return 0
         return apply_changes(broker, before)
 
     def serving(self, resident_bytes: int) -> None:
-        """The process has so much memory as it begins to serve: the base of the account."""
+        """Mark the node as serving, and record its resident memory as the baseline for
+        accounting.
+        """
         self.serves = True
         self._base_bytes = max(0, resident_bytes - take_account(self._broker, 0).total())
 
     def memory_measured(self, resident_bytes: int, now: float) -> None:
-        """The process has so much memory."""
+        """Update the memory alarm from the resident memory of the process."""
         self._broker.now = now
         account, alarms = self.memory_account(), self._broker.alarms
         alarms.id_bytes, alarms.most_ids = account.ids, account.most_ids
@@ -297,38 +316,41 @@ class Node:
         self._broker.alarms_changed()
 
     def look_at_clock(self, now: float) -> None:
-        """Once a second: was the clock set, or did the machine sleep? Then messages expire at
-        another monotonic time than their queues have set timers for."""
+        """Detect a wall-clock step or a suspended machine. Called once per second.
+
+        After a step, the queues' expiry timers no longer match the messages' wall-clock deadlines
+        and must be adjusted.
+        """
         self._broker.now = now
         turn = self._broker.turn
-        step = 0.0 if turn.clock is None else turn.clock() - now - self._clock_ahead
+        step = 0.0 if turn.clock is None else turn.clock() - now - self._clock_offset
         if abs(step) < CLOCK_STEP_S:
             return
-        self._clock_ahead += step
+        self._clock_offset += step
         if self._broker.others is not None:
-            # What the nodes of a cluster have agreed on does not change with one clock.
+            # Cluster time must not follow a step of a single node's clock.
             turn.clock_behind -= step
             return
         for queue in self._broker.all_queues():
             clock_was_set(queue, step)
 
     def disk_measured(self, free_bytes: int, now: float) -> None:
-        """The disk takes so much more."""
+        """Update the disk alarm from the measured free space."""
         self._broker.now = now
         self._broker.alarms.measure_disk(free_bytes, self._broker.bytes_for_disk())
         self._broker.memory.disk_measured(free_bytes)
         self._broker.alarms_changed()
 
     def is_disk_filling(self) -> bool:
-        """Whether the disk must be measured now, as much was written since the last time."""
+        """Return whether enough has been written that free space must be measured again now."""
         return self._broker.alarms.is_disk_filling(self._broker.bytes_for_disk())
 
     def end_turn(self, now: float) -> None:
-        """Deliveries and confirms of this turn, once."""
+        """Finish the turn: run deferred work, deliver messages and send confirms."""
         broker = self._broker
         broker.now = now
-        if self._others is not None and self._others.progress():
-            self._look_again()
+        if self._gateway is not None and self._gateway.progress():
+            self._wake_waiters()
         elif broker.turn.uncommitted:
             advance_watermarks(broker.turn)
         if broker.alarms.are_new:
@@ -337,7 +359,7 @@ class Node:
             broker.works.extend(broker.halted)
             broker.halted = []
         if broker.works:
-            self._go_on()
+            self._run_deferred()
         if broker.dead_letters.has_work():
             broker.dead_letters.work()
         broker.turn.is_cut_off = self._is_cut_off()
@@ -348,11 +370,11 @@ class Node:
             relieve(broker)
         if broker.confirming:
             self._confirm()
-        if self._others is not None:
-            self._others.end_turn()
+        if self._gateway is not None:
+            self._gateway.end_turn()
 
     def _confirm(self) -> None:
-        """Answer publishers whose messages are where they must be."""
+        """Send the publisher confirms that are due."""
         broker = self._broker
         channels = broker.confirming
         broker.confirming = []
@@ -371,8 +393,8 @@ class Node:
                 channel.confirms_waiting = True
                 broker.unconfirmed.append(channel)
 
-    def _go_on(self) -> None:
-        """With what earlier turns had no time for, one after the other."""
+    def _run_deferred(self) -> None:
+        """Run deferred tasks in order until the turn's work budget is used up."""
         broker = self._broker
         turn = broker.turn
         works = broker.works
@@ -387,14 +409,17 @@ class Node:
         broker.works = works[done:] + broker.works
 
     def _serve_queues(self) -> None:
-        """Deliveries of this turn, and what rules want gone. If it is too much, who waited longest
-        is first in the next turn."""
+        """Deliver messages and enforce queue rules, until the turn's work budget is used up.
+
+        Queues that are not reached are served first in the next turn.
+        """
         broker = self._broker
         turn = broker.turn
         memory = broker.memory
         queues = turn.queues
         turn.queues = []
-        # Queues may share a channel's limit and an output buffer: who waited longest is first.
+        # Queues can share a prefetch limit and an output buffer, so serve the longest-waiting
+        # first.
         if len(queues) > 1:
             queues.sort(key=last_served)
         turn.work = 0
@@ -417,16 +442,16 @@ class Node:
         if done < len(queues):
             turn.queues.extend(queues[done:])
         if memory.behind:
-            memory.write_behind(self._disk_takes_more())
+            memory.write_behind(self._can_write())
 
     def _after_sync(self) -> None:
-        """A batch is on disk."""
+        """Update state and wake waiters after a batch has become durable."""
         full_disk.look_again(self._broker)
         self._broker.memory.stored_ended(True)
-        self._look_again()
+        self._wake_waiters()
 
-    def _look_again(self) -> None:
-        """Look again at everyone who waits for the journal, or for other nodes."""
+    def _wake_waiters(self) -> None:
+        """Recheck everything that is waiting for the journal or for other nodes."""
         broker = self._broker
         if broker.turn.uncommitted:
             advance_watermarks(broker.turn)
@@ -440,7 +465,7 @@ class Node:
             for channel in channels:
                 channel.confirms_waiting = False
                 channel.confirms_changed()
-        self._let_part()
+        self._retry_closes()
         if broker.waiting:
             waiting = broker.waiting
             broker.waiting = []
@@ -452,8 +477,8 @@ class Node:
                 else:
                     broker.waiting.append(channel)
 
-    def _let_part(self) -> None:
-        """Look again at the clients that want to go."""
+    def _retry_closes(self) -> None:
+        """Retry the connection closes that were waiting for exclusive queues to be deleted."""
         parting = self._broker.parting
         self._broker.parting = []
         for client in parting:
@@ -461,14 +486,14 @@ class Node:
                 client.closed_by_peer(0, "")
 
     def has_work(self) -> bool:
-        """Whether another `settle` has something to do without a further input."""
+        """Return whether another `end_turn` would make progress without new input."""
         broker = self._broker
         if broker.confirming or broker.works or (broker.turn.queues and not self._is_cut_off()):
             return True
         return broker.dead_letters.has_work() or any(client.proxy_for for client in broker.outputs)
 
     def next_deadline(self) -> float | None:
-        """When `on_time` must be called next; None if there is nothing to wait for."""
+        """Return the time of the next timer or journal deadline, or None if there is none."""
         timer = self._broker.timers.next_deadline()
         batch = self._journal.deadline()
         if timer is None or batch is None:
@@ -476,27 +501,28 @@ class Node:
         return min(timer, batch)
 
     def on_time(self, now: float) -> None:
-        """A deadline passed."""
+        """Fire the timers that are due."""
         self._broker.now = now
         self._broker.timers.fire(now)
 
     def shut_down(self, reason: str, now: float) -> None:
-        """Close every connection with 320."""
+        """Close every connection with 320 (CONNECTION_FORCED)."""
         self._broker.now = now
         read_ahead.flush_all(self._broker)
         for client in self._broker.own_clients():
             client.force_close(f"broker forced connection closure with reason '{reason}'")
 
     def stop(self, now: float) -> bool:
-        """The last words of a clean stop, once all connections are gone; False if none can be said.
+        """Queue the final journal records of a clean shutdown, after all connections have closed.
 
-        They say which messages were delivered before.
+        The records list the messages that were already delivered. Return False if the journal has
+        failed.
         """
         if self._journal.broken:
             return False
         self._broker.now = now
         while self._broker.works:
-            self._go_on()
+            self._run_deferred()
         redelivered: list[Entry] = []
         for line in self._broker.all_lines():
             if line.log is not None:
@@ -513,66 +539,71 @@ class Node:
     # Outputs.
 
     def outputs(self) -> list[int]:
-        """The connections that have bytes to send or must be closed, since the last call."""
+        """Return the connections that have had new output or must be closed since the last call."""
         clients = self._broker.outputs
-        # What clients of other nodes get goes with the next turn.
+        # Output for clients of other nodes is forwarded in the next turn.
         self._broker.outputs = [client for client in clients if client.proxy_for]
         return [client.id for client in clients if not client.proxy_for]
 
     def take_output(self, connection_id: int) -> list[Piece]:
-        """Take the bytes that wait to be sent on a connection, large bodies in pieces of their
-        own."""
+        """Take a connection's pending output. Large bodies are returned as separate pieces."""
         client = self._broker.clients.get(connection_id)
         return [] if client is None else client.take_output()
 
     def take_unheard(self) -> list[int]:
-        """Connections that are not read now, and whose heartbeats are due; each is answered with
-        `client_last_heard`."""
+        """Take the paused connections whose heartbeats are overdue.
+
+        The I/O layer must report when each of them last sent data.
+        """
         unheard = self._broker.unheard
         self._broker.unheard = []
         return unheard
 
     def awaits_large_frame(self, connection_id: int) -> bool:
-        """Whether a frame that is too large for a small read is under way on this connection."""
+        """Return whether the connection is in the middle of a frame too large for a small read."""
         client = self._broker.clients.get(connection_id)
         return client is not None and client.parser.awaits_large_frame()
 
     def must_close(self, connection_id: int) -> bool:
-        """Whether the edge must close the socket once the output is sent."""
+        """Return whether the socket must be closed once its output is sent."""
         client = self._broker.clients.get(connection_id)
         return client is None or client.state == DONE or client.is_hung
 
     def must_reset(self, connection_id: int) -> bool:
-        """Whether the edge must close it with a reset, as the client does not listen."""
+        """Return whether the socket must be reset, because the client has stopped reading."""
         client = self._broker.clients.get(connection_id)
         return client is not None and client.is_hung
 
     def must_pause(self, connection_id: int) -> bool:
-        """Whether the edge must not read from this connection for now."""
+        """Return whether the I/O layer must stop reading from this connection for now."""
         client = self._broker.clients.get(connection_id)
         return self._is_cut_off() or (client is not None and client.must_pause())
 
     def _is_cut_off(self) -> bool:
-        """Whether clients must wait and get nothing, as others may have gone on without this
-        node."""
-        return self._others is not None and self._others.is_cut_off()
+        """Return whether clients must wait because the cluster may have moved on without us."""
+        return self._gateway is not None and self._gateway.is_cut_off()
 
     def must_yield(self, connection_id: int) -> bool:
-        """Whether this connection publishes while other clients' consumers wait for their sockets,
-        or for their acks to get here: let those get ahead."""
+        """Return whether this publisher should yield so that consumers can catch up.
+
+        This is the case while other clients' consumers wait for their sockets, or while their acks
+        are in transit.
+        """
         broker = self._broker
         client = broker.clients.get(connection_id)
         if client is None or not client.publishes:
             return False
-        others = broker.awaiting_room - (1 if client.awaits_room else 0)
-        return others > 0 or broker.now - broker.turn.outrun_at < OUTRUN_S
+        slow_consumers = broker.awaiting_room - (1 if client.awaits_room else 0)
+        return slow_consumers > 0 or broker.now - broker.turn.outrun_at < OUTRUN_S
 
     def take_batch(self, now: float) -> Batch | None:
-        """Take the batch that the journal has to write now; `journal_synced`, `journal_refused` or
-        `journal_failed` must follow."""
+        """Take the journal batch that is due for writing, if any.
+
+        The caller must then call `journal_synced`, `journal_refused` or `journal_failed`.
+        """
         journal = self._journal
-        if self._others is not None:
-            self._others.numbers.write_down()
+        if self._gateway is not None:
+            self._gateway.numbers.write_down()
         if journal.is_idle():
             remembering, self._broker.turn.remembering = self._broker.turn.remembering, []
             for seen in remembering:
@@ -584,7 +615,7 @@ class Node:
         batch = journal.take_batch()
         if batch is None:
             if journal.synced_position != before:
-                # What was to be written is not wanted any more.
+                # The pending data became obsolete, so the position advanced without a write.
                 self._broker.memory.batch_taken()
                 self._after_sync()
             return None
@@ -593,14 +624,13 @@ class Node:
         self._batch_bytes = batch.size()
         return batch
 
-    def _disk_takes_more(self) -> bool:
+    def _can_write(self) -> bool:
         return not self._journal.broken and not self._broker.alarms.disk_is_short()
 
     def _prepare_batch(self) -> None:
-        """Add to the next batch the messages that leave memory, and those that keep old journal
-        files."""
+        """Add page-outs and journal compaction to the next batch."""
         if self._broker.alarms.disk_is_short():
-            # It takes more disk before it takes less.
+            # Both need extra disk space before they free any.
             self._broker.memory.unloading = False
             return
         memory = self._broker.memory
@@ -616,7 +646,7 @@ class Node:
             store_some(self._broker)
 
     def take_reads(self) -> list[ReadRequest]:
-        """Pieces of segments that are to be read; each is answered with `messages_read`."""
+        """Take the pending segment reads. Report each result with `messages_read`."""
         memory = self._broker.memory
         if memory.outbox.refused:
             return full_disk.read_refused(self._broker)
@@ -625,28 +655,30 @@ class Node:
         return reads
 
     def take_password_checks(self, count: int) -> list[PasswordCheck]:
-        """At most so many logins that wait for a slow hash; each is answered with
-        `password_checked`."""
+        """Take up to `count` logins that need a slow hash; report each with `password_checked`."""
         checks: list[PasswordCheck] = []
         while len(checks) < count:
             check = self._broker.authenticators.pending.take()
             if check is None:
                 break
-            # A client that is gone, or has waited too long, costs nothing.
+            # Skip the expensive hash for clients that have disconnected or timed out.
             client = self._broker.clients.get(check.connection_id)
             if client is not None and not client.is_closing():
                 checks.append(check)
         return checks
 
     def take_log_lines(self) -> list[log.LogLine]:
-        """Take the lines for the log."""
+        """Take the pending log lines."""
         lines = self._broker.turn.log_lines
         self._broker.turn.log_lines = []
         return lines
 
     def let_go(self) -> None:
-        """Nobody will call this node again. The garbage collector does not see entries, and they
-        know their queues: without this it would never free a node that has messages."""
+        """Break reference cycles so that this node can be freed. It must not be used afterwards.
+
+        Entries refer to their queues but are not tracked by the garbage collector, so a node with
+        messages would otherwise leak.
+        """
         broker = self._broker
         for line in broker.all_lines():
             line.forget()
@@ -655,24 +687,23 @@ class Node:
         broker.dead_letters.forget()
         self._journal.let_go()
 
-    # For management/: what it changes is looked at when the next turn is settled.
+    # Access for the management package. Its changes are processed by the next `end_turn`.
 
     @property
     def broker(self) -> Broker:
-        """The broker of this node."""
         return self._broker
 
-    # Looks that change nothing.
+    # Read-only queries.
 
     def counts(self) -> Counts:
-        """The figures of the moment."""
+        """Return the current object and message counts."""
         broker = self._broker
         counts = Counts()
         counts.connections = broker.open_connections
         counts.vhosts = len(broker.vhosts)
         for queue in broker.all_queues():
             if queue.delays:
-                # As in lists of queues; lists of exchanges have them.
+                # Delay queues are hidden here, as in queue listings; exchange listings cover them.
                 continue
             counts.queues += 1
             counts.ready += queue.ready_count()
@@ -681,15 +712,15 @@ class Node:
         return counts
 
     def memory_account(self) -> MemoryUsage:
-        """The memory that the broker takes, by purpose."""
+        """Return the broker's memory usage by category."""
         return take_account(self._broker, self._base_bytes)
 
     def journal_failure(self) -> str:
-        """Why the journal is broken; empty if it is not."""
+        """Return the reason why the journal failed, or "" if it is healthy."""
         return self._journal.failure
 
     def growing_segments(self) -> list[str]:
-        """The segments of durable queues that may be longer on disk after the next batch."""
+        """Return the segments of durable queues that the next batch may extend."""
         names: list[str] = []
         for line in self._broker.all_lines():
             if line.log is not None:
@@ -697,12 +728,12 @@ class Node:
         return names
 
     def transient_queues(self) -> list[int]:
-        """The ids of queues that no restart brings back."""
+        """Return the line ids of the queues that do not survive a restart."""
         return [int(line.id) for line in self._broker.all_lines() if line.log is None]
 
 
 def make_offer(config: Config) -> Offer:
-    """The properties and limits that this configuration offers to connections."""
+    """Build the server properties and limits that the handshake offers to clients."""
     properties = server_properties(
         config.server_properties.product,
         config.server_properties.version,

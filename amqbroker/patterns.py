@@ -1,8 +1,8 @@
-"""Patterns of names, of permissions and policies: regular expressions as RabbitMQ reads them.
+"""Regular expressions for permissions and policies, with RabbitMQ's (PCRE) semantics.
 
-They are PCRE's, so it is PCRE that searches for them. A character is one of Unicode's here, where
-RabbitMQ looks at bytes; `\\w`, `\\d` and `[[:alpha:]]` know ASCII only in both. As in RabbitMQ, a
-search that takes too many steps is given up, and has found nothing.
+Patterns match Unicode characters here, whereas RabbitMQ matches bytes. In both, `\\w`, `\\d` and
+`[[:alpha:]]` match only ASCII. As in RabbitMQ, a search that exceeds the step limit counts as no
+match.
 """
 
 from __future__ import annotations
@@ -11,21 +11,21 @@ import re
 from collections.abc import Callable
 from typing import Final, final
 
-# A pattern that is in no name.
+# A pattern that never matches.
 NOTHING: Final = "(?!)"
 
-# They take three milliseconds. Names have 255 bytes at most: patterns that mean well need a few
-# hundred steps.
+# About three milliseconds of matching. Names are at most 255 bytes, so reasonable patterns need
+# only a few hundred steps.
 STEPS_MAX: Final = 100_000
 _LIMIT: Final = f"(*LIMIT_MATCH={STEPS_MAX})"
 
-# Most patterns are of this kind. Python reads them alike, and is several times as fast.
+# Most patterns are this simple. Python's `re` treats them the same way and is several times faster.
 _LITERALS: Final = r"(?:[\w/: -]|\\[.-])*"
 _PLAIN: Final = re.compile(rf"\^?{_LITERALS}(?:\.\*{_LITERALS})?\$?", re.ASCII)
 
-# What RabbitMQ's PCRE and the one here do not read alike; quotations and other escapes are passed
-# over.
-_READ_OTHERWISE: Final = re.compile(
+# Constructs that RabbitMQ's PCRE and our PCRE2 interpret differently. Quoted sections and other
+# escapes are matched only to skip them.
+_INCOMPATIBLE: Final = re.compile(
     r"""\\Q.*?(?:\\E|\Z)
     | \\x\{ (?P<code>[0-9A-Fa-f]+) \}
     | (?P<class> \\[dDwWsShHvV] | \\[pP](?:\{[^}]*\}|.) | \[:\^?\w+:\] ) -
@@ -35,7 +35,7 @@ _READ_OTHERWISE: Final = re.compile(
 
 
 class PatternError(ValueError):
-    """A text that is no pattern: why, and at which character."""
+    """An invalid pattern, with the reason and the character position."""
 
     def __init__(self, reason: str, position: int) -> None:
         super().__init__(f"{reason} at character {position}")
@@ -45,25 +45,25 @@ class PatternError(ValueError):
 
 @final
 class Pattern:
-    """A pattern to search for. Raises PatternError if the text is none."""
+    """A compiled pattern. The constructor raises `PatternError` if the text is invalid."""
 
     def __init__(self, text: str) -> None:
         self._search: Callable[[str], object] = (
-            re.compile(text).search if _PLAIN.fullmatch(text) else _perl_search(text)
+            re.compile(text).search if _PLAIN.fullmatch(text) else _pcre_search(text)
         )
 
     def is_in(self, name: str) -> bool:
-        """Whether some part of the name matches."""
+        """Return whether the pattern matches anywhere in the name."""
         return self._search(name) is not None
 
 
-def _perl_search(text: str) -> Callable[[str], object]:
-    # Many brokers never need it.
+def _pcre_search(text: str) -> Callable[[str], object]:
+    # Imported lazily, because many brokers never need it.
     import pcre2
 
     try:
         pattern = pcre2.compile(
-            _LIMIT + _READ_OTHERWISE.sub(_rewritten, text), pcre2.ASCII, jit=False
+            _LIMIT + _INCOMPATIBLE.sub(_rewritten, text), pcre2.ASCII, jit=False
         )
     except pcre2.PatternError as error:
         reason = error.msg.partition("; ")[2]
@@ -85,5 +85,5 @@ def _perl_search(text: str) -> Callable[[str], object]:
 def _rewritten(found: re.Match[str]) -> str:
     if found["code"]:
         return f"\\o{{{int(found['code'], 16):o}}}"
-    # A hyphen behind a class of characters is one, and no range.
+    # A hyphen after a character class is a literal, not a range.
     return f"{found['class']}\\-" if found["class"] else found[0]

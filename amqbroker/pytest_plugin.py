@@ -1,10 +1,11 @@
-"""The pytest fixture `amqp_broker`: a real broker for one test, on a free port, gone afterwards.
+"""The `amqp_broker` pytest fixture, which runs a real broker on a free port for one test.
 
     def test_it(amqp_broker):
         connection = pika.BlockingConnection(pika.URLParameters(amqp_broker.url))
 
-Installing amqbroker is enough: pytest finds this module by its entry point. Settings come from the
-marker, as for `amqbroker.testing.broker`: `@pytest.mark.amqp_broker(limits={"heartbeat_s": 1})`.
+pytest loads this module through an entry point, so installing amqbroker is enough. The marker
+accepts the same settings as `amqbroker.testing.broker`:
+`@pytest.mark.amqp_broker(limits={"heartbeat_s": 1})`.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Declare the marker."""
+    """Register the `amqp_broker` marker."""
     config.addinivalue_line(
         "markers", "amqp_broker(**settings): settings of the broker of the fixture amqp_broker"
     )

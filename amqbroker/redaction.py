@@ -1,4 +1,4 @@
-"""Hides passwords and other secrets in reports, lists of settings and error messages."""
+"""Redacts passwords and other secrets in reports, settings listings and error messages."""
 
 from __future__ import annotations
 
@@ -8,18 +8,20 @@ from typing import Final
 HIDDEN: Final = "***"
 SECRETS: Final = ("password", "password_hash", "key_password", "secret")
 
-# Up to the last @ of an address: passwords are not always encoded as they should be.
-_IN_ADDRESS: Final = re.compile(r"""(://[^\s:@/"']*:)[^\s"']*@""")
-# `"password": "..."` in JSON, `&password=...` at the end of an address. Behind a setting's path, as
-# in `cluster.secret: `, comes a message about it.
+# Match up to the last @ of a URL, because passwords are not always percent-encoded.
+_IN_URL: Final = re.compile(r"""(://[^\s:@/"']*:)[^\s"']*@""")
+# Matches `"password": "..."` in JSON and `&password=...` in a URL. A setting's path, as in
+# `cluster.secret: `, is followed by an error message instead of a secret, and is not matched.
 _BY_NAME: Final = re.compile(
     r"""(?:(?<!\.)|(?!\w+: ))((?:password(?:_hash)?|\bsecret)["']?\s*[:=]\s*["']?)[^\s"'&,}]+"""
 )
 
 
 def without_secrets(value: object) -> object:
-    """A value of JSON's kinds, with `***` for passwords, their hashes, and passwords in addresses
-    such as `amqp://user:password@host`."""
+    """Return a copy of a JSON value with passwords and password hashes replaced by `***`.
+
+    This includes passwords in URLs such as `amqp://user:password@host`.
+    """
     if isinstance(value, str):
         return text_without_secrets(value)
     if isinstance(value, dict):
@@ -33,5 +35,5 @@ def without_secrets(value: object) -> object:
 
 
 def text_without_secrets(text: str) -> str:
-    """The same for a text that may have such addresses, or JSON, in it."""
-    return _BY_NAME.sub(rf"\1{HIDDEN}", _IN_ADDRESS.sub(rf"\1{HIDDEN}@", text))
+    """Redact the secrets in a string that may contain URLs or JSON."""
+    return _BY_NAME.sub(rf"\1{HIDDEN}", _IN_URL.sub(rf"\1{HIDDEN}@", text))

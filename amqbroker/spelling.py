@@ -1,4 +1,4 @@
-"""A hint for who has misspelt a name."""
+"""Spelling suggestions for error messages."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from difflib import get_close_matches
 
 
 def did_you_mean(word: str, known: Iterable[str], likeness: float = 0.6) -> str:
-    """`; did you mean 'max-length'?`, or nothing if no known word is at least so similar (0 to
-    1)."""
+    """Return a suffix such as `; did you mean 'max-length'?`, or "" if no known word is close.
+
+    `likeness` is the minimum similarity, from 0 to 1.
+    """
     close = get_close_matches(word, known, 1, likeness)
     return f"; did you mean '{close[0]}'?" if close else ""

@@ -1,7 +1,7 @@
-"""Deadlines of the whole node in one heap.
+"""A single heap for all timers of a node.
 
-Time is an argument everywhere: nothing here reads a clock. A timer that is not wanted any more is
-marked and dropped when its time comes.
+This module never reads a clock; callers pass in the time. Cancelled timers are marked and removed
+lazily.
 """
 
 from __future__ import annotations
@@ -10,22 +10,23 @@ import heapq
 from typing import Final, final
 
 COMPACT_MIN: Final = 64
-# So many are woken at once, since each may delete a queue.
+# The maximum number of timers fired per call, since each may delete a queue.
 FIRED_AT_ONCE: Final = 2048
 
 
 class TimerTarget:
-    """An object that a timer can wake. `kind` says which of its timers it was."""
+    """An object that receives timer callbacks. `kind` distinguishes its timers."""
 
     def on_timer(self, kind: int, now: float) -> None:
-        """The deadline passed."""
+        """Handle an expired timer."""
         raise NotImplementedError
 
 
 @final
 class Timer:
-    """One deadline. Ordered by time, then by age, so that equal deadlines fire in the order they
-    were set."""
+    """A scheduled callback. Timers with equal deadlines fire in the order in which they were
+    set.
+    """
 
     __slots__ = ("cancelled", "deadline", "kind", "sequence", "target")
 
@@ -44,23 +45,23 @@ class Timer:
 
 @final
 class Timers:
-    """All deadlines."""
+    """The pending timers of a node."""
 
     def __init__(self) -> None:
         self._heap: list[Timer] = []
         self._sequence = 0
-        # How many timers in the heap are cancelled, or a few more.
+        # An upper bound on the number of cancelled timers in the heap.
         self._cancelled = 0
 
     def set(self, deadline: float, target: TimerTarget, kind: int) -> Timer:
-        """Wake `target` at `deadline`, unless the result is given to `cancel`."""
+        """Schedule a callback to `target` at `deadline`, and return a handle for `cancel`."""
         self._sequence += 1
         timer = Timer(deadline, self._sequence, target, kind)
         heapq.heappush(self._heap, timer)
         return timer
 
     def cancel(self, timer: Timer) -> None:
-        """Take a deadline back."""
+        """Cancel a timer, and compact the heap if most of its timers are cancelled."""
         timer.cancelled = True
         self._cancelled += 1
         if self._cancelled > COMPACT_MIN and self._cancelled * 2 > len(self._heap):
@@ -69,14 +70,13 @@ class Timers:
             self._cancelled = 0
 
     def next_deadline(self) -> float | None:
-        """When `fire` has something to do; None if there is no timer."""
+        """Return the earliest deadline, or None if no timer is pending."""
         while self._heap and self._heap[0].cancelled:
             heapq.heappop(self._heap)
         return self._heap[0].deadline if self._heap else None
 
     def fire(self, now: float) -> None:
-        """Wake those whose deadline has passed. Of very many the last are for another call, as
-        `next_deadline` says."""
+        """Fire the timers that are due, up to a limit. Any others remain due for the next call."""
         left = FIRED_AT_ONCE
         while left > 0 and self._heap and self._heap[0].deadline <= now:
             left -= 1

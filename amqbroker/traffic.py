@@ -1,7 +1,7 @@
-"""How many messages went which way, of a queue, a channel or an exchange, and how that changed.
+"""Message counters for queues, channels and exchanges, and their history.
 
-Counting is on the way of every message: it is a field that grows, and no call. At moments that are
-SAMPLE_S apart the figures are kept (sessions/sampling.py), so that anybody can be told rates.
+Counting is on the hot path, so callers increment fields directly. The counters are sampled every
+SAMPLE_S seconds (sessions/sampling.py) to compute rates.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from typing import Final, final
 from mypy_extensions import i64
 
 SAMPLE_S: Final = 5
-# How many samples of one thing are kept: an hour of few things, ten minutes of more, and a minute
-# where there are very many.
+# Samples kept per object: an hour's worth with few objects, ten minutes with more, and one minute
+# with very many.
 SAMPLES_MAX: Final = 721
 SAMPLES_USUAL: Final = 121
 SAMPLES_MIN: Final = 13
@@ -24,49 +24,51 @@ NO_ROWS: Final[list[array[int]]] = []
 
 @final
 class History:
-    """Figures of one thing at several moments, the newest last.
+    """Samples of one object's counters, oldest first.
 
-    Moments are numbers that grow by one in SAMPLE_S seconds. One at which nothing had changed is
-    left out, so a thing that nobody uses has one row, or none if all its figures are 0.
+    A moment is a sample number, which increases by one every SAMPLE_S seconds. Unchanged samples
+    are omitted, so an idle object has one row, or none if all its counters are 0.
     """
 
-    __slots__ = ("_began_at_0", "_moments", "_rows")
+    __slots__ = ("_started_at_zero", "_moments", "_rows")
 
     def __init__(self) -> None:
-        # Most things have no rows: those share two lists.
+        # Most objects have no samples, and share two empty lists to save memory.
         self._moments = NO_MOMENTS
         self._rows = NO_ROWS
-        self._began_at_0 = False
+        self._started_at_zero = False
 
-    def add(self, moment: i64, figures: list[int], rows_max: i64) -> None:
-        """The figures of this moment, of which all that were given before may stay `rows_max`."""
+    def add(self, moment: i64, values: list[int], rows_max: i64) -> None:
+        """Record a sample, and discard those that are more than `rows_max` moments old."""
         if not self._rows:
-            if not any(figures):
-                self._began_at_0 = True
+            if not any(values):
+                self._started_at_zero = True
                 return
             self._moments = []
             self._rows = []
-        row = array("q", figures)
+        row = array("q", values)
         rows = self._rows
         if not rows or rows[-1] != row:
             self._moments.append(moment)
             rows.append(row)
-        # The last one before the first moment that counts says what the figures were by then.
+        # Keep the last row before the window, because it gives the values at the window's start.
         old: i64 = 0
         while old + 1 < len(rows) and self._moments[old + 1] <= moment - rows_max:
             old += 1
         if old > 0:
-            self._began_at_0 = False
+            self._started_at_zero = False
             del self._moments[:old]
             del rows[:old]
 
     def at(self, moment: i64, place: i64) -> i64:
-        """One of the figures at this moment; what is older than all is not known, and did not
-        change."""
+        """Return counter number `place` at this moment.
+
+        Before the oldest retained sample, the counter is assumed to have been constant.
+        """
         rows = self._rows
-        if not rows or (self._began_at_0 and moment < self._moments[0]):
+        if not rows or (self._started_at_zero and moment < self._moments[0]):
             return 0
-        # The last row that is not younger, or the first one.
+        # Binary search for the last row at or before the moment, defaulting to the first row.
         found: i64 = 0
         end: i64 = len(rows)
         while found + 1 < end:
@@ -78,7 +80,9 @@ class History:
         return rows[found][place]
 
     def change(self, moment: i64, place: i64) -> i64:
-        """How much one of the figures grew up to this moment since the one before."""
+        """Return the increase of counter number `place` between the previous moment and this
+        one.
+        """
         rows = self._rows
         if not rows or moment > self._moments[-1]:
             return 0
@@ -89,7 +93,7 @@ class History:
 
 @final
 class Traffic:
-    """Counts since the thing is there."""
+    """The message counters of one object since its creation."""
 
     __slots__ = (
         "acknowledged",
@@ -112,10 +116,10 @@ class Traffic:
     def __init__(self) -> None:
         self.published: i64 = 0
         self.confirmed: i64 = 0
-        # No queue got them: they went back to their publisher, or were dropped.
+        # Unroutable messages that were returned to the publisher or dropped.
         self.returned: i64 = 0
         self.dropped: i64 = 0
-        # How many queues got them from an exchange.
+        # Copies that an exchange routed to queues.
         self.routed: i64 = 0
         self.delivered: i64 = 0
         self.delivered_no_ack: i64 = 0
@@ -124,14 +128,14 @@ class Traffic:
         self.got_nothing: i64 = 0
         self.redelivered: i64 = 0
         self.acknowledged: i64 = 0
-        # Of those that were published, the ones that their publisher wants to be confirmed.
+        # Messages published in confirm mode.
         self.published_confirm: i64 = 0
-        # They left a queue as dead letters.
+        # Messages that were dead-lettered.
         self.died: i64 = 0
         self.history = History()
 
     def figures(self) -> list[int]:
-        """All counts, in the order of FIGURES."""
+        """Return all counters, in the order of the name tuple below this class."""
         return [
             int(self.published),
             int(self.confirmed),
@@ -150,7 +154,7 @@ class Traffic:
         ]
 
     def add(self, other: Traffic) -> None:
-        """Count what went through another thing as well."""
+        """Add another object's counters to these."""
         self.published += other.published
         self.confirmed += other.confirmed
         self.returned += other.returned
@@ -167,7 +171,7 @@ class Traffic:
         self.died += other.died
 
 
-# What `Traffic.figures` has, by the names of RabbitMQ's management API, if it has one.
+# The names of the `Traffic` counters, as in RabbitMQ's management API where it has them.
 FIGURES: Final = (
     "publish",
     "confirm",
@@ -188,8 +192,7 @@ FIGURES: Final = (
 
 @final
 class Octets:
-    """The bytes that went over one connection, and the number of reads and writes. `since_ms` is
-    the time of day when it was opened."""
+    """The byte, read and write counts of one connection. `since_ms` is its opening time."""
 
     __slots__ = ("history", "reads", "received", "sent", "since_ms", "writes")
 
@@ -204,7 +207,7 @@ class Octets:
 
 @final
 class Churn:
-    """How many came and went since the broker started."""
+    """Counts of connections, channels and queues created and closed since the broker started."""
 
     def __init__(self) -> None:
         self.connections_opened = 0
@@ -214,15 +217,15 @@ class Churn:
         self.queues_declared = 0
         self.queues_created = 0
         self.queues_deleted = 0
-        # Logins by protocol: how many were accepted, and how many refused.
+        # Login counts by protocol, as [accepted, refused].
         self.logins: dict[str, list[int]] = {"amqp091": [0, 0], "http": [0, 0]}
 
     def count_login(self, protocol: str, is_refused: bool) -> None:
-        """Count one attempt to log in."""
+        """Count one login attempt."""
         self.logins[protocol][int(is_refused)] += 1
 
     def figures(self) -> list[int]:
-        """All counts, in the order of CHURN."""
+        """Return all counters, in the order of the name tuple below this class."""
         return [
             self.connections_opened,
             self.connections_closed,
@@ -234,7 +237,7 @@ class Churn:
         ]
 
 
-# What `Churn.figures` has, by the names of RabbitMQ's management API.
+# The names of the `Churn` counters in RabbitMQ's management API.
 CHURN: Final = (
     "connection_created",
     "connection_closed",
@@ -248,9 +251,9 @@ CHURN: Final = (
 
 @final
 class Waits:
-    """How long messages waited in their queues: of each queue, one message in a second is timed.
+    """A histogram of the time that messages spend in queues, sampled once per queue per second.
 
-    `counts` has one number for each of BOUNDS_S, and one for all that took longer.
+    `counts` has one bucket for each of BOUNDS_S, and a final one for longer waits.
     """
 
     def __init__(self) -> None:
@@ -258,7 +261,7 @@ class Waits:
         self.seconds = 0.0
 
     def add(self, seconds: float) -> None:
-        """One more message was delivered."""
+        """Record the waiting time of one delivered message."""
         place = 0
         while place < len(BOUNDS_S) and seconds > BOUNDS_S[place]:
             place += 1

@@ -1,4 +1,4 @@
-"""Field values for which Python has no type."""
+"""AMQP field values that have no Python equivalent."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from typing import final
 
 @final
 class LateTimestamp:
-    """A timestamp after the year 9999, where datetimes end: seconds since 1970.
+    """A timestamp beyond the range of `datetime` (the year 9999), in seconds since the epoch.
 
-    Clients that count milliseconds send such. It is no integer, so that nobody takes it for one.
+    Clients that use milliseconds send such values. It is deliberately not an `int`, so that it
+    cannot be mistaken for an integer field.
     """
 
     __slots__ = ("seconds",)

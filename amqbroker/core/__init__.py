@@ -1,1 +1,1 @@
-"""The names, routes and definitions of a broker, and the life of its queues. Pure."""
+"""Broker state without I/O: virtual hosts, routing, definitions and the queue lifecycle."""

@@ -1,11 +1,12 @@
-"""Why publishers are blocked: memory or the disk is short.
+"""Memory and disk alarms, which block publishers.
 
-The edge measures, this decides. An alarm ends a little away from where it began, so that a broker
-at its limit does not block and unblock its publishers with every measurement. The disk is short as
-well while the journal waits for room, whatever was measured, and for ever once it is broken.
+The I/O layer takes the measurements and this module evaluates them. Alarms have hysteresis, so that
+a broker at its limit does not block and unblock publishers with every measurement. Regardless of
+the measurements, the disk alarm is also set while the journal waits for free space, and permanently
+once the journal has failed.
 
-Source: RabbitMQ's `vm_memory_monitor`, `rabbit_disk_monitor` and `rabbit_alarm`; the words are
-`rabbit_reader`'s (`blocked_by_message`).
+Source: RabbitMQ's `vm_memory_monitor`, `rabbit_disk_monitor` and `rabbit_alarm`. The reason strings
+are those of `rabbit_reader` (`blocked_by_message`).
 """
 
 from __future__ import annotations
@@ -16,65 +17,65 @@ from mypy_extensions import i64
 
 MEMORY: Final = "memory"
 DISK: Final = "disk"
-# Memory has to fall by this share of its watermark before its alarm ends.
+# The memory alarm clears once usage is 1/20 of the watermark below the watermark.
 MEMORY_DIVISOR: Final = 20
-# Remembered ids are named as a cause of the alarm if they take this share of the watermark.
+# The log names deduplication ids as a cause of the alarm if they exceed 1/10 of the watermark.
 IDS_DIVISOR: Final = 10
-# The disk must have this share of its limit more before its alarm ends.
+# The disk alarm clears once free space exceeds the limit by 1/10 of the limit.
 DISK_DIVISOR: Final = 10
-# The disk is measured again when so much has come that this share of what it takes until its alarm
-# may be gone, but not for less than so much.
+# Free space is measured again once new data could have used half of the headroom above the limit,
+# but not before 2 MiB have arrived.
 LOOK_DIVISOR: Final = 2
 LOOK_BYTES_MIN: Final = 2 * 1024 * 1024
-# Before the edge says how much memory there is.
+# The watermark until the I/O layer reports how much memory is available.
 NO_WATERMARK: Final = -1
 
 
 @final
 class Alarms:
-    """The alarms of memory and disk: the last measurements, the limits, and the alarms that are on.
+    """The latest memory and disk measurements, their limits, and the active alarms.
 
-    `disk_full` is the journal's word: it waits for room, or is broken.
+    `disk_full` is set while the journal waits for free space or has failed.
     """
 
     def __init__(self) -> None:
         self.memory_bytes: i64 = 0
         self.memory_accounted: i64 = 0
-        # What may be free, and kept by an allocator: at most what was accounted for and went since,
-        # and at most what is resident and not accounted for.
+        # Estimated memory that was freed but is retained by an allocator. It is at most the drop in
+        # accounted memory, and at most the resident memory that is not accounted for.
         self.memory_kept: i64 = 0
         self.memory_watermark: i64 = NO_WATERMARK
         self.memory_is_low = False
-        # The memory of remembered ids, and the queue that has most of it (memory_usage.py).
+        # Memory used by deduplication ids, and the queue with the largest share (memory_usage.py).
         self.id_bytes: i64 = 0
         self.most_ids = ""
         self.disk_free_bytes: i64 = 0
         self.disk_free_limit: i64 = 0
-        # What waited for the disk then, and was about to take room.
+        # Bytes that were waiting to be written at the last measurement.
         self.disk_waiting_bytes: i64 = 0
-        # What was written since, and how much may come until the disk is measured again.
+        # Bytes written since the last measurement, and the amount that triggers the next one.
         self._disk_written_bytes: i64 = 0
-        self._disk_look_bytes: i64 = 0
+        self._disk_recheck_bytes: i64 = 0
         self.disk_is_low = False
         self.disk_full = False
-        # MEMORY and DISK, if a command has raised their alarms regardless of the measurements.
+        # Alarms (MEMORY, DISK) that a command has forced on, regardless of the measurements.
         self.raised: list[str] = []
-        # Other nodes of a cluster, by name, that block publishers everywhere; and those that were
-        # left out of it, and may still be the only ones to have a queue.
+        # Names of other nodes whose alarms block publishers cluster-wide. The last list holds nodes
+        # that were excluded from the cluster but may still have the only replica of a queue.
         self.nodes_low_on_memory: list[str] = []
         self.nodes_low_on_disk: list[str] = []
         self.nodes_out_low_on_disk: list[str] = []
-        # The other nodes that the log has named for the alarm, if this one is not the reason.
+        # The nodes that the log named as the cause of the alarm; empty if this node is the cause.
         self.blamed = ""
-        # Something has changed since clients were told.
+        # Whether the alarms have changed since clients were last notified.
         self.are_new = False
 
     def measure_memory(self, resident_bytes: i64, accounted_bytes: i64) -> None:
-        """The process has so much memory, and so much of it is accounted for.
+        """Record the resident and accounted memory of the process, and update the alarm.
 
-        What was accounted for and is no more may be free, and kept by an allocator that could not
-        give it back: new messages take that first, so it blocks nobody. What it did give back is no
-        excuse any more. Whatever else is resident counts, whether the account knows it or not.
+        Memory that the broker has freed may be retained by an allocator. New messages reuse it
+        first, so it does not count towards the watermark. All other resident memory counts, whether
+        or not it is accounted for.
         """
         kept = max(0, min(self.kept(accounted_bytes), resident_bytes - accounted_bytes))
         self.memory_bytes = resident_bytes
@@ -92,12 +93,11 @@ class Alarms:
             self.memory_is_low = False
 
     def kept(self, accounted_bytes: i64) -> i64:
-        """How much may be free and kept by an allocator, with so much accounted for now."""
+        """Estimate the freed memory that allocators retain, given the current accounted memory."""
         return max(0, self.memory_kept + self.memory_accounted - accounted_bytes)
 
     def measure_disk(self, free_bytes: i64, waiting_bytes: i64 = 0) -> None:
-        """The disk takes so much more, and so much waits to be written: that counts as if it were
-        there."""
+        """Record the free disk space and update the alarm. Pending writes count as used space."""
         self.disk_free_bytes = free_bytes
         self.disk_waiting_bytes = waiting_bytes
         limit = self.disk_free_limit
@@ -107,24 +107,25 @@ class Alarms:
         elif left >= limit + limit // DISK_DIVISOR:
             self.disk_is_low = False
         self._disk_written_bytes = 0
-        self._disk_look_bytes = max((left - limit) // LOOK_DIVISOR, LOOK_BYTES_MIN)
+        self._disk_recheck_bytes = max((left - limit) // LOOK_DIVISOR, LOOK_BYTES_MIN)
 
     def disk_written(self, size: i64) -> None:
-        """The disk took so much."""
+        """Count bytes that were written to disk."""
         self._disk_written_bytes += size
 
     def is_disk_filling(self, waiting_bytes: i64) -> bool:
-        """Whether so much has come since the disk was measured, with this still waiting, that it
-        must be measured again."""
-        come = self._disk_written_bytes + waiting_bytes - self.disk_waiting_bytes
-        return come > self._disk_look_bytes and not self.disk_is_low
+        """Return whether enough data is written or pending that free space must be measured
+        again.
+        """
+        added = self._disk_written_bytes + waiting_bytes - self.disk_waiting_bytes
+        return added > self._disk_recheck_bytes and not self.disk_is_low
 
     def disk_is_short(self) -> bool:
-        """Whether the disk has less room than it should."""
+        """Return whether the disk is full or its free space is below the limit."""
         return self.disk_is_low or self.disk_full
 
     def reason(self) -> str:
-        """Why publishers are blocked, in RabbitMQ's words; empty if they are not."""
+        """Return RabbitMQ's reason string for blocked publishers, or "" if there is no alarm."""
         short: list[str] = []
         if self.memory_is_low or self.nodes_low_on_memory:
             short.append(MEMORY)
@@ -133,13 +134,13 @@ class Alarms:
         return f"low on {' & '.join(short)}" if short else ""
 
     def advice(self) -> str:
-        """The end of a line for the log: how to end an alarm of this node."""
-        ways: list[str] = []
+        """Return a suffix for the log line that explains how to clear this node's alarms."""
+        remedies: list[str] = []
         if self.memory_is_low:
-            ways.append("consume messages or raise memory.high_watermark")
+            remedies.append("consume messages or raise memory.high_watermark")
         if self.disk_is_low:
-            ways.append("free space on the disk or lower disk.free_limit")
-        advice = f". To end this, {', and '.join(ways)}" if ways else ""
+            remedies.append("free space on the disk or lower disk.free_limit")
+        advice = f". To end this, {', and '.join(remedies)}" if remedies else ""
         if self.memory_is_low and self.id_bytes > self.memory_watermark // IDS_DIVISOR:
             advice += (
                 f". The ids that queues remember for deduplication take {megabytes(self.id_bytes)}"
@@ -150,11 +151,11 @@ class Alarms:
         return advice
 
     def reason_to_wait(self) -> str:
-        """Why answers may be late; empty if they should not be."""
+        """Return the alarm that may delay replies, or "" if there is none."""
         return self.reason() or (f"low on {DISK}" if self.nodes_out_low_on_disk else "")
 
     def others(self) -> str:
-        """The other nodes that block publishers, for the log; empty if this node does."""
+        """Describe the other nodes whose alarms block publishers; "" if this node has an alarm."""
         if self.memory_is_low or self.disk_is_short():
             return ""
         names = sorted({*self.nodes_low_on_memory, *self.nodes_low_on_disk})
@@ -164,5 +165,5 @@ class Alarms:
 
 
 def megabytes(count: int) -> str:
-    """A number of bytes in MB, for people."""
+    """Format a byte count in megabytes."""
     return f"{count / 1_000_000:,.1f} MB"

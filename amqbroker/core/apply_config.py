@@ -1,18 +1,17 @@
-"""Applies the virtual hosts and users of the configuration at every start.
+"""Applies the configured virtual hosts and users at every start.
 
-Virtual hosts live in the data folder. Those that the configuration names are brought to what it
-says; one that it no longer names stays, for its queues are data.
+Virtual hosts are stored in the data directory. Those in the configuration are updated to match it.
+A virtual host that is removed from the configuration is kept, because its queues hold data.
 
-Users that the configuration names live in it and nowhere else: they are what it says at every
-start, and go when it no longer names them. All others live in the data folder. A user of the data
-folder whom the configuration has come to name is the configuration's from then on.
+Configured users exist only in the configuration: they are reset at every start and disappear when
+they are removed from it. All other users are stored in the data directory. If a stored user is
+added to the configuration, the configured user replaces it.
 
-Where the configuration names no virtual host, or no user, the first start of a data folder makes
-those of `first_start`; what is deleted afterwards stays deleted. Where it names definitions, these
-say which there are, and the first start makes neither.
+If the configuration has no virtual hosts or no users, the first start on a data directory creates
+the defaults from `first_start`. They are not recreated if they are deleted later. If the
+configuration names a definitions file, no defaults are created.
 
-Source: RabbitMQ's `rabbit_mnesia:insert_default_data` and its definitions that are imported at
-boot.
+Source: RabbitMQ's `rabbit_mnesia:insert_default_data` and its import of definitions at boot.
 """
 
 from __future__ import annotations
@@ -35,10 +34,10 @@ GUEST: Final = "guest"
 
 
 def apply_config(broker: Broker) -> None:
-    """Bring a broker that was restored, or is new, to what the configuration says."""
+    """Apply the configuration to a new or restored broker."""
     config = broker.config
-    for named in config.vhosts:
-        _apply_vhost(broker, named)
+    for configured in config.vhosts:
+        _apply_vhost(broker, configured)
     for user in config.users:
         _apply_user(broker, user)
     imports = bool(config.definitions.file)
@@ -54,18 +53,18 @@ def apply_config(broker: Broker) -> None:
 
 
 def warn_of_nobody(broker: Broker) -> None:
-    """Say so if there is no user."""
+    """Log a warning if no user exists."""
     if not broker.users.users:
         text = "there is no user: nobody can log in until you add one (amqbroker ctl add_user)"
         broker.log(log.WARNING, text)
 
 
 def apply_changes(broker: Broker, before: Config) -> int:
-    """While a broker runs, bring it from one configuration to the one that it has now; the journal
-    position to wait for.
+    """Apply a reloaded configuration, and return the journal position to wait for.
 
-    Only what the two say differently is touched: an administrator's changes to other users stay
-    until the next start. A user that is no longer named goes, with the user's connections.
+    Only the differences from `before` are applied, so an administrator's changes to other users
+    last until the next start. A user who was removed from the configuration is deleted and
+    disconnected.
     """
     position = 0
     vhosts = {vhost.name: vhost for vhost in before.vhosts}
@@ -78,7 +77,7 @@ def apply_changes(broker: Broker, before: Config) -> int:
             is_new = user.name not in [each.name for each in before.users]
             position = max(position, _change_user(broker, user, is_new))
     for name in users:
-        _forget_user(broker, name)
+        _remove_user(broker, name)
     for known in broker.vhosts.values():
         known.permissions_changed()
     return position
@@ -88,25 +87,26 @@ EMPTY: Final = definitions.encode({})
 
 
 def is_configured_user(broker: Broker, name: str) -> bool:
-    """Whether the configuration names this user, and so has the last word on it. In a cluster it
-    has none."""
+    """Return whether the configuration controls this user. This is never the case in a cluster."""
     return broker.others is None and name in [user.name for user in broker.config.users]
 
 
 def is_configured_vhost(broker: Broker, name: str) -> bool:
-    """Whether the configuration names this virtual host, and so has the last word on it."""
+    """Return whether the configuration controls this virtual host."""
     return broker.others is None and name in [vhost.name for vhost in broker.config.vhosts]
 
 
 def guest_is_known(broker: Broker) -> bool:
-    """Whether `guest` has the password that everybody knows. May be slow, once."""
+    """Return whether `guest` still has the default password. The first call may be slow."""
     guest = broker.users.get(GUEST)
     return guest is not None and verify(guest.password_hash, GUEST.encode())
 
 
 def found_cluster(broker: Broker, home: str) -> None:
-    """This broker is the first of a cluster: what it has and what its configuration says becomes
-    everybody's, and it leads its queues."""
+    """Make this broker the first node of a cluster.
+
+    Its stored and configured definitions become the cluster's, and it leads its existing queues.
+    """
     apply_config(broker)
     for user in broker.config.users:
         found = broker.users.get(user.name)
@@ -121,62 +121,65 @@ def found_cluster(broker: Broker, home: str) -> None:
 
 
 def differences(broker: Broker) -> list[tuple[bytes, bytes]]:
-    """The users and virtual hosts that the configuration has, and the cluster has not or has
-    otherwise."""
+    """Return the configured users and virtual hosts that are missing or different in the
+    cluster.
+    """
     changes: list[tuple[bytes, bytes]] = []
-    for named in broker.config.vhosts:
-        vhost = VirtualHost(named.name, None)
-        _make_vhost(broker, vhost, named)
+    for configured in broker.config.vhosts:
+        vhost = VirtualHost(configured.name, None)
+        _configure_vhost(broker, vhost, configured)
         value = definitions.vhost_value(vhost)
-        known = broker.vhosts.get(named.name)
+        known = broker.vhosts.get(configured.name)
         if known is None or definitions.vhost_value(known) != value:
-            changes.append((definitions.vhost_key(named.name), value))
+            changes.append((definitions.vhost_key(configured.name), value))
     for user in broker.config.users:
-        made = _made_user(broker, user)
+        built = _build_user(broker, user)
         found = broker.users.get(user.name)
-        if found is not None and _is_password(user, found):
-            # A hash of the same password is another one each time.
-            made.password_hash = found.password_hash
-        value = definitions.user_value(made)
+        if found is not None and _has_configured_password(user, found):
+            # Hashes are salted, so hashing the same password again would look like a change.
+            built.password_hash = found.password_hash
+        value = definitions.user_value(built)
         if found is None or definitions.user_value(found) != value:
             changes.append((definitions.user_key(user.name), value))
     return changes
 
 
-def _is_password(named: ConfiguredUser, user: User) -> bool:
-    """Whether the user has the password that the configuration says."""
-    return named.password is not None and verify(user.password_hash, named.password.encode())
+def _has_configured_password(configured: ConfiguredUser, user: User) -> bool:
+    """Return whether the user has the configured password."""
+    return configured.password is not None and verify(
+        user.password_hash, configured.password.encode()
+    )
 
 
-def _apply_vhost(broker: Broker, named: Vhost) -> int:
-    vhost = broker.vhosts.get(named.name)
+def _apply_vhost(broker: Broker, configured: Vhost) -> int:
+    vhost = broker.vhosts.get(configured.name)
     before = b"" if vhost is None else definitions.vhost_value(vhost)
     if vhost is None:
-        vhost = VirtualHost(named.name, broker.journal, broker.events)
-        broker.vhosts[named.name] = vhost
-    _make_vhost(broker, vhost, named)
+        vhost = VirtualHost(configured.name, broker.journal, broker.events)
+        broker.vhosts[configured.name] = vhost
+    _configure_vhost(broker, vhost, configured)
     after = definitions.vhost_value(vhost)
     if after == before:
         return 0
-    return int(broker.journal.define(definitions.vhost_key(named.name), after))
+    return int(broker.journal.define(definitions.vhost_key(configured.name), after))
 
 
-def _make_vhost(broker: Broker, vhost: VirtualHost, named: Vhost) -> None:
-    vhost.description = named.description
-    vhost.tags = tuple(named.tags)
-    vhost.default_queue_type = named.default_queue_type
-    vhost.max_connections = named.max_connections or NO_LIMIT
-    vhost.max_queues = named.max_queues or NO_LIMIT
-    _limit_publishes(broker, vhost.publish_limit, named)
+def _configure_vhost(broker: Broker, vhost: VirtualHost, configured: Vhost) -> None:
+    vhost.description = configured.description
+    vhost.tags = tuple(configured.tags)
+    vhost.default_queue_type = configured.default_queue_type
+    vhost.max_connections = configured.max_connections or NO_LIMIT
+    vhost.max_queues = configured.max_queues or NO_LIMIT
+    _limit_publishes(broker, vhost.publish_limit, configured)
 
 
-def _apply_user(broker: Broker, named: ConfiguredUser) -> None:
-    if broker.users.get(named.name) is not None:
-        _take_from_folder(broker, named.name)
-    broker.users.put(_made_user(broker, named))
+def _apply_user(broker: Broker, configured: ConfiguredUser) -> None:
+    if broker.users.get(configured.name) is not None:
+        _remove_stored_user(broker, configured.name)
+    broker.users.put(_build_user(broker, configured))
 
 
-def _take_from_folder(broker: Broker, name: str) -> int:
+def _remove_stored_user(broker: Broker, name: str) -> int:
     broker.log(
         log.WARNING,
         f"user '{name}' of the configuration replaces the user '{name}' of the data folder",
@@ -184,51 +187,55 @@ def _take_from_folder(broker: Broker, name: str) -> int:
     return int(broker.journal.undefine(definitions.user_key(name)))
 
 
-def _made_user(broker: Broker, named: ConfiguredUser) -> User:
-    name = named.name
-    stored = named.password_hash
-    if named.password is not None:
-        # It stands in the configuration to be read: there is nothing to hide by a slow hash.
-        stored = rabbit_hash(named.password.encode(), broker.random.randbytes(RABBIT_SALT_SIZE))
+def _build_user(broker: Broker, configured: ConfiguredUser) -> User:
+    name = configured.name
+    stored = configured.password_hash
+    if configured.password is not None:
+        # The configuration holds the password in plain text, so a slow hash would protect nothing.
+        stored = rabbit_hash(
+            configured.password.encode(), broker.random.randbytes(RABBIT_SALT_SIZE)
+        )
     permissions: dict[str, Permissions] = {}
-    for vhost, allowed in named.permissions.items():
+    for vhost, allowed in configured.permissions.items():
         permissions[vhost] = Permissions(allowed.configure, allowed.write, allowed.read)
-    user = User(name, stored, tuple(named.tags), permissions)
-    for vhost, exchanges in named.topic_permissions.items():
+    user = User(name, stored, tuple(configured.tags), permissions)
+    for vhost, exchanges in configured.topic_permissions.items():
         topics: dict[str, TopicPermission] = {}
         for exchange, topic in exchanges.items():
             topics[exchange] = TopicPermission(topic.write, topic.read, name, vhost)
         user.topic_permissions[vhost] = topics
-    user.max_connections = named.max_connections or NO_LIMIT
-    user.max_channels = named.max_channels or NO_LIMIT
-    _limit_publishes(broker, user.publish_limit, named)
+    user.max_connections = configured.max_connections or NO_LIMIT
+    user.max_channels = configured.max_channels or NO_LIMIT
+    _limit_publishes(broker, user.publish_limit, configured)
     return user
 
 
-def _limit_publishes(broker: Broker, limit: PublishLimit, named: Vhost | ConfiguredUser) -> None:
-    messages, size = named.max_publish_rate, named.max_publish_byte_rate
+def _limit_publishes(
+    broker: Broker, limit: PublishLimit, configured: Vhost | ConfiguredUser
+) -> None:
+    messages, size = configured.max_publish_rate, configured.max_publish_byte_rate
     broker.limit_publishes(limit, messages or NO_LIMIT, size or NO_LIMIT)
 
 
-def _change_user(broker: Broker, named: ConfiguredUser, is_new: bool) -> int:
-    """Connections hold on to the user whom they logged in as: that one changes."""
-    user = broker.users.get(named.name)
+def _change_user(broker: Broker, configured: ConfiguredUser, is_new: bool) -> int:
+    """Update a user in place, because connections keep a reference to the `User` object."""
+    user = broker.users.get(configured.name)
     if user is None:
-        broker.users.put(_made_user(broker, named))
+        broker.users.put(_build_user(broker, configured))
         return 0
-    position = _take_from_folder(broker, named.name) if is_new else 0
-    made = _made_user(broker, named)
-    user.set_password_hash(made.password_hash)
-    user.tags = made.tags
-    user.permissions = made.permissions
-    user.topic_permissions = made.topic_permissions
-    user.max_connections = made.max_connections
-    user.max_channels = made.max_channels
-    user.publish_limit = made.publish_limit
+    position = _remove_stored_user(broker, configured.name) if is_new else 0
+    built = _build_user(broker, configured)
+    user.set_password_hash(built.password_hash)
+    user.tags = built.tags
+    user.permissions = built.permissions
+    user.topic_permissions = built.topic_permissions
+    user.max_connections = built.max_connections
+    user.max_channels = built.max_channels
+    user.publish_limit = built.publish_limit
     return position
 
 
-def _forget_user(broker: Broker, name: str) -> None:
+def _remove_user(broker: Broker, name: str) -> None:
     user = broker.users.get(name)
     broker.users.remove(name)
     for client in list(broker.clients.values()):

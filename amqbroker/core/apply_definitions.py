@@ -1,7 +1,7 @@
-"""Definitions that another node has decided, made true here while the broker runs.
+"""Applies the controller's definition changes to a running broker.
 
-They come as keys and values (definitions.py). What holds already is left alone, so that one change
-may come twice; what depends on something that goes, such as the bindings of a queue, goes with it.
+Changes arrive as keys and values (definitions.py). Applying a change is idempotent, so it may
+arrive twice. Deleting an object also deletes its dependents, such as the bindings of a queue.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from amqbroker.queues.placement import read_placement
 from amqbroker.queues.settings import read_settings
 from amqbroker.wire.tables import decode_table
 
-# What must be there before something else, first.
+# Kinds of definitions in dependency order.
 ORDER: Final = (
     definitions.VHOST_KIND,
     definitions.USER_KIND,
@@ -36,8 +36,10 @@ ORDER: Final = (
 
 
 def is_shared(key: bytes) -> bool:
-    """Whether all nodes have this definition: not what a node remembers of itself, nor a queue that
-    it made for its own delayed messages."""
+    """Return whether this definition is replicated to all nodes.
+
+    A node's own state and its local delay queues are not replicated.
+    """
     if key[:1] != definitions.QUEUE_KIND:
         return key[:1] != definitions.NODE_KIND
     reader = KeyReader(key)
@@ -46,15 +48,15 @@ def is_shared(key: bytes) -> bool:
 
 
 def follow(broker: Broker, key: bytes, value: bytes | None, is_transient: bool) -> None:
-    """One definition is made, replaced or taken back."""
+    """Create or replace one definition, or delete it if `value` is None."""
     reader = KeyReader(key)
     table: Table | None = None
     if value is not None and reader.kind != definitions.BINDING_KIND:
         table = dict(decode_table(value, 0))
     if reader.kind == definitions.USER_KIND:
-        _follow_user(broker, reader.name(), table)
+        _apply_user(broker, reader.name(), table)
     elif reader.kind == definitions.VHOST_KIND:
-        _follow_vhost(broker, reader.name(), table)
+        _apply_vhost(broker, reader.name(), table)
     elif reader.kind == definitions.GLOBAL_PARAMETER_KIND:
         name = reader.name()
         broker.global_parameters.pop(name, None)
@@ -65,14 +67,14 @@ def follow(broker: Broker, key: bytes, value: bytes | None, is_transient: bool) 
         if vhost is None:
             return
         if reader.kind == definitions.BINDING_KIND:
-            _follow_binding(vhost, reader, value is not None)
+            _apply_binding(vhost, reader, value is not None)
             return
         name = reader.name()
         if reader.kind == definitions.EXCHANGE_KIND:
-            _follow_exchange(vhost, name, table, is_transient)
+            _apply_exchange(vhost, name, table, is_transient)
             return
         if reader.kind == definitions.QUEUE_KIND:
-            _follow_queue(broker, vhost, name, table, is_transient)
+            _apply_queue(broker, vhost, name, table, is_transient)
             return
         if reader.kind == definitions.PARAMETER_KIND:
             component, name = name, reader.name()
@@ -80,17 +82,17 @@ def follow(broker: Broker, key: bytes, value: bytes | None, is_transient: bool) 
             if table is not None:
                 vhost.parameters[(component, name)] = str(table["json"])
         else:
-            _follow_policy(broker, vhost, name, table, reader.kind)
+            _apply_policy(broker, vhost, name, table, reader.kind)
             return
-    # These have nobody who writes them down.
+    # The kinds that reach this point have not been written to the journal yet.
     if value is None:
         broker.journal.undefine(key)
     else:
         broker.journal.define(key, value)
 
 
-def _follow_user(broker: Broker, name: str, table: Table | None) -> None:
-    """Connections hold on to the user whom they logged in as: that one changes."""
+def _apply_user(broker: Broker, name: str, table: Table | None) -> None:
+    """Create or delete a user, or update it in place, since connections refer to the object."""
     user = broker.users.get(name)
     if table is None:
         if user is not None:
@@ -99,16 +101,16 @@ def _follow_user(broker: Broker, name: str, table: Table | None) -> None:
                 if client.user is user:
                     client.force_close(f"user '{name}' is deleted")
         return
-    made: User = read_user(broker, name, table)
+    decoded: User = read_user(broker, name, table)
     if user is None:
-        broker.users.put(made)
+        broker.users.put(decoded)
     else:
-        user.become(made)
+        user.become(decoded)
     for vhost in broker.vhosts.values():
         vhost.permissions_changed()
 
 
-def _follow_vhost(broker: Broker, name: str, table: Table | None) -> None:
+def _apply_vhost(broker: Broker, name: str, table: Table | None) -> None:
     vhost = broker.vhosts.get(name)
     if table is not None:
         if vhost is None:
@@ -128,9 +130,7 @@ def _follow_vhost(broker: Broker, name: str, table: Table | None) -> None:
     del broker.vhosts[name]
 
 
-def _follow_exchange(
-    vhost: VirtualHost, name: str, table: Table | None, is_transient: bool
-) -> None:
+def _apply_exchange(vhost: VirtualHost, name: str, table: Table | None, is_transient: bool) -> None:
     exchange = vhost.exchanges.get(name)
     if table is None:
         if exchange is not None:
@@ -154,11 +154,11 @@ def _follow_exchange(
     )
 
 
-def _follow_queue(
+def _apply_queue(
     broker: Broker, vhost: VirtualHost, name: str, table: Table | None, is_transient: bool
 ) -> None:
-    is_waiting = name.startswith(WAITING_PREFIX)
-    queue = vhost.waiting_named(name) if is_waiting else vhost.queues.get(name)
+    is_delay_queue = name.startswith(WAITING_PREFIX)
+    queue = vhost.waiting_named(name) if is_delay_queue else vhost.queues.get(name)
     if table is None:
         if queue is not None:
             broker.drop_queue(vhost, queue)
@@ -173,25 +173,25 @@ def _follow_queue(
             return
         broker.drop_queue(vhost, queue)
     queue = read_queue(broker, name, table, not is_transient)
-    if is_waiting:
+    if is_delay_queue:
         queue.delays = True
         delay_queues.add_shared(broker, vhost, queue)
     else:
         broker.add_queue(vhost, queue)
 
 
-def _follow_binding(vhost: VirtualHost, reader: KeyReader, is_there: bool) -> None:
+def _apply_binding(vhost: VirtualHost, reader: KeyReader, exists: bool) -> None:
     name, binding = definitions.read_binding(reader)
     source = vhost.exchanges.get(name)
     if source is None:
         return
-    if not is_there:
+    if not exists:
         vhost.unbind(source, binding)
     elif vhost.has(binding.destination):
         vhost.bind(source, binding)
 
 
-def _follow_policy(
+def _apply_policy(
     broker: Broker, vhost: VirtualHost, name: str, table: Table | None, kind: bytes
 ) -> None:
     is_operator = kind == definitions.OPERATOR_POLICY_KIND

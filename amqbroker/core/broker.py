@@ -1,8 +1,8 @@
-"""The state that all connections of a node share: virtual hosts, users, the journal, timers, and
-the lists of a turn.
+"""State shared by all connections of a node: virtual hosts, users, journal, timers and work lists.
 
-The broker composes nothing and reads no input; node.py does. It owns the life of queues, as more
-than one room ends them: their connection, their last consumer, their expiry, or a client's word.
+node.py assembles the parts and processes input. The broker manages the queue lifecycle, because a
+queue can be deleted from several places: when its connection closes, its last consumer leaves, it
+expires, or a client requests it.
 """
 
 from __future__ import annotations
@@ -48,9 +48,9 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.client import Client
 
-# So many entries may wait for the journal: each batch encodes all of them.
+# The maximum number of entries waiting for the journal, since each batch encodes all of them.
 PENDING_COUNT_MAX: Final = 32_768
-# What the end of a queue costs, in entries of queues.
+# The cost of deleting a queue against the turn's work budget, in queue entries.
 DELETION_WORK: Final = 8
 
 
@@ -58,17 +58,17 @@ DELETION_WORK: Final = 8
 class Broker:
     """The shared state of one node."""
 
-    # Whether an earlier start has made what the configuration leaves to the first one.
+    # Whether an earlier start has already created the default user and virtual host.
     defaults_made = False
-    # Whether a user or virtual host has, or had, a limit on what is published in a second.
+    # Whether any user or virtual host has ever had a publish rate limit.
     limits_publishes = False
-    # The size of all input that was read ahead (sessions/read_ahead.py).
+    # The total size of all read-ahead buffers (sessions/read_ahead.py).
     read_ahead_bytes = 0
 
     def __init__(
         self, config: Config, offer: Offer, users: UserStore, journal: Journal, random: Random
     ) -> None:
-        # What people call this node.
+        # The node's display name.
         self.name = config.cluster.node
         self.config = config
         self.offer = offer
@@ -80,63 +80,63 @@ class Broker:
         self.timers = self.turn.timers
         self.dead_letters = DeadLettering(self)
         self.vhosts: dict[str, VirtualHost] = {}
-        # JSON by name.
+        # JSON values by parameter name.
         self.global_parameters: dict[str, str] = {}
-        # The other nodes of a cluster, and all queues by their id, which is what those know them
-        # by.
+        # The interface to the cluster, if any, and all queues by id, which is how other nodes refer
+        # to them.
         self.others: ClusterApi | None = None
         self.queues_by_id: dict[int, Queue] = {}
-        # How long a delivery may be outstanding where neither consumer nor queue says it.
+        # The default consumer timeout, used if neither the consumer nor the queue sets one.
         self.consumer_timeout_ms: i64 = config.limits.consumer_timeout_ms or NO_LIMIT
         self.clients: dict[int, Client] = {}
-        # Exclusive queues by their id, by that of their connection.
+        # Exclusive queues by connection id, then by queue id.
         self.exclusive: dict[int, dict[int, Queue]] = {}
-        # Buffers that their outboxes share.
+        # A pool of large output buffers, shared by all connections.
         self.grown: list[BytesWriter] = []
-        # Channels of no connection: an administrator's, while they look at messages.
+        # Channels without a connection, which administrators use to inspect messages.
         self.own_channels: list[Channel] = []
         self.lenders: list[Lender] = []
         self.open_connections = 0
-        # Clients whose consumers wait for room in their output buffer.
+        # The number of clients whose consumers wait for space in the output buffer.
         self.awaiting_room = 0
         self.next_queue_id: i64 = 1
-        # Clients with bytes to send, or that must be closed.
+        # Clients that have bytes to send or must be closed.
         self.outputs: list[Client] = []
         # Channels with publisher confirms that may be sent now.
         self.confirming: list[Channel] = []
-        # What an earlier turn had no time for.
+        # Work deferred from earlier turns.
         self.works: list[Work] = []
-        # Of that, commands of publishers, while those must wait.
+        # Deferred commands of publishers, held back while publishers must wait.
         self.halted: list[Work] = []
-        # Channels that are gone, and still have something outstanding.
+        # Closed channels that still hold unacknowledged deliveries.
         self.leaving: dict[int, Channel] = {}
         # Channels whose reply waits for the journal.
         self.waiting: list[Channel] = []
-        # Clients whose connection.close waits until their exclusive queues are gone everywhere.
+        # Clients whose connection.close waits until all nodes have deleted their exclusive queues.
         self.parting: list[Client] = []
         # Channels whose command waits for another node of the cluster.
         self.awaiting_others: list[Channel] = []
-        # Channels whose command another node could not carry out yet (sessions/remote_sessions.py).
+        # Channels whose command another node could not execute yet (sessions/remote_sessions.py).
         self.sent_away: list[Channel] = []
         # Channels with confirms that wait for the journal.
         self.unconfirmed: list[Channel] = []
-        # Clients that publish more than their limits allow, and wait (sessions/publish_limits.py).
+        # Clients that are throttled by a publish rate limit (sessions/publish_limits.py).
         self.over_limit: list[Client] = []
-        # Connections that the broker does not read now, and that may be dead.
+        # Paused connections that have missed heartbeats and may be dead.
         self.unheard: list[int] = []
         self.reply_consumers: dict[str, ReplyConsumer] = {}
         self.authenticators = Authenticators(users)
-        # Why publishers are blocked; empty if they are not. It is what `alarms` says.
+        # The reason why publishers are blocked, cached from `alarms`; empty if they are not.
         self.alarm = ""
         self.alarms = Alarms()
         self.events = Events(self)
         self.churn = Churn()
         self.misspelt = Misspelt()
-        # All that went through the node, and how many messages there were.
+        # Samples of the node's total traffic and message counts.
         self.history = History()
 
     def log(self, level: int, text: str, **fields: object) -> None:
-        """One line for the log."""
+        """Queue a log line for the I/O layer to write."""
         self.turn.log_lines.append(LogLine(level, text, fields))
 
     @property
@@ -149,7 +149,7 @@ class Broker:
         self.turn.now = now
 
     def alarms_changed(self) -> None:
-        """Block publishers, or let them go on, after memory or the disk was measured."""
+        """Block or unblock publishers after the alarms have been updated."""
         before = self.alarm
         self.alarm = self.alarms.reason()
         if self.alarm == before:
@@ -160,14 +160,14 @@ class Broker:
         if self.alarm:
             self.alarms.blamed = self.alarms.others()
         who = "the cluster" if self.alarms.blamed else "the broker"
-        where = self.alarms.blamed or self._figures()
+        where = self.alarms.blamed or self._usage_summary()
         if self.alarm:
             text = f"{who} is {self.alarm}: publishers are blocked ({where})"
             self.log(log.WARNING, text + self.alarms.advice())
         else:
             self.log(log.INFO, f"{who} is no longer {before}: publishers go on ({where})")
 
-    def _figures(self) -> str:
+    def _usage_summary(self) -> str:
         alarms = self.alarms
         memory = f"memory in use: {megabytes(alarms.memory_bytes)}"
         if alarms.memory_watermark >= 0:
@@ -178,16 +178,16 @@ class Broker:
         return f"{memory}; {disk}, limit {megabytes(alarms.disk_free_limit)}"
 
     def wall_ms(self) -> i64:
-        """The time of day, in milliseconds since 1970."""
+        """Return the wall-clock time in milliseconds since the epoch."""
         return self.turn.wall_ms()
 
     @property
     def memory_bytes(self) -> int:
-        """The bytes that messages take in memory."""
+        """The memory used by messages, in bytes."""
         return self.memory.bytes
 
     def all_queues(self) -> list[Queue]:
-        """Every queue of every virtual host, the broker's own as well."""
+        """Return the queues of all virtual hosts, including internal delay queues."""
         found: list[Queue] = []
         for vhost in self.vhosts.values():
             found.extend(vhost.queues.values())
@@ -195,15 +195,15 @@ class Broker:
         return found
 
     def all_lines(self) -> list[Line]:
-        """Every line of every queue."""
+        """Return the lines (per-priority subqueues) of all queues."""
         return [line for queue in self.all_queues() for line in queue.lines()]
 
     def own_clients(self) -> list[Client]:
-        """The clients whose sockets are on this node, and not on another node of the cluster."""
+        """Return the clients that are connected to this node, excluding proxied ones."""
         return [client for client in self.clients.values() if not client.proxy_for]
 
     def holders(self) -> list[Holder]:
-        """All objects that may have messages that are neither ready nor settled."""
+        """Return all objects that may hold messages that are neither ready nor settled."""
         found: list[Holder] = [*self.own_channels, *self.leaving.values(), *self.lenders]
         found.extend(self.turn.retries.values())
         found.extend(self.turn.parking.values())
@@ -213,21 +213,20 @@ class Broker:
         return found
 
     def is_durable(self, position: i64) -> bool:
-        """Whether the journal has reached this position, and the other nodes of a cluster; 0 is
-        always reached."""
+        """Return whether this journal position is durable, on other nodes too. 0 always is."""
         return position <= self.reached()
 
     def reached(self) -> i64:
-        """The position that is on disk, and with all other nodes that must have it."""
+        """Return the journal position that is on disk here and on every node that needs it."""
         synced = self.journal.synced_position
         return synced if self.others is None else min(synced, self.others.reached)
 
     def bytes_for_disk(self) -> i64:
-        """About how much waits to be written, or is being written."""
+        """Estimate the bytes that are waiting to be written or are being written."""
         return self.journal.pending_bytes + self.memory.flying_bytes
 
     def is_disk_behind(self) -> bool:
-        """Whether more waits for the disk than is good for memory: what comes must wait as well."""
+        """Return whether the write backlog is large enough to require backpressure."""
         return (
             self.journal.pending_bytes > self.config.store.journal_pending_bytes_max
             or len(self.journal.appended) > PENDING_COUNT_MAX
@@ -236,8 +235,11 @@ class Broker:
         )
 
     def must_publishers_wait(self) -> bool:
-        """Whether messages come faster than they can go: to the disk, or on as dead letters. During
-        an alarm all publishers wait, each from its next publish on, so that it is told."""
+        """Return whether messages arrive faster than they can be written or dead-lettered.
+
+        During an alarm this is False: each publisher is then blocked at its next publish, so that
+        it can be notified.
+        """
         if self.alarm:
             return False
         return self.is_disk_behind() or self.turn.discarded > DISCARDED_MAX
@@ -252,9 +254,11 @@ class Broker:
         arguments: Table,
         client_node: str = "",
     ) -> tuple[Queue, int]:
-        """A new queue, and the journal position after which it will outlive a crash (0: it never
-        does). In a cluster, `client_node` is the node of the client that declares the queue, by
-        default this one."""
+        """Create a queue, and return it with the journal position at which it is durable.
+
+        The position is 0 for a transient queue. In a cluster, `client_node` is the node of the
+        declaring client, by default this one.
+        """
         queue = type_of(arguments).create_queue(
             self.turn, self.next_queue_id, name, durable, auto_delete, owner, arguments
         )
@@ -266,7 +270,7 @@ class Broker:
         return queue, self.add_queue(vhost, queue)
 
     def add_queue(self, vhost: VirtualHost, queue: Queue) -> int:
-        """A queue is there from now on; the position to wait for."""
+        """Register a new queue, and return the journal position to wait for."""
         if self.others is not None:
             queue.role = ALONE if queue.leader == self.others.home else ELSEWHERE
             self.queues_by_id[queue.id] = queue
@@ -282,7 +286,7 @@ class Broker:
         return position
 
     def targets(self, vhost: VirtualHost, walk: RoutingResult) -> list[Queue]:
-        """The queues that a walk found, with those in which delayed messages wait."""
+        """Return the queues of a routing result, plus a delay queue per delaying exchange."""
         queues = list(walk.queues.values())
         if walk.delaying:
             queues.extend(
@@ -291,15 +295,18 @@ class Broker:
         return queues
 
     def delete_queue(self, vhost: VirtualHost, queue: Queue) -> tuple[int, int]:
-        """Delete a queue with its bindings, messages and consumers. Returns the number of ready,
-        blocked and delayed messages, and the position to wait for."""
+        """Delete a queue with its bindings, messages and consumers.
+
+        Return the number of ready, blocked and delayed messages, and the journal position to wait
+        for.
+        """
         others = self.others
         if others is not None and not others.is_controller():
             return int(queue.waiting_count()), int(others.delete_queue(queue))
         return self.drop_queue(vhost, queue)
 
     def drop_queue(self, vhost: VirtualHost, queue: Queue) -> tuple[int, int]:
-        """Delete a queue at once. `delete_queue` has decided that."""
+        """Delete a queue on this node immediately, without asking the controller."""
         if queue.delays:
             return int(queue.ready_count()), vhost.drop_waiting(queue)
         if self.queues_by_id.pop(queue.id, None) is not None and self.others is not None:
@@ -312,7 +319,7 @@ class Broker:
             if not owned:
                 del self.exclusive[queue.owner]
         count = queue.delete()
-        # Each channel hears of its own in the order of their tags, as from RabbitMQ.
+        # RabbitMQ cancels a channel's consumers in the order of their tags.
         for consumer in sorted(queue.consumers.all, key=consumer_tag_of):
             consumer.queue_deleted()
         if queue.role != ELSEWHERE:
@@ -321,7 +328,7 @@ class Broker:
         return count, position
 
     def consumer_left(self, vhost: VirtualHost, queue: Queue) -> None:
-        """A consumer was cancelled: an auto-delete queue goes with its last one."""
+        """Handle a cancelled consumer, deleting an auto-delete queue if it was the last one."""
         if queue.deleted:
             return
         self.queue_used(vhost, queue)
@@ -331,25 +338,24 @@ class Broker:
             queue.wake()
 
     def queue_used(self, vhost: VirtualHost, queue: Queue) -> None:
-        """Declare, passive declare and get count as use."""
+        """Reset the queue's idle time. A declare, a passive declare and a get all count as use."""
         if queue.expiry is not None:
             queue.expiry.used_at = self.now
 
     def limit_publishes(self, limit: PublishLimit, messages: int, size: int) -> None:
-        """Let a user, or clients of a virtual host, publish so many messages and bytes a second."""
+        """Set the publish limit of a user or virtual host, in messages and bytes per second."""
         limit.change(messages, size, self.now)
         self.limits_publishes = self.limits_publishes or limit.is_any()
 
     def change_consumer_timeout(self, timeout_ms: int) -> None:
-        """Another limit on how long a client may keep a delivery, where nobody says otherwise; 0
-        for none."""
+        """Set the default consumer timeout; 0 disables it."""
         self.consumer_timeout_ms = timeout_ms or NO_LIMIT
         for queue in self.all_queues():
             for consumer in queue.consumers.all:
                 consumer.rules_changed()
 
     def change_rules(self, vhost: VirtualHost, queue: Queue, rules: Rules) -> None:
-        """Other rules hold for a queue; if it now expires at another time, that begins anew."""
+        """Apply new rules to a queue, restarting its idle timeout if that has changed."""
         before = queue.rules
         queue.set_rules(rules)
         if self.others is not None:

@@ -1,6 +1,6 @@
-"""The interface by which a broker asks the other nodes of its cluster.
+"""The interface through which a broker talks to the rest of its cluster.
 
-A broker without a cluster has none: `Broker.others` is None.
+A standalone broker has None in place of a `ClusterApi`.
 """
 
 from __future__ import annotations
@@ -21,27 +21,27 @@ if TYPE_CHECKING:
 
 EVERYTHING: Final = 1 << 62
 
-# Who decides about definitions, whichever node that is.
+# The redirect target that stands for the current controller, whichever node that is.
 CONTROLLER: Final = ""
 
 
 class Redirect(Exception):
-    """This node cannot carry out a command: another one has the facts that it is about."""
+    """The command must be executed on another node, which has the state that it needs."""
 
     def __init__(self, node: str, queue: Queue | None = None) -> None:
         super().__init__(node)
         self.node = node
-        # The queue that it is about, if the node is that of a queue.
+        # The queue concerned, if the command is redirected to a queue's leader.
         self.queue = queue
 
 
 class Publisher:
-    """The publisher of a message that another node may take.
+    """Receives the outcome of publishes that involve other nodes.
 
-    The answer comes with the journal position of the publish. If that node is in trouble, the
-    publish waits for an answer of its own, so that it holds up no others.
+    Normally a publish is confirmed when its journal position is reached. If the other node is
+    unhealthy, the publish is confirmed individually instead, so that it does not delay others.
 
-    `sequence` is the publisher's number on its channel, 0 without confirms.
+    `sequence` is the publish sequence number on the channel, or 0 without confirms.
     """
 
     __slots__ = ("client_id",)
@@ -50,22 +50,21 @@ class Publisher:
         self.client_id = client_id
 
     def waits(self, sequence: i64) -> None:
-        """This publish is answered by `taken` or `refused`."""
+        """Mark this publish as awaiting an individual outcome."""
         raise NotImplementedError
 
     def taken(self, sequence: i64) -> None:
-        """A publish that waits is wherever it must be."""
+        """Report that a deferred publish has been stored on all required nodes."""
         raise NotImplementedError
 
     def refused(self, sequence: i64) -> None:
-        """A queue does not take this publish after all."""
+        """Report that a queue has rejected this publish."""
         raise NotImplementedError
 
 
 @final
 class Question:
-    """The part of a transaction that concerns one queue: the messages that it publishes there, and
-    the deliveries from there that it settles."""
+    """The part of a transaction that concerns one queue: its publishes and settled deliveries."""
 
     def __init__(self, queue: Queue) -> None:
         self.queue = queue
@@ -81,180 +80,184 @@ class Committer:
         self.channel_number = channel_number
 
     def decided(self, verdict: int) -> None:
-        """Take the verdict of the leaders (sessions/transaction_buffer.py)."""
+        """Receive the leaders' verdict (sessions/transaction_buffer.py)."""
         raise NotImplementedError
 
 
 class ClusterApi(Forwarder):
-    """The other nodes of a cluster, seen from one of them."""
+    """The operations that a broker needs from the rest of its cluster."""
 
     def __init__(self, home: str) -> None:
         # This node's id.
         self.home = home
-        # Up to this journal position other nodes have done what they were asked.
+        # Other nodes have completed all requests up to this journal position.
         self.reached: i64 = EVERYTHING
 
     def is_controller(self) -> bool:
-        """Whether this node decides about definitions."""
+        """Return whether this node is the controller, which decides on definition changes."""
         raise NotImplementedError
 
     def controller(self) -> str:
-        """The node that does; empty if none is known."""
+        """Return the controller's node id, or "" if it is unknown."""
         raise NotImplementedError
 
     def is_cut_off(self) -> bool:
-        """Whether clients must wait, as this node does not know what holds."""
+        """Return whether clients must wait because this node's state may be stale."""
         raise NotImplementedError
 
     def has_given_up(self, position: i64) -> bool:
-        """Whether the change of definitions at this journal position may come to nothing."""
+        """Return whether the definition change at this journal position may have been lost."""
         raise NotImplementedError
 
     def is_up(self, node: str) -> bool:
-        """Whether there is a connection to this node."""
+        """Return whether the given node is connected."""
         raise NotImplementedError
 
     def lacks_release(self, release: int) -> str:
-        """Why no feature of this release can be used: a node may run an earlier one. Empty if all
-        know it."""
+        """Explain why features of this release cannot be used; "" if all nodes support them."""
         raise NotImplementedError
 
     def is_member(self, node: str) -> bool:
-        """Whether this node is in the cluster; there may be no way to it for the moment."""
+        """Return whether the given node is a cluster member, even if it is unreachable."""
         raise NotImplementedError
 
     def can_be_led(self, queue: Queue) -> bool:
-        """Whether a node that has the queue's messages is in the cluster."""
+        """Return whether any cluster member has the queue's messages."""
         raise NotImplementedError
 
     def await_mirrors(self, queue: Queue) -> None:
-        """Let this turn's position be reached only when the mirrors of this queue have stored all
-        that they were sent."""
+        """Hold back this turn's position until the queue's mirrors have stored all data sent."""
         raise NotImplementedError
 
     def decided_settings(self, queue: Queue) -> Settings:
-        """The newest settings of a queue, applied or not. This node is the controller."""
+        """Return the queue's latest settings, even if not yet applied. Controller only."""
         raise NotImplementedError
 
     def change_settings(self, queue: Queue, settings: Settings) -> None:
-        """Let all nodes give a queue these settings. This node is the controller."""
+        """Change a queue's settings on all nodes. Controller only."""
         raise NotImplementedError
 
     def place_queue(self, queue: Queue, leader: str, placement: Placement | None) -> None:
-        """The controller has decided anew who has the messages of this queue."""
+        """Apply the controller's new choice of leader and replicas for a queue."""
         raise NotImplementedError
 
     def queue_made(self, queue: Queue) -> None:
-        """A queue is there from now on."""
+        """Handle the creation of a queue."""
         raise NotImplementedError
 
     def rules_changed(self, queue: Queue) -> None:
-        """Other policies hold for this queue."""
+        """Handle a change in the policies that apply to a queue."""
         raise NotImplementedError
 
     def settled(self, client_id: int, number: int, entry: QueueEntry, outcome: int) -> None:
-        """This node's client has done with a message of a mirrored queue that another node
-        leads."""
+        """Record that a local client has settled a delivery from a remote, mirrored queue."""
         raise NotImplementedError
 
     def name_of(self, node: str) -> str:
-        """The name of a node for people."""
+        """Return a node's display name."""
         raise NotImplementedError
 
     def place(self, client_node: str, queue: Queue) -> None:
-        """Choose who is to lead a new queue that a client of `client_node` declares, and who is
-        to have copies of it."""
+        """Choose the leader and mirrors of a new queue that a client of `client_node` declares."""
         raise NotImplementedError
 
     def delete_queue(self, queue: Queue) -> i64:
-        """Ask the controller to delete a queue; the journal position to wait for."""
+        """Ask the controller to delete a queue, and return the journal position to wait for."""
         raise NotImplementedError
 
     def is_ending(self, queue: Queue) -> bool:
-        """Whether it was asked to, and has not answered."""
+        """Return whether a request to delete this queue is pending at the controller."""
         raise NotImplementedError
 
     def publish(
         self, queue: Queue, message: Message, publisher: Publisher | None, sequence: i64
     ) -> i64:
-        """A message for a queue that another node leads, or that has mirrors; the journal position
-        to wait for. Without a publisher the queue takes it whatever its limits."""
+        """Publish to a remote or mirrored queue, and return the journal position to wait for.
+
+        If `publisher` is None, the queue accepts the message regardless of its limits.
+        """
         raise NotImplementedError
 
     def must_ask_for_room(self, queue: Queue) -> bool:
-        """Whether dead letters for this queue wait until its leader says that it has room."""
+        """Return whether dead letters for this queue must wait for its leader to grant capacity."""
         raise NotImplementedError
 
     def room_for(self, queue: Queue, messages: list[Message]) -> int:
-        """The number of these dead letters that may be sent now. If none may, the queue's leader is
-        asked."""
+        """Return how many of these dead letters may be sent now; if none, ask the leader."""
         raise NotImplementedError
 
     def takes_publishes(self, queue: Queue) -> bool:
-        """Whether the queue can have a leader, and has as many replicas in sync as it needs."""
+        """Return whether the queue can have a leader and has enough replicas in sync."""
         raise NotImplementedError
 
     def check_commit(self, committer: Committer, questions: list[Question]) -> None:
-        """Ask the leaders of these queues whether a transaction can be committed. Without
-        questions, the commit is tried again at the next tick."""
+        """Ask the leaders of these queues whether a transaction can be committed.
+
+        If the list is empty, the commit is retried at the next tick.
+        """
         raise NotImplementedError
 
     def revoke(self, node: str, client_id: int, number: int, entries: list[QueueEntry]) -> None:
-        """Tell a client's node that these deliveries of one queue, to the channel of this number,
-        have timed out (sessions/revoked.py)."""
+        """Notify a client's node that these deliveries have timed out (sessions/revoked.py).
+
+        All entries belong to one queue, and `number` is the channel number.
+        """
         raise NotImplementedError
 
     def delay_session(self, node: str, client_id: int, delay_ms: int) -> None:
-        """Tell for how long the next command of this client has waited here; 0 if none waits."""
+        """Report to a client's node how long its next command has waited here; 0 if none waits."""
         raise NotImplementedError
 
     def reply(self, node: str, key: str, message: Message) -> None:
-        """A direct reply to a requester on this node (sessions/reply_to.py)."""
+        """Send a direct reply to a requester on the given node (sessions/reply_to.py)."""
         raise NotImplementedError
 
     def is_behind(self) -> bool:
-        """Whether so much is under way to other nodes that publishers wait."""
+        """Return whether so much data is in flight to other nodes that publishers must wait."""
         raise NotImplementedError
 
     def is_link_full(self, node: str) -> bool:
-        """Whether so much is on the way to this node that those who publish to its queues wait."""
+        """Return whether the link to a node is so congested that its publishers must wait."""
         raise NotImplementedError
 
     def open_session(
         self, node: str, client_id: int, name: str, host: str, user: str, vhost: str
     ) -> None:
-        """Let another node carry out commands of this client."""
+        """Open a session on another node, which then executes commands for this client."""
         raise NotImplementedError
 
     def send(self, node: str, client_id: int, data: bytes) -> None:
-        """Frames of this client for another node."""
+        """Forward a client's frames to another node."""
         raise NotImplementedError
 
     def give_room(self, node: str, client_id: int, size: i64) -> None:
-        """The client has taken so many bytes of what the node sent for it."""
+        """Grant a node credit for `size` bytes of its output that the client has consumed."""
         raise NotImplementedError
 
     def end_session(self, node: str, client_id: int) -> None:
-        """The client is gone."""
+        """Close a client's session on another node."""
         raise NotImplementedError
 
 
-def must_decide(others: ClusterApi | None) -> None:
-    """Raise Elsewhere unless definitions can be changed here."""
-    if others is not None and not others.is_controller():
+def must_decide(cluster: ClusterApi | None) -> None:
+    """Raise `Redirect` unless this node may change definitions."""
+    if cluster is not None and not cluster.is_controller():
         raise Redirect(CONTROLLER)
 
 
-def must_stay(others: ClusterApi | None, queue: Queue) -> None:
-    """Raise Elsewhere if the queue is about to end: who declares it gets a new one, and who only
-    asks for it finds none. A transient queue ends with its node, which alone can tell."""
-    if others is not None and others.is_ending(queue):
+def must_stay(cluster: ClusterApi | None, queue: Queue) -> None:
+    """Raise `Redirect` if the queue may be about to be deleted.
+
+    After the deletion, a declare must create a new queue and a passive declare must fail. A
+    transient queue is lost with its node, so only that node knows whether it still exists.
+    """
+    if cluster is not None and cluster.is_ending(queue):
         raise Redirect(CONTROLLER)
     if not queue.durable:
         must_lead(queue)
 
 
 def must_lead(queue: Queue) -> None:
-    """Raise Elsewhere unless the queue's messages are here."""
+    """Raise `Redirect` unless this node leads the queue."""
     if queue.role == ELSEWHERE:
         raise Redirect(queue.leader, queue)

@@ -1,4 +1,4 @@
-"""Entries that keep an old file of the journal: they are written once more, or go to segments."""
+"""Frees old journal files by rewriting their live entries or moving them to segments."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def empty_file(broker: Broker, number: int) -> None:
-    """Entries in this journal file keep it: write them once more, or put them into segments."""
+    """Free a journal file by rewriting its live entries or moving them to segments."""
     lines = broker.all_lines()
     for line in lines:
         is_long = line.ready.tail_count() >= SEGMENT_COUNT_MIN
@@ -25,16 +25,19 @@ def empty_file(broker: Broker, number: int) -> None:
 
 
 def empty_sparse_file(broker: Broker, number: int) -> None:
-    """Hardly any entries are in this journal file: write them once more, unless they are large.
-    Those of a long queue that rests go to a segment, and never need be written again."""
-    others: list[Line] = []
+    """Free a journal file that has few live entries by rewriting them, unless they are too large.
+
+    The entries of a long, idle queue move to a segment instead, where they need no further
+    rewriting.
+    """
+    short_or_active: list[Line] = []
     for line in broker.all_lines():
         is_long = line.ready.tail_count() >= SEGMENT_COUNT_MIN
-        if is_long and _rests_in(line, number):
+        if is_long and _is_only_in(line, number):
             line.memory.spill(line, 0)
         else:
-            others.append(line)
-    entries = _entries_in(broker, number, others)
+            short_or_active.append(line)
+    entries = _entries_in(broker, number, short_or_active)
     journal = broker.journal
     cost = sum([entry.message.cost for entry in entries])
     if cost <= journal.old_files.sparse_bytes(journal.file_bytes_max):
@@ -42,13 +45,15 @@ def empty_sparse_file(broker: Broker, number: int) -> None:
 
 
 def _entries_in(broker: Broker, number: int, lines: list[Line]) -> list[Entry]:
-    """The entries in memory that this journal file has: those that are ready or replicated in these
-    lines, and all others wherever they are."""
+    """Return the in-memory entries that are stored in this journal file.
+
+    Ready and replicated entries are collected only from `lines`, all others from the whole broker.
+    """
     found: list[Entry] = []
     for line in lines:
         if _has_entries(line, number):
             found.extend(_in_file(line.ready.entries(), number))
-            found.extend(_in_file(_copied(line), number))
+            found.extend(_in_file(_replica_entries(line), number))
     found.extend(_in_file(broker.dead_letters.entries(), number))
     for queue in broker.all_queues():
         found.extend(_in_file(queue.loading_dead_letters(), number))
@@ -59,19 +64,19 @@ def _entries_in(broker: Broker, number: int, lines: list[Line]) -> list[Entry]:
     return list(dict.fromkeys(found))
 
 
-def _copied(line: Line) -> list[Entry]:
-    """The journal entries of a replicated line. On a mirror they are neither ready nor held."""
+def _replica_entries(line: Line) -> list[Entry]:
+    """Return the journal entries of a replicated line, which on a mirror are not ready or held."""
     copy = None if line.log is None else line.log.witness
     return list(copy.entries.values()) if isinstance(copy, Replica) else []
 
 
 def _has_entries(line: Line, number: int) -> bool:
-    """Whether entries of this line live in this file."""
+    """Return whether the line has live entries in this file."""
     return line.log is not None and number in line.log.live
 
 
-def _rests_in(line: Line, number: int) -> bool:
-    """Whether all entries of this line that live in the journal live in this file."""
+def _is_only_in(line: Line, number: int) -> bool:
+    """Return whether this is the only journal file in which the line has live entries."""
     return line.log is not None and number in line.log.live and len(line.log.live) == 1
 
 

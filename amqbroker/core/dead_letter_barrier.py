@@ -1,15 +1,15 @@
 """Holds back the dead letters of replicated queues until the mirrors have caught up.
 
 A message may pass through several queues: the steps of a delay, or a chain of dead-letter
-exchanges. After a failover, each step that was not settled on the mirrors goes on by itself, and so
-does each letter that the old leader sends again when it returns. To keep that to one extra copy, a
-discarded message takes its next step only after two waits:
+exchanges. After a failover, every step that was not settled on the mirrors produces its own copy,
+and so does every dead letter that the old leader resends when it returns. To limit this to one
+duplicate, a discarded message takes its next step only after two waits:
 
-1. Everything up to now is committed. Then the message is replicated, and this node has settled it
-   in the queue that it came from.
-2. The mirrors have stored those settlements. This also shows that the node is not isolated.
+1. Everything so far is committed. The message is then replicated, and this node has settled it in
+   the previous queue.
+2. The mirrors have stored those settlements. This also proves that the node is not isolated.
 
-All messages that were discarded when a round begins share its waits, and keep their order.
+All messages discarded before a round begins share its waits and keep their order.
 """
 
 from __future__ import annotations
@@ -30,19 +30,21 @@ OPEN: Final = 3
 
 @final
 class DeadLetterBarrier:
-    """The barrier before the first of a turn's `discards`."""
+    """The gate at the head of the turn's list of discarded messages."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._phase: i64 = IDLE
-        # The number of discarded messages that are left of this round, from the oldest on.
+        # How many of the oldest discarded messages still belong to the current round.
         self._count: i64 = 0
         # The journal position that the round waits for.
         self._position: i64 = 0
 
     def lets_pass(self, queue: Queue) -> bool:
-        """Whether the oldest discarded message, which is of this queue, may be sent on now. If so,
-        the caller must do that."""
+        """Return whether the oldest discarded message, from `queue`, may be forwarded now.
+
+        If so, the caller must forward it.
+        """
         if self._phase != OPEN and self._applies_to(queue) and not self._advance():
             return False
         if self._count > 0:
@@ -52,7 +54,7 @@ class DeadLetterBarrier:
         return True
 
     def is_waiting(self, queue: Queue) -> bool:
-        """Whether the oldest discarded message, which is of this queue, waits for a disk."""
+        """Return whether the oldest discarded message, from `queue`, is waiting for a commit."""
         return (
             self._phase in (COMMITTING, ASKING_MIRRORS)
             and self._applies_to(queue)
@@ -60,19 +62,21 @@ class DeadLetterBarrier:
         )
 
     def reset(self) -> None:
-        """Give up the round, because discarded messages were taken away."""
+        """Abandon the current round, after messages were removed from the discard list."""
         self._phase = IDLE
         self._count = 0
 
     def _applies_to(self, queue: Queue) -> bool:
-        """Whether another node could take over this queue. A failed journal commits nothing."""
+        """Return whether another node could take over the queue and the journal can still
+        commit.
+        """
         placement = queue.placement
         return (
             placement is not None and len(placement.in_sync) > 1 and not self._broker.journal.broken
         )
 
     def _advance(self) -> bool:
-        """Go through the waits that are over; whether both are."""
+        """Advance past the completed waits, and return whether both are complete."""
         broker = self._broker
         if self._phase == IDLE:
             self._phase = COMMITTING
@@ -87,8 +91,8 @@ class DeadLetterBarrier:
         return self._phase == OPEN
 
     def _ask_mirrors(self) -> None:
-        others = self._broker.others
-        if others is not None:
+        cluster = self._broker.others
+        if cluster is not None:
             queues = {discard.queue.id: discard.queue for discard in self._broker.turn.discards}
             for queue in queues.values():
-                others.await_mirrors(queue)
+                cluster.await_mirrors(queue)

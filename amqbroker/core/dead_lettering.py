@@ -1,22 +1,25 @@
-"""Messages that leave a queue without having been acknowledged, and go on as dead letters.
+"""Routes dead letters to their target queues without losing them.
 
-`Queue.discard` only notes them. At the end of the turn `DeadLettering.work` sends so many of them
-on: through the dead-letter exchange as it is then, to queues that may discard in their turn. What
-is left is for the next turn, so neither long chains nor wide fanouts grow the stack or a turn.
-Letters wait for a slow disk where publishers would (`waits_for_disk`). Meanwhile rules drop no more
-that would have to be sent on: their queues stand in `turn.stalled` until letters go again. If more
-than that is discarded, by consumers or since new messages push out old ones, publishers wait.
-Letters of replicated queues also wait for the mirrors (dead_letter_barrier.py), and letters to a
-queue below `min-in-sync` wait as for a full one.
+`Queue.discard` only records a message. At the end of the turn, `DeadLettering.work` routes a
+limited number of them through the current dead-letter exchange, to queues that may discard them
+again. The rest waits for the next turn, so long chains and wide fanouts can neither overflow the
+stack nor prolong a turn.
 
-No dead letter is lost on its way: what outlives a restart leaves its queue only once its targets
-have it on disk. Until then, and while a target is full and refuses (overflow `reject-publish`), the
-message belongs to its old queue, neither ready nor outstanding, and a crash brings it back there.
-A queue that has too many like that (`Queue.holds_back`), or too many that were not sent on yet
-(`DeadLetterBacklog.is_full`), stops its deliveries. Two kinds are dropped when they are refused:
-of a queue whose strategy is `at-most-once`, and what a length limit dropped, since to keep it would
-break the limit. RabbitMQ drops all that are refused, but those of quorum queues with the strategy
-`at-least-once`.
+Dead letters wait for a slow disk whenever publishers would (`waits_for_disk`). Meanwhile, queue
+rules stop discarding messages that would need dead-lettering, and their queues wait in
+`turn.stalled`. If the backlog still grows, because consumers reject messages or new messages
+displace old ones, publishers are paused. Dead letters from a replicated queue also wait for its
+mirrors (dead_letter_barrier.py). A target below `min-in-sync` is treated as full.
+
+A persistent message leaves its source queue only once its targets have it on disk. Until then, and
+while a full target rejects it (overflow `reject-publish`), it belongs to the source queue without
+being ready or unacknowledged, and a crash restores it there. A queue stops delivering if it has too
+many such messages (`Queue.holds_back`) or too many that have not been routed yet
+(`DeadLetterBacklog.is_full`).
+
+A rejected dead letter is dropped in two cases: if the source queue's strategy is `at-most-once`,
+and if a length limit discarded it, since keeping it would exceed the limit. RabbitMQ drops all
+rejected dead letters except those from quorum queues with the `at-least-once` strategy.
 
 Source: RabbitMQ's `rabbit_dead_letter`, `rabbit_fifo_dlx_worker`, and `dead_letter_publish` in
 `rabbit_amqqueue_process`.
@@ -66,24 +69,25 @@ if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
     from amqbroker.queues.queue import Queue
 
-# With so many that left and are not on disk yet, the others wait.
+# Dead-lettering pauses while this many routed entries are waiting for a flush.
 UNSYNCED_MAX: Final = 65_536
-# When refused letters are tried again, if no delivery of the full queue was a sign before.
+# The retry interval for rejected dead letters. A delivery from the target triggers a retry sooner.
 RETRY_S: Final = 1.0
-# Another node is asked for room for so many letters at once.
+# The maximum number of dead letters in one capacity request to another node.
 ASKED_MAX: Final = 256
-# The position of an entry that has left its queue.
+# The `position` of an entry that has been removed from its source queue.
 GONE: Final = -1
-# What is said once is remembered for so many queues.
+# The maximum number of warnings that are remembered to avoid repeating them.
 SAID_MAX: Final = 1_000
 
 
 @final
 class PendingDeadLetter:
-    """An entry that is about to leave its queue.
+    """An entry that stays in its source queue until all its dead letters are stored.
 
-    `open` of its letters are not yet where they should be; `position` is of those that are, and
-    `GONE` when the entry has left. `sent` are those that other nodes take.
+    `open` counts the copies that have not reached their target. `position` is the journal position
+    of the other copies, or a negative marker once the entry is removed. `sent` identifies the
+    copies that were sent to other nodes.
     """
 
     __slots__ = ("entry", "open", "position", "queue", "sent")
@@ -98,15 +102,17 @@ class PendingDeadLetter:
 
 @final
 class Sending:
-    """A dead letter on its way to `target`, which may have it already. If the queue refuses it, it
-    waits or is dropped."""
+    """One copy of a dead letter, addressed to `target`, which may already have received it.
 
-    __slots__ = ("dying", "may_be_there", "may_wait", "message", "target")
+    If the target rejects it, `may_wait` decides whether it is retried or dropped.
+    """
+
+    __slots__ = ("may_be_there", "may_wait", "message", "pending", "target")
 
     def __init__(
-        self, dying: PendingDeadLetter, message: Message, target: Queue, may_wait: bool
+        self, pending: PendingDeadLetter, message: Message, target: Queue, may_wait: bool
     ) -> None:
-        self.dying = dying
+        self.pending = pending
         self.message = message
         self.target = target
         self.may_wait = may_wait
@@ -114,14 +120,16 @@ class Sending:
 
 
 def _needs_replicas(letter: Sending) -> bool:
-    """Whether the letter waits while its target is below `min-in-sync`. A delayed message does not:
-    it is delivered in time as long as one node is left."""
-    return letter.may_wait and not letter.dying.queue.delays
+    """Return whether the dead letter must wait while its target is below `min-in-sync`.
+
+    A delayed message does not wait, so that it is delivered on time as long as one node is up.
+    """
+    return letter.may_wait and not letter.pending.queue.delays
 
 
 @final
 class DeadLettering(TimerTarget):
-    """The dead letters of one node that are on their way."""
+    """Routes a node's dead letters and tracks those in flight."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -130,31 +138,32 @@ class DeadLettering(TimerTarget):
         # Dead letters that wait for a full or unreachable target, by the id of that queue.
         self.blocked: dict[int, list[Sending]] = {}
         self._timer_is_set = False
-        # Letters to full queues that send on what they refuse.
-        self._turned_away: list[Sending] = []
-        # Entries whose letters are in a batch that is not on disk yet.
+        # Dead letters rejected by a full target that dead-letters them in turn
+        # (`reject-publish-dlx`).
+        self._overflowed: list[Sending] = []
+        # Entries whose dead letters are not on disk yet, with the journal position to wait for.
         self._unsynced: list[tuple[int, PendingDeadLetter]] = []
-        # Letters that other nodes take and are not sure to have, by message and queue.
+        # Unconfirmed dead letters sent to other nodes, by message identity and queue id.
         self._sent: dict[tuple[int, int], Sending] = {}
-        self._said: dict[str, bool] = {}
-        # A full queue may have room by now.
+        self._warned: dict[str, bool] = {}
+        # Whether a full target may have capacity again.
         self.has_room = False
         self.unsynced_max: i64 = UNSYNCED_MAX
         self.held_max: i64 = HELD_MAX
         self.held_bytes_max: i64 = HELD_BYTES_MAX
 
     def work(self) -> None:
-        """Send on some of what was discarded."""
+        """Route one turn's share of the discarded messages."""
         turn = self._broker.turn
         discards = turn.discards
         left: i64 = DEAD_LETTERS_A_TURN
         if self.has_room:
-            left -= self._try_again(left)
+            left -= self._retry_blocked(left)
         done = 0
         while left > 0 and not self.waits_for_disk():
-            if self._turned_away:
-                held = self._turned_away.pop()
-                left -= self._send(held.target, held.message, MAXLEN, held.dying)
+            if self._overflowed:
+                held = self._overflowed.pop()
+                left -= self._send(held.target, held.message, MAXLEN, held.pending)
                 continue
             if done == len(discards):
                 break
@@ -165,8 +174,8 @@ class DeadLettering(TimerTarget):
             discard.place += 1
             turn.discarded -= 1
             discard.queue.ensure_dead_letters().mark_routed(entry)
-            dying = PendingDeadLetter(discard.queue, entry)
-            left -= self._send(discard.queue, entry.message, discard.reason, dying)
+            pending = PendingDeadLetter(discard.queue, entry)
+            left -= self._send(discard.queue, entry.message, discard.reason, pending)
             if discard.place == len(discard.entries):
                 done += 1
         del discards[:done]
@@ -177,13 +186,15 @@ class DeadLettering(TimerTarget):
                 queue.wake()
 
     def has_work(self) -> bool:
-        """Whether `work` has something to do."""
+        """Return whether `work` can make progress."""
         discards = self._broker.turn.discards
         can_send = bool(discards) and not self._barrier.is_waiting(discards[0].queue)
-        return (self.has_room or can_send or bool(self._turned_away)) and not self.waits_for_disk()
+        return (self.has_room or can_send or bool(self._overflowed)) and not self.waits_for_disk()
 
     def waits_for_disk(self) -> bool:
-        """Whether letters wait, since more of them would only fill the memory."""
+        """Return whether the disk is so far behind that more dead letters would only fill
+        memory.
+        """
         return len(self._unsynced) >= self.unsynced_max or self._broker.is_disk_behind()
 
     def look_at(self, queue: Queue) -> None:
@@ -191,35 +202,37 @@ class DeadLettering(TimerTarget):
         letters = self.blocked.get(queue.id)
         if (
             letters is not None
-            and not self._must_ask(queue)
+            and not self._needs_grant(queue)
             and not queue.refuses(letters[0].message)
         ):
             self.has_room = True
 
     def synced(self, position: i64) -> None:
-        """All batches up to this position are on disk."""
+        """Settle the entries whose dead letters are durable at this journal position."""
         done = 0
-        for needed, dying in self._unsynced:
+        for needed, pending in self._unsynced:
             if needed > position:
                 break
-            if dying.open == 0 and dying.position == needed:
-                self._leaves(dying)
+            if pending.open == 0 and pending.position == needed:
+                self._settle_source(pending)
             done += 1
         del self._unsynced[:done]
 
     def entries(self) -> list[QueueEntry]:
-        """All that is on its way, and still belongs to its old queue; some perhaps twice."""
-        found = [dying.entry for _, dying in self._unsynced]
+        """Return the in-flight entries that still belong to their source queue; some may repeat."""
+        found = [pending.entry for _, pending in self._unsynced]
         for discard in self._broker.turn.discards:
             found.extend(discard.entries[discard.place :])
-        found.extend([held.dying.entry for held in self._turned_away])
+        found.extend([held.pending.entry for held in self._overflowed])
         for letters in self.blocked.values():
-            found.extend([held.dying.entry for held in letters])
+            found.extend([held.pending.entry for held in letters])
         return found
 
     def abandon(self, queue: Queue) -> list[QueueEntry]:
-        """Another node serves this queue, and sends on what is not gone yet: what was on its way
-        from here."""
+        """Cancel and return the in-flight entries of a queue that another node now leads.
+
+        The new leader dead-letters them again.
+        """
         found: list[QueueEntry] = []
         turn = self._broker.turn
         kept: list[Discard] = []
@@ -234,51 +247,53 @@ class DeadLettering(TimerTarget):
         turn.discards = kept
         unsynced = self._unsynced
         self._unsynced = [each for each in unsynced if each[1].queue is not queue]
-        for _, dying in unsynced:
-            if dying.queue is queue:
-                found.append(dying.entry)
-                self._forget_sent(dying)
-        for letters in [self._turned_away, *self.blocked.values()]:
-            found.extend([held.dying.entry for held in letters if held.dying.queue is queue])
-            letters[:] = [held for held in letters if held.dying.queue is not queue]
+        for _, pending in unsynced:
+            if pending.queue is queue:
+                found.append(pending.entry)
+                self._forget_sent(pending)
+        for letters in [self._overflowed, *self.blocked.values()]:
+            found.extend([held.pending.entry for held in letters if held.pending.queue is queue])
+            letters[:] = [held for held in letters if held.pending.queue is not queue]
         self.blocked = {target: letters for target, letters in self.blocked.items() if letters}
         found.extend(queue.loading_dead_letters())
-        # One entry may have several letters.
+        # An entry appears once per target, so remove duplicates.
         return list({id(entry): entry for entry in found}.values())
 
     def forget(self) -> None:
-        """The broker is done with, its messages are not."""
+        """Drop all references to entries, so that a stopped broker can be garbage-collected."""
         self.blocked = {}
-        self._turned_away = []
+        self._overflowed = []
         self._unsynced = []
         self._broker.turn.discards = []
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Try refused letters again: a queue that is gone or was purged gives no other sign."""
+        """Retry rejected dead letters. Nothing else signals that a target was purged or deleted."""
         self._timer_is_set = False
         self.has_room = True
 
-    # One letter.
+    # Routing a single dead letter.
 
-    def _send(self, queue: Queue, message: Message, reason: int, dying: PendingDeadLetter) -> i64:
-        """This message died in this queue; `dying` is the entry that it comes from in the end. What
-        that cost: as many letters as went out, and 1 at least."""
+    def _send(self, queue: Queue, message: Message, reason: int, pending: PendingDeadLetter) -> i64:
+        """Route a message that `queue` discarded, on behalf of the original entry `pending`.
+
+        Return the work done: the number of targets, and at least 1.
+        """
         if queue.delays:
-            return self._send_delayed(queue, message, dying)
+            return self._send_delayed(queue, message, pending)
         vhost = queue.vhost
         name = queue.rules.dead_letter_exchange
         if not isinstance(vhost, VirtualHost) or name is None:
-            self._arrived(dying, 0)
+            self._arrived(pending, 0)
             return 1
         exchange = vhost.exchanges.get(name)
         if exchange is None:
-            self._say(
+            self._warn_once(
                 f"{queue.id} {name}",
                 f"dead letters of {queue_resource(queue.name, vhost.name)} are dropped: there is "
                 f"no {exchange_resource(name, vhost.name)}. Declare it, or change the queue's "
                 "dead-letter exchange",
             )
-            self._arrived(dying, 0)
+            self._arrived(pending, 0)
             return 1
         broker = self._broker
         death = Death(
@@ -298,22 +313,21 @@ class DeadLettering(TimerTarget):
         for target in targets:
             if letter.has_bcc:
                 target.expect_bcc()
-            position = max(position, self._deliver(dying, letter.message, target, may_wait))
-        self._arrived(dying, position)
+            position = max(position, self._deliver(pending, letter.message, target, may_wait))
+        self._arrived(pending, position)
         return max(len(targets), 1)
 
-    def _send_delayed(self, queue: Queue, message: Message, dying: PendingDeadLetter) -> i64:
-        """Send on a message of a delayed exchange. It is like `_send`, but the message is no dead
-        letter."""
-        message, queues = self._go_on(queue, message)
+    def _send_delayed(self, queue: Queue, message: Message, pending: PendingDeadLetter) -> i64:
+        """Forward a message from a delay queue. Unlike `_send`, this records no death."""
+        message, queues = self._next_hop(queue, message)
         position: i64 = 0
         for target in queues:
-            position = max(position, self._deliver(dying, message, target, True))
-        self._arrived(dying, position)
+            position = max(position, self._deliver(pending, message, target, True))
+        self._arrived(pending, position)
         return max(len(queues), 1)
 
-    def _go_on(self, queue: Queue, message: Message) -> tuple[Message, list[Queue]]:
-        """A message has waited in this queue: where it goes now, and as what."""
+    def _next_hop(self, queue: Queue, message: Message) -> tuple[Message, list[Queue]]:
+        """Return the message to forward from a delay queue, and its next targets."""
         vhost = queue.vhost
         assert isinstance(vhost, VirtualHost), queue.name
         exchange = vhost.exchanges.get(queue.rules.dead_letter_exchange or "")
@@ -329,20 +343,20 @@ class DeadLettering(TimerTarget):
         self, vhost: VirtualHost, exchange: Exchange, message: Message
     ) -> list[Queue]:
         header = message.header
-        hidden = copies_in(header, BCC_FIELD)
-        keys = [split_address(message.address)[1], *copies_in(header, CC_FIELD), *hidden]
+        bcc = copies_in(header, BCC_FIELD)
+        keys = [split_address(message.address)[1], *copies_in(header, CC_FIELD), *bcc]
         header = shown(header)
         walk = vhost.walk(exchange, keys, dict(headers_of(header) or {}), header)
         queues = self._broker.targets(vhost, walk)
         for queue in queues:
-            if hidden:
+            if bcc:
                 queue.expect_bcc()
             if flags_of(header) & EXPIRATION != 0:
                 queue.expect_expiry()
         return queues
 
     def _route(self, vhost: VirtualHost, exchange: Exchange, letter: Letter) -> list[Queue]:
-        """The queues that a publish with the letter's keys would go to."""
+        """Return the queues that the dead letter's routing keys select."""
         message = letter.message
         if len(letter.keys) == 1:
             route = vhost.route(message.address)
@@ -356,15 +370,16 @@ class DeadLettering(TimerTarget):
     def _without_cycles(
         self, vhost: VirtualHost, letter: Letter, targets: list[Queue]
     ) -> list[Queue]:
-        """Leave out the queues where the letter died before, unless a consumer rejected it
-        since."""
+        """Drop targets that have dead-lettered this message, unless a consumer rejected it
+        since.
+        """
         found: list[Queue] = []
         for target in targets:
             if not letter.deaths.is_cycle(target.name):
                 found.append(target)
                 continue
             path = ", ".join([target.name, *letter.deaths.queues()])
-            self._say(
+            self._warn_once(
                 path,
                 f"dead letters are dropped in vhost '{vhost.name}', because they go in a cycle and "
                 f"no consumer rejected them. Change the dead-letter exchange of one of these "
@@ -373,69 +388,77 @@ class DeadLettering(TimerTarget):
         return found
 
     def _deliver(
-        self, dying: PendingDeadLetter, message: Message, target: Queue, may_wait: bool
+        self, pending: PendingDeadLetter, message: Message, target: Queue, may_wait: bool
     ) -> i64:
-        """To one queue; the position to wait for, or 0 if it refused and the letter is on its way
-        elsewhere, waits, or is dropped."""
-        letter = Sending(dying, message, target, may_wait)
-        is_short = self._is_short(target)
-        must_ask = self._must_ask(target)
-        if is_short and _needs_replicas(letter):
-            dying.open += 1
-            self._hold(letter)
+        """Offer a dead letter to one queue, and return the journal position to wait for.
+
+        Return 0 if the queue does not accept it; it is then dead-lettered again, held or dropped.
+        """
+        letter = Sending(pending, message, target, may_wait)
+        under_replicated = self._is_under_replicated(target)
+        needs_grant = self._needs_grant(target)
+        if under_replicated and _needs_replicas(letter):
+            pending.open += 1
+            self._warn_and_block(letter)
             return 0
-        if must_ask and may_wait and not self._refuses(target, message):
-            dying.open += 1
+        if needs_grant and may_wait and not self._refuses(target, message):
+            pending.open += 1
             self.has_room = self.has_room or target.id not in self.blocked
-            self._keep(letter)
+            self._block(letter)
             return 0
-        if is_short or must_ask or target.id not in self.blocked:
+        if under_replicated or needs_grant or target.id not in self.blocked:
             if self._refuses(target, message):
-                # Consumers may take, and time may have taken, what is in the way.
+                # Delivering or expiring messages may free up capacity.
                 target.catch_up()
             if not self._refuses(target, message):
                 return self._put(letter)
         rules = target.rules
-        passes_on = rules.overflow == REJECT_PUBLISH_DLX and rules.dead_letter_exchange is not None
-        # A queue without a leader is not full, nor is one that earlier letters still wait for.
-        if passes_on and (not may_wait or target.refuses(message)):
-            dying.open += 1
-            self._turned_away.append(letter)
+        dead_letters_overflow = (
+            rules.overflow == REJECT_PUBLISH_DLX and rules.dead_letter_exchange is not None
+        )
+        # `reject-publish-dlx` applies only if the target is really full, not if it lacks a leader
+        # or earlier dead letters are still waiting for it.
+        if dead_letters_overflow and (not may_wait or target.refuses(message)):
+            pending.open += 1
+            self._overflowed.append(letter)
         elif may_wait:
-            dying.open += 1
-            self._hold(letter)
+            pending.open += 1
+            self._warn_and_block(letter)
         return 0
 
-    def _must_ask(self, target: Queue) -> bool:
-        """Whether only another node knows if the queue has room."""
-        others = self._broker.others
-        return others is not None and others.must_ask_for_room(target)
+    def _needs_grant(self, target: Queue) -> bool:
+        """Return whether only another node knows if the queue has capacity."""
+        cluster = self._broker.others
+        return cluster is not None and cluster.must_ask_for_room(target)
 
-    def _is_short(self, target: Queue) -> bool:
-        """Whether the queue can have a leader, but has fewer replicas in sync than it needs."""
-        others = self._broker.others
-        if others is None or target.placement is None:
+    def _is_under_replicated(self, target: Queue) -> bool:
+        """Return whether the queue can have a leader but has too few replicas in sync."""
+        cluster = self._broker.others
+        if cluster is None or target.placement is None:
             return False
-        return not others.takes_publishes(target) and others.can_be_led(target)
+        return not cluster.takes_publishes(target) and cluster.can_be_led(target)
 
     def _refuses(self, target: Queue, message: Message) -> bool:
-        """Whether the queue has no room, or no node of a cluster can take it."""
-        others = self._broker.others
-        if others is not None and target.role != ALONE and not others.can_be_led(target):
+        """Return whether the queue is full or no cluster member can lead it."""
+        cluster = self._broker.others
+        if cluster is not None and target.role != ALONE and not cluster.can_be_led(target):
             return True
         return target.refuses(message)
 
     def _put(self, letter: Sending) -> i64:
-        """The queue has room. If a leader before this one may have sent this letter as well, it is
-        marked as redelivered. In a cluster a message keeps that mark from queue to queue, unless
-        a consumer caused it by returning the message."""
+        """Enqueue a dead letter in a target that has capacity, and return the journal position.
+
+        It is marked as redelivered if a previous leader may also have sent it. In a cluster, a
+        message keeps that flag from queue to queue, unless the flag stems from a consumer's
+        requeue.
+        """
         turn = self._broker.turn
-        dying, message, target = letter.dying, letter.message, letter.target
-        entry = dying.entry
+        pending, message, target = letter.pending, letter.message, letter.target
+        entry = pending.entry
         turn.may_repeat = (
             letter.may_be_there
             or entry.is_of_earlier_term()
-            or (dying.queue.delays and entry.redelivered)
+            or (pending.queue.delays and entry.redelivered)
             or (self._broker.others is not None and entry.redelivered and entry.deliveries == 0)
         )
         turn.may_be_refused = not letter.may_wait
@@ -444,65 +467,68 @@ class DeadLettering(TimerTarget):
         if target.role != ALONE:
             key = (id(message), int(target.id))
             self._sent[key] = letter
-            dying.sent.append(key)
+            pending.sent.append(key)
         if turn.may_repeat and target.role == ALONE:
             target.mark_redelivered(message)
         turn.may_repeat = False
         return position
 
-    def _arrived(self, dying: PendingDeadLetter, position: i64) -> None:
-        """One letter is where it should be. After the last one the entry leaves its queue, on disk
-        no earlier than all letters are on disk."""
-        dying.position = max(dying.position, position)
-        dying.open -= 1
-        if dying.open > 0:
+    def _arrived(self, pending: PendingDeadLetter, position: i64) -> None:
+        """Record that one copy has reached its target.
+
+        After the last copy, the entry is settled in its source queue. The settlement never reaches
+        the disk before the copies do.
+        """
+        pending.position = max(pending.position, position)
+        pending.open -= 1
+        if pending.open > 0:
             return
-        entry = dying.entry
-        position = dying.position
-        is_first = entry.state == PENDING and self._broker.others is None
-        if position == 0 or is_first or self._broker.is_durable(position):
-            # What was not written itself yet is in no earlier batch than its letter. Other nodes
-            # may hear of the one without the other.
-            self._leaves(dying)
+        entry = pending.entry
+        position = pending.position
+        is_unwritten = entry.state == PENDING and self._broker.others is None
+        if position == 0 or is_unwritten or self._broker.is_durable(position):
+            # An entry that is still unwritten cannot be in an earlier batch than its copies. This
+            # shortcut is unsafe in a cluster, where other nodes may see only the settlement.
+            self._settle_source(pending)
         else:
-            self._unsynced.append((position, dying))
+            self._unsynced.append((position, pending))
 
-    def _leaves(self, dying: PendingDeadLetter) -> None:
-        """All letters are safe where they are."""
-        self._forget_sent(dying)
-        dying.entry.line.settle(dying.entry)
+    def _settle_source(self, pending: PendingDeadLetter) -> None:
+        """Settle the entry in its source queue, now that all copies are safe."""
+        self._forget_sent(pending)
+        pending.entry.line.settle(pending.entry)
 
-    def _forget_sent(self, dying: PendingDeadLetter) -> None:
-        dying.position = GONE
-        for key in dying.sent:
+    def _forget_sent(self, pending: PendingDeadLetter) -> None:
+        pending.position = GONE
+        for key in pending.sent:
             self._sent.pop(key, None)
 
     def came_back(self, message: Message, target: Queue) -> None:
-        """The queue does not take this letter for the moment, though it was expected to."""
+        """Hold a dead letter that a remote target has unexpectedly rejected, for a later retry."""
         held = self._sent.pop((id(message), int(target.id)), None)
         if held is not None and held.may_wait:
-            held.dying.open += 1
+            held.pending.open += 1
             held.may_be_there = True
-            self._hold(held)
+            self._warn_and_block(held)
 
-    # Letters that are refused.
+    # Rejected dead letters.
 
     def found_full(self, target: Queue) -> None:
-        """Another node has said that this queue has no room for the next letter."""
+        """Log a warning after another node has reported that the target is full."""
         letters = self.blocked.get(target.id)
         if letters is not None:
             self._warn_held(letters[0])
 
-    def _hold(self, held: Sending) -> None:
+    def _warn_and_block(self, held: Sending) -> None:
         self._warn_held(held)
-        self._keep(held)
+        self._block(held)
 
-    def _keep(self, held: Sending) -> None:
-        queue = held.dying.queue
+    def _block(self, held: Sending) -> None:
+        queue = held.pending.queue
         target = held.target
         if queue.groups is not None:
-            # The room that it waits for may be taken by the blocked messages of its own group.
-            queue.groups.free_slot(held.dying.entry)
+            # The capacity that it waits for may be occupied by blocked messages of its own group.
+            queue.groups.free_slot(held.pending.entry)
         queue.ensure_dead_letters().block(held.message)
         if self._has_too_many(queue):
             queue.holds_back = True
@@ -510,10 +536,10 @@ class DeadLettering(TimerTarget):
         self._set_timer()
 
     def _warn_held(self, held: Sending) -> None:
-        queue = held.dying.queue
+        queue = held.pending.queue
         target = held.target
         assert target.vhost is not None
-        self._say(
+        self._warn_once(
             f"{queue.id} {target.id}",
             f"dead letters of {queue_resource(queue.name, target.vhost.name)} stay in it, because "
             f"{queue_resource(target.name, target.vhost.name)} is full or cannot be reached. "
@@ -530,18 +556,19 @@ class DeadLettering(TimerTarget):
             self._timer_is_set = True
             self._broker.timers.set(self._broker.now + RETRY_S, self, 0)
 
-    def _try_again(self, count_max: i64) -> i64:
-        """Give full queues what they have room for, in its order; how much was given."""
+    def _retry_blocked(self, count_max: i64) -> i64:
+        """Retry blocked dead letters in order, and return how many were delivered."""
         self.has_room = False
         given: i64 = 0
         for target_id, letters in list(self.blocked.items()):
             target = letters[0].target
-            is_short = self._is_short(target)
+            under_replicated = self._is_under_replicated(target)
             allowed = -1
             done = 0
             for held in letters:
                 if not target.deleted and (
-                    (is_short and _needs_replicas(held)) or self._refuses(target, held.message)
+                    (under_replicated and _needs_replicas(held))
+                    or self._refuses(target, held.message)
                 ):
                     break
                 if given == count_max or done == allowed or self.waits_for_disk():
@@ -551,7 +578,7 @@ class DeadLettering(TimerTarget):
                     allowed = self._allowed(target, letters)
                     if allowed == 0:
                         break
-                self._give(held)
+                self._deliver_blocked(held)
                 done += 1
                 given += 1
             del letters[:done]
@@ -561,15 +588,15 @@ class DeadLettering(TimerTarget):
         return given
 
     def _allowed(self, target: Queue, letters: list[Sending]) -> int:
-        """The number of these letters that the queue's leader allows for now."""
-        others = self._broker.others
-        if others is None or target.deleted or not others.must_ask_for_room(target):
+        """Return how many of these dead letters the target's leader currently allows."""
+        cluster = self._broker.others
+        if cluster is None or target.deleted or not cluster.must_ask_for_room(target):
             return len(letters)
-        return others.room_for(target, [held.message for held in letters[:ASKED_MAX]])
+        return cluster.room_for(target, [held.message for held in letters[:ASKED_MAX]])
 
-    def _give(self, held: Sending) -> None:
-        """The queue takes it, or is gone."""
-        queue = held.dying.queue
+    def _deliver_blocked(self, held: Sending) -> None:
+        """Deliver a blocked dead letter, or drop it if its target was deleted."""
+        queue = held.pending.queue
         queue.ensure_dead_letters().unblock(held.message)
         if queue.holds_back and not self._has_too_many(queue):
             queue.holds_back = False
@@ -578,12 +605,12 @@ class DeadLettering(TimerTarget):
         position: i64 = 0
         if not target.deleted:
             position = self._put(held)
-        self._arrived(held.dying, position)
+        self._arrived(held.pending, position)
 
-    def _say(self, what: str, text: str) -> None:
-        """A warning, once."""
-        if what not in self._said:
-            if len(self._said) >= SAID_MAX:
-                self._said = {}
-            self._said[what] = True
+    def _warn_once(self, key: str, text: str) -> None:
+        """Log a warning unless one with the same key was already logged."""
+        if key not in self._warned:
+            if len(self._warned) >= SAID_MAX:
+                self._warned = {}
+            self._warned[key] = True
             self._broker.log(log.WARNING, text)

@@ -1,21 +1,21 @@
-"""Durable definitions as the journal keeps them: a key and a value of bytes for each.
+"""The journal encoding of durable definitions: one key and one value, both bytes, for each.
 
-    key    octet kind, then short strings (octet length and UTF-8 octets each)
+    key    a kind byte, then short strings (a length byte followed by UTF-8)
            x  vhost  name                                                  exchange
            q  vhost  name                                                  queue
-           b  vhost  source  octet kind  destination  key  arguments       binding
+           b  vhost  source  kind byte  destination  key  arguments        binding
            v  vhost                                                        virtual host
            u  name                                                         user
            p  vhost  name                                                  policy
            o  vhost  name                                                  operator policy
            r  vhost  component  name                                       runtime parameter
            g  name                                                         global parameter
-           n  name                                                         what the node remembers
-    value  a field table; `needs` is in it if earlier releases would ignore a part (older_nodes.py)
+           n  name                                                         node-local state
+    value  a field table, with `needs` if older releases would ignore part of it (older_nodes.py)
 
-Queues in which delayed messages wait (delays.py) are among them, as `amq.waiting-` and their id.
+Delay queues (delay_queues.py) are stored as queues named `amq.waiting-` plus their id.
 
-The store folds them without knowing what they mean; recovery hands them back as they were.
+The store treats keys and values as opaque, and recovery returns them unchanged.
 """
 
 from __future__ import annotations
@@ -50,30 +50,29 @@ PARAMETER_KIND: Final = b"r"
 GLOBAL_PARAMETER_KIND: Final = b"g"
 NODE_KIND: Final = b"n"
 
-# The first release that knows all of a definition.
+# The field that holds the first release to support the whole definition.
 NEEDS: Final = "needs"
-# The first start has made what the configuration leaves to it; what is deleted stays deleted.
+# Records that the default user and virtual host were created, so that they are never recreated.
 DEFAULTS_MADE: Final = "defaults"
 
 
 def short(text: str) -> bytes:
-    """A name as a short string."""
+    """Encode a name as an AMQP short string."""
     raw = text.encode("utf-8", "surrogateescape")
     return bytes([len(raw)]) + raw
 
 
 def encode(table: Table) -> bytes:
-    """A table of values that came from the wire, back to bytes."""
+    """Encode a field table."""
     return encode_table(cast("FieldTable", table))
 
 
 def exchange_key(vhost: str, name: str) -> bytes:
-    """The key of an exchange."""
     return EXCHANGE_KIND + short(vhost) + short(name)
 
 
 def exchange_value(exchange: Exchange) -> bytes:
-    """All that makes an exchange, but its bindings."""
+    """Encode an exchange's properties, without its bindings."""
     return encode(
         {
             "type": exchange.type_name,
@@ -85,15 +84,16 @@ def exchange_value(exchange: Exchange) -> bytes:
 
 
 def queue_key(vhost: str, name: str) -> bytes:
-    """The key of a queue."""
     return QUEUE_KIND + short(vhost) + short(name)
 
 
 def queue_value(
     queue: Queue, placement: Placement | None = None, settings: Settings | None = None
 ) -> bytes:
-    """All that makes a queue, but its messages. Only in a cluster it has a leader, and an exclusive
-    one is known to others by its owner. A `placement` and `settings` are those that are to hold."""
+    """Encode a queue's definition. `placement` and `settings` override the queue's current ones.
+
+    The leader is recorded only in a cluster. The owner tells other nodes that a queue is exclusive.
+    """
     table: Table = {
         "id": int(queue.id),
         "auto_delete": queue.auto_delete,
@@ -111,7 +111,7 @@ def queue_value(
 
 
 def binding_key(vhost: str, source: str, binding: Binding) -> bytes:
-    """The key of a binding: all of it, as bindings have no other identity."""
+    """Return a binding's key, which contains the whole binding because bindings have no name."""
     destination = binding.destination
     return b"".join(
         (
@@ -127,12 +127,11 @@ def binding_key(vhost: str, source: str, binding: Binding) -> bytes:
 
 
 def vhost_key(name: str) -> bytes:
-    """The key of a virtual host."""
     return VHOST_KIND + short(name)
 
 
 def vhost_value(vhost: VirtualHost) -> bytes:
-    """All that makes a virtual host, but what is in it."""
+    """Encode a virtual host's metadata and limits."""
     return encode(
         {
             "description": vhost.description,
@@ -146,13 +145,15 @@ def vhost_value(vhost: VirtualHost) -> bytes:
 
 
 def user_key(name: str) -> bytes:
-    """The key of a user."""
     return USER_KIND + short(name)
 
 
 def user_value(user: User) -> bytes:
-    """All that makes a user. Permissions go by virtual host: configure, write and read; on topics
-    by virtual host and exchange: write and read."""
+    """Encode a user.
+
+    Permissions map a virtual host to [configure, write, read]. Topic permissions map a virtual host
+    and an exchange to [write, read].
+    """
     return encode(
         {
             "password_hash": user.password_hash,
@@ -186,17 +187,17 @@ def _publish_limit(limit: PublishLimit) -> Table:
 
 
 def node_key(name: str) -> bytes:
-    """The key of something that the node remembers of itself."""
+    """Return the key of an item of node-local state."""
     return NODE_KIND + short(name)
 
 
 def policy_key(vhost: str, name: str, operator: bool) -> bytes:
-    """The key of a policy, or of an operator policy."""
+    """Return the key of a policy or an operator policy."""
     return (OPERATOR_POLICY_KIND if operator else POLICY_KIND) + short(vhost) + short(name)
 
 
 def policy_value(policy: Policy) -> bytes:
-    """All that makes a policy."""
+    """Encode a policy, with the release that it requires, if any."""
     table: Table = {
         "pattern": policy.pattern,
         "apply_to": policy.apply_to,
@@ -209,23 +210,22 @@ def policy_value(policy: Policy) -> bytes:
 
 
 def parameter_key(vhost: str, component: str, name: str) -> bytes:
-    """The key of a runtime parameter."""
+    """Return the key of a runtime parameter."""
     return PARAMETER_KIND + short(vhost) + short(component) + short(name)
 
 
 def global_parameter_key(name: str) -> bytes:
-    """The key of a global parameter."""
     return GLOBAL_PARAMETER_KIND + short(name)
 
 
 def parameter_value(text: str) -> bytes:
-    """The value of a parameter: JSON, whose numbers and names no field table could hold."""
+    """Encode a parameter as JSON text, since a field table cannot hold every JSON number or key."""
     return encode({"json": text})
 
 
 @final
 class KeyReader:
-    """Reads a key back, part by part."""
+    """Decodes the parts of a definition key in sequence."""
 
     def __init__(self, key: bytes) -> None:
         self.kind = key[:1]
@@ -233,24 +233,24 @@ class KeyReader:
         self._position: i64 = 1
 
     def name(self) -> str:
-        """The next short string."""
+        """Read the next short string."""
         start: i64 = self._position + 1
         end: i64 = start + i64(self._key[self._position])
         self._position = end
         return self._key[start:end].decode("utf-8", "surrogateescape")
 
     def octet(self) -> int:
-        """The next octet."""
+        """Read the next byte."""
         self._position += 1
         return self._key[self._position - 1]
 
     def table(self) -> Table:
-        """The field table that ends the key."""
+        """Read the field table at the end of the key."""
         return dict(decode_table(self._key, self._position))
 
 
 def read_binding(reader: KeyReader) -> tuple[str, Binding]:
-    """The source and the binding of a key whose virtual host was read."""
+    """Read the source exchange and the binding from a key, starting after the virtual host."""
     source = reader.name()
     kind = reader.octet()
     destination = Destination(kind, reader.name())

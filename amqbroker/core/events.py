@@ -1,11 +1,11 @@
-"""Events of the broker, as messages of the exchange `amq.rabbitmq.event`.
+"""Publishes broker events to the exchange `amq.rabbitmq.event`.
 
-The exchange is a topic exchange of the virtual host `/`. The routing key names the event
-(`queue.created`, `connection.closed`, `user.authentication.failure`), the body is empty, and the
-headers have the facts. Nothing is made of an event that nobody has bound a queue for.
-sessions/events.py tells what connections do.
+This is a topic exchange in the virtual host `/`. The routing key names the event (`queue.created`,
+`connection.closed`, `user.authentication.failure`), the headers hold the details, and the body is
+empty. No message is built while the exchange has no bindings. Connection events are in
+sessions/events.py.
 
-Source: the plug-in rabbitmq_event_exchange.
+Source: the rabbitmq_event_exchange plugin.
 """
 
 from __future__ import annotations
@@ -34,13 +34,12 @@ class Events:
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        # While another node's decisions are carried out, which tells of them itself.
+        # Set while applying another node's changes, because that node publishes the events.
         self.is_quiet = False
 
-    # Of virtual hosts.
+    # Topology events.
 
     def exchange_created(self, vhost: str, exchange: Exchange) -> None:
-        """A new exchange."""
         if self.has_listeners():
             self.emit(
                 "exchange.created",
@@ -56,21 +55,18 @@ class Events:
             )
 
     def exchange_deleted(self, vhost: str, exchange: Exchange) -> None:
-        """An exchange went."""
         self.emit("exchange.deleted", {"name": exchange.name, "vhost": vhost})
 
     def binding_created(self, vhost: str, source: str, binding: Binding) -> None:
-        """A new binding."""
         if self.has_listeners():
             self.emit("binding.created", _binding(vhost, source, binding))
 
     def binding_deleted(self, vhost: str, source: str, binding: Binding) -> None:
-        """A binding went, by itself or with one of its ends."""
+        """Publish `binding.deleted`, after an unbind or the deletion of either endpoint."""
         if self.has_listeners():
             self.emit("binding.deleted", _binding(vhost, source, binding))
 
     def queue_created(self, vhost: str, queue: Queue) -> None:
-        """A new queue."""
         if self.has_listeners():
             self.emit(
                 "queue.created",
@@ -85,13 +81,14 @@ class Events:
             )
 
     def queue_deleted(self, vhost: str, queue: Queue) -> None:
-        """A queue went."""
         self.emit("queue.deleted", {"name": queue.name, "vhost": vhost})
 
-    # What all of them share.
+    # Shared by all events.
 
     def emit(self, name: str, facts: Table) -> None:
-        """Tell those who listen. `facts` go by RabbitMQ's names; None is left out."""
+        """Publish an event. `facts` become headers with RabbitMQ's names; None values are
+        omitted.
+        """
         if not self.has_listeners():
             return
         vhost = self._broker.vhosts[EVENT_VHOST]
@@ -112,7 +109,7 @@ class Events:
             queue.enqueue(message)
 
     def has_listeners(self) -> bool:
-        """Whether a queue is bound to the exchange: nobody else hears of anything."""
+        """Return whether events are enabled and the event exchange has a binding."""
         if self.is_quiet:
             return False
         vhost = self._broker.vhosts.get(EVENT_VHOST)

@@ -1,8 +1,8 @@
-"""A disk without room: publishers are blocked, consumers make room, and the broker tries again.
+"""Handles a full disk: publishers are blocked, consumers free space, and writes are retried.
 
-The journal keeps what the disk refused. What makes room is written at once, as far as it goes; the
-rest is tried again once a second if the edge measured that it fits, and now and then in any case,
-since a quota does not show in what is measured.
+The journal keeps the data that could not be written. Records that free space are written
+immediately where possible. The rest is retried every second if the measured free space is
+sufficient, and occasionally regardless, because the measurement does not reflect quotas.
 """
 
 from __future__ import annotations
@@ -18,22 +18,21 @@ if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
 
 RETRY_S: Final = 1.0
-# Every so many retries nobody asks whether it fits.
+# Every fifth retry ignores the measured free space.
 BLIND_RETRIES: Final = 5
-# What is written takes a little more room than its bytes.
+# A margin for file system overhead.
 SPARE_BYTES: Final = 64 * 1024
 
 
 @final
 class Retry(TimerTarget):
-    """Tries again until the disk has taken everything."""
+    """Retries the failed writes every second until all have succeeded."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._retries = 0
 
     def on_timer(self, kind: int, now: float) -> None:
-        """A second later."""
         broker = self._broker
         journal = broker.journal
         if not journal.is_full():
@@ -45,7 +44,7 @@ class Retry(TimerTarget):
 
 
 def refused(broker: Broker, reason: str) -> None:
-    """The disk has no room for a batch."""
+    """Handle a batch that failed because the disk is full."""
     broker.journal.refused(reason)
     if broker.journal.broken or broker.alarms.disk_full:
         return
@@ -62,23 +61,23 @@ def refused(broker: Broker, reason: str) -> None:
 
 
 def read_refused(broker: Broker) -> list[ReadRequest]:
-    """Answer what asks for bytes that the disk refused, which are still in memory; the others."""
+    """Serve reads of unwritten data from memory, and return the remaining read requests."""
     memory = broker.memory
     outbox = memory.outbox
-    others: list[ReadRequest] = []
-    # An answer may lead to another request, at the end of the list.
+    remaining: list[ReadRequest] = []
+    # Serving a request may append another one to this list.
     for request in memory.reads:
         data = outbox.read_refused(request.name, request.offset, request.length)
         if data is None:
-            others.append(request)
+            remaining.append(request)
         else:
             messages_read(broker.turn, request, data, "")
     memory.reads = []
-    return others
+    return remaining
 
 
 def look_again(broker: Broker) -> None:
-    """The disk took a batch: perhaps it is full no more."""
+    """Clear the disk-full alarm after a successful write, if no data is left to retry."""
     if broker.alarms.disk_full and not broker.journal.is_full() and not broker.journal.broken:
         broker.log(log.INFO, "the disk has room again: all waiting messages are written")
         broker.alarms.disk_full = False

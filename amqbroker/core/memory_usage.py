@@ -1,8 +1,9 @@
-"""The memory that the broker takes, by purpose.
+"""Estimates the broker's memory usage by category.
 
-Messages are counted exactly, as they come and go (memory.py). All else is counted when somebody
-asks: how many there are, times what one costs. What one costs was measured with
-benchmarks/memory.py on CPython 3.11 with compiled modules, asyncio's and uvloop's part included.
+Messages are tracked exactly as they are added and removed (queues/memory.py). Everything else is
+estimated on demand, as the number of objects times the size of one. The sizes were measured with
+benchmarks/memory.py on CPython 3.11 with compiled modules, and include the overhead of asyncio and
+uvloop.
 """
 
 from __future__ import annotations
@@ -19,29 +20,29 @@ if TYPE_CHECKING:
     from amqbroker.queues.deduplication import SeenIds
 
 CONNECTION_BYTES: Final = 4_500
-# What OpenSSL keeps for one connection.
+# OpenSSL's state for one connection.
 TLS_BYTES: Final = 24_000
 CHANNEL_BYTES: Final = 600
 CONSUMER_BYTES: Final = 600
 QUEUE_BYTES: Final = 1_600
-# A durable queue has a log in the journal and a definition besides.
+# The extra cost of a durable queue: its journal log and its definition.
 DURABLE_BYTES: Final = 1_300
 BINDING_BYTES: Final = 900
 ROUTE_BYTES: Final = 400
-# The place of an outstanding delivery in the list of its channel; the message is counted with all
-# others, or is only on disk.
+# The slot of an unacknowledged delivery in its channel's list. The message itself is counted
+# separately.
 UNACKED_BYTES: Final = 10
 
 
 @final
 class MemoryUsage:
-    """Bytes, by what they are for. `base` is what the process had when it began to serve."""
+    """Memory usage in bytes, by category. `base` is the process's own overhead at startup."""
 
     def __init__(self, base: i64) -> None:
         self.base: i64 = base
         self.messages: i64 = 0
         self.unacked: i64 = 0
-        # The remembered ids of deduplicating queues, and the queue whose ids take most.
+        # Deduplication ids, and the queue whose ids use the most memory.
         self.ids: i64 = 0
         self.most_ids = ""
         self._most_id_bytes: i64 = 0
@@ -51,24 +52,24 @@ class MemoryUsage:
         self.connections: i64 = 0
         self.channels: i64 = 0
         self.consumers: i64 = 0
-        # What waits for sockets, in unfinished frames, behind replies that wait, and for the disk.
+        # Unsent output, incomplete frames, input queued after pending replies, and unwritten data.
         self.buffers: i64 = 0
-        # What was accounted for and went, and is probably kept by allocators for what comes next.
+        # Freed memory that allocators probably retain for reuse.
         self.unused: i64 = 0
 
     def add_connection(self, tls: bool, buffered: i64) -> None:
-        """One connection, with what waits in its buffers."""
+        """Count one connection and its buffered bytes."""
         self.connections += CONNECTION_BYTES + TLS_BYTES if tls else CONNECTION_BYTES
         self.buffers += buffered
 
     def add_channel(self, consumers: i64, unacked: i64) -> None:
-        """One channel, with its consumers and its outstanding deliveries."""
+        """Count one channel with its consumers and unacknowledged deliveries."""
         self.channels += CHANNEL_BYTES
         self.consumers += consumers * CONSUMER_BYTES
         self.unacked += unacked * UNACKED_BYTES
 
     def add_ids(self, seen: SeenIds, queue: str, vhost: str) -> None:
-        """The remembered ids of one queue. Their log is counted among the messages so far."""
+        """Count one queue's deduplication ids, moving their log out of the `messages` total."""
         size = seen.log_bytes + seen.index_bytes()
         self.messages -= seen.log_bytes
         self.ids += size
@@ -77,7 +78,7 @@ class MemoryUsage:
             self.most_ids = queue_resource(queue, vhost)
 
     def parts(self) -> dict[str, int]:
-        """All of it, by name."""
+        """Return the usage by category name."""
         return {
             "base": self.base,
             "messages": self.messages,
@@ -94,32 +95,31 @@ class MemoryUsage:
         }
 
     def total(self) -> int:
-        """All of it."""
         return sum(self.parts().values())
 
     def used(self) -> int:
-        """The bytes that are in use."""
+        """Return the total without the memory that allocators merely retain."""
         return self.total() - int(self.unused)
 
 
 def take_account(broker: Broker, base: i64) -> MemoryUsage:
-    """Count. It takes some milliseconds with tens of thousands of connections and queues."""
-    account = MemoryUsage(base)
-    account.messages = broker.memory.bytes
-    account.unacked = broker.memory.unloaded * ENTRY_OVERHEAD_BYTES
-    account.buffers = broker.journal.encoded_bytes()
+    """Estimate memory usage. Takes a few milliseconds with tens of thousands of objects."""
+    usage = MemoryUsage(base)
+    usage.messages = broker.memory.bytes
+    usage.unacked = broker.memory.unloaded * ENTRY_OVERHEAD_BYTES
+    usage.buffers = broker.journal.encoded_bytes()
     for client in broker.clients.values():
-        client.add_to(account)
+        client.add_to(usage)
     for vhost in broker.vhosts.values():
         for queue in [*vhost.queues.values(), *vhost.waiting.values()]:
             lines: i64 = len(queue.lines())
-            account.queues += lines * (QUEUE_BYTES + (DURABLE_BYTES if queue.durable else 0))
+            usage.queues += lines * (QUEUE_BYTES + (DURABLE_BYTES if queue.durable else 0))
             if queue.seen is not None:
-                account.add_ids(queue.seen, queue.name, vhost.name)
+                usage.add_ids(queue.seen, queue.name, vhost.name)
         bindings: i64 = 0
         for exchange in vhost.exchanges.values():
             bindings += exchange.binding_count()
-        account.bindings += bindings * BINDING_BYTES
-        account.routes += i64(len(vhost.routes)) * ROUTE_BYTES
-    account.unused = broker.alarms.kept(account.total())
-    return account
+        usage.bindings += bindings * BINDING_BYTES
+        usage.routes += i64(len(vhost.routes)) * ROUTE_BYTES
+    usage.unused = broker.alarms.kept(usage.total())
+    return usage

@@ -1,6 +1,6 @@
-"""Names that the broker makes up, those of direct replies, and how error texts name resources.
+"""Server-generated names, direct reply-to addresses, and resource names in error messages.
 
-Source: RabbitMQ's `rabbit_guid:binary` (URL-safe base64, unpadded, of 16 random octets) and
+Source: RabbitMQ's `rabbit_guid:binary` (16 random bytes in unpadded URL-safe base64) and
 `rabbit_misc:rs`.
 """
 
@@ -10,35 +10,35 @@ import base64
 from random import Random
 from typing import Final
 
-# What requesters consume from for direct replies (reply_to.py), and what the names that they get
-# instead begin with.
+# The pseudo-queue for direct reply-to (sessions/reply_to.py), and the prefix of the addresses that
+# replace it in `reply_to`.
 REPLY_QUEUE: Final = "amq.rabbitmq.reply-to"
 REPLY_PREFIX: Final = REPLY_QUEUE + "."
-# An address begins with the empty name of the default exchange, then the length of the routing key.
+# The routing key starts at byte 2 of an address, after the empty exchange name and a length byte.
 REPLY_PREFIX_BYTES: Final = REPLY_PREFIX.encode()
 REPLY_KEY_AT: Final = 2 + len(REPLY_PREFIX_BYTES)
 
 
 def made_up_name(prefix: str, random: Random) -> str:
-    """`prefix-` and 22 URL-safe characters: a server-named queue or consumer tag."""
+    """Return `prefix-` plus 22 URL-safe characters, for a server-named queue or a consumer tag."""
     return f"{prefix}-{base64.urlsafe_b64encode(random.randbytes(16)).rstrip(b'=').decode()}"
 
 
 def queue_resource(name: str, vhost: str) -> str:
-    """`queue 'q' in vhost '/'`."""
+    """Describe a queue as RabbitMQ's errors do: `queue 'q' in vhost '/'`."""
     return f"queue '{name}' in vhost '{vhost}'"
 
 
 def exchange_resource(name: str, vhost: str) -> str:
-    """`exchange 'x' in vhost '/'`."""
+    """Describe an exchange as RabbitMQ's errors do: `exchange 'x' in vhost '/'`."""
     return f"exchange '{name}' in vhost '{vhost}'"
 
 
 def strip_line_ends(name: str) -> str:
-    """RabbitMQ drops CR and LF from names in declare, delete and bind."""
+    """Remove CR and LF from a name, as RabbitMQ does in declare, delete and bind."""
     return name.replace("\r", "").replace("\n", "")
 
 
 def is_reply_address(address: bytes) -> bool:
-    """Whether a message's address, its exchange and routing key, is one of direct replies."""
+    """Return whether an address (exchange and routing key) is a direct reply-to address."""
     return address[0] == 0 and address[2:REPLY_KEY_AT] == REPLY_PREFIX_BYTES

@@ -1,4 +1,4 @@
-"""Checks of a new queue: its arguments, the rules of its type, limits and permissions.
+"""Validates a queue declaration: arguments, queue type constraints, limits and permissions.
 
 Source: RabbitMQ's `rabbit_channel` (`queue.declare`), `rabbit_amqqueue:declare`,
 `rabbit_queue_type_util`.
@@ -26,23 +26,26 @@ from amqbroker.queues.rules import NO_LIMIT
 from amqbroker.queues.types import CLASSIC_TYPE, type_named, type_of
 from amqbroker.spelling import did_you_mean
 
-# How many misspelt arguments, and queues with some, are remembered: clients may make up new ones
-# for ever.
+# Bounds the cached hints and logged warnings, because clients can send any number of unknown
+# arguments.
 MISSPELT_MAX: Final = 100
 
 
 @final
 class Misspelt:
-    """Unknown arguments of queues that are close to known ones. They have no effect, as in
-    RabbitMQ, so only the log can say so."""
+    """Warns about unknown queue arguments that resemble known ones.
+
+    As in RabbitMQ, such arguments are accepted and ignored, so the log is the only place to report
+    them.
+    """
 
     def __init__(self) -> None:
-        # What each unknown argument may have been meant to be.
+        # The spelling suggestion for each unknown argument.
         self._hints: dict[str, str] = {}
-        self._told: set[str] = set()
+        self._logged: set[str] = set()
 
     def news(self, resource: str, arguments: Table) -> list[str]:
-        """Lines for the log, once for each queue."""
+        """Return the warnings for these arguments that have not been logged for this queue yet."""
         lines: list[str] = []
         for key in arguments:
             if not key.startswith("x-") or key in ARGUMENTS:
@@ -51,8 +54,8 @@ class Misspelt:
                 self._hints[key] = did_you_mean(key, ARGUMENTS, MISSPELLING_SIMILARITY)
             hint = self._hints.get(key, "")
             line = f"{resource}: the argument '{key}' is unknown and has no effect{hint}"
-            if hint and line not in self._told and len(self._told) < MISSPELT_MAX:
-                self._told.add(line)
+            if hint and line not in self._logged and len(self._logged) < MISSPELT_MAX:
+                self._logged.add(line)
                 lines.append(line)
         return lines
 
@@ -60,7 +63,7 @@ class Misspelt:
 def add_queue_type(
     vhost: VirtualHost, arguments: Table, durable: bool, exclusive: bool, auto_delete: bool
 ) -> None:
-    """Add the virtual host's default queue type to arguments without one, if the flags allow it."""
+    """Default `x-queue-type` to the virtual host's queue type, if the flags allow that type."""
     default = type_named(vhost.default_queue_type)
     # Classic is implied by the absence of the argument.
     if default is not CLASSIC_TYPE and not default.invalid_property(
@@ -70,7 +73,7 @@ def add_queue_type(
 
 
 def check_new_queue(
-    others: ClusterApi | None,
+    cluster: ClusterApi | None,
     user: User,
     vhost: VirtualHost,
     name: str,
@@ -83,14 +86,14 @@ def check_new_queue(
     resource = queue_resource(name, vhost.name)
     _check_dead_letter_exchange(user, vhost.name, name, arguments)
     check_queue_arguments(resource, arguments)
-    check_arguments(others, resource, arguments)
+    check_arguments(cluster, resource, arguments)
     invalid = type_of(arguments).invalid_property(durable, exclusive, auto_delete)
     if invalid:
         raise precondition_failed(f"invalid property '{invalid}' for {resource}")
 
 
 def check_queue_limit(vhost: VirtualHost, name: str, count: int = 1) -> None:
-    """Raise 406 if the virtual host has no room for so many queues more."""
+    """Raise 406 if `count` more queues would exceed the virtual host's queue limit."""
     if vhost.max_queues != NO_LIMIT and len(vhost.queues) + count > vhost.max_queues:
         raise precondition_failed(
             f"cannot declare queue '{name}': queue limit in vhost '{vhost.name}' "
@@ -99,8 +102,10 @@ def check_queue_limit(vhost: VirtualHost, name: str, count: int = 1) -> None:
 
 
 def _check_dead_letter_exchange(user: User, vhost: str, name: str, arguments: Table) -> None:
-    """Check that the dead-letter exchange is a name, and that the user may read the queue and write
-    to the exchange."""
+    """Check that the dead-letter exchange argument is a string and that the user may use it.
+
+    This requires read permission on the queue and write permission on the exchange.
+    """
     if "x-dead-letter-exchange" not in arguments:
         return
     exchange = arguments["x-dead-letter-exchange"]

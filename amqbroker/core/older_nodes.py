@@ -1,8 +1,9 @@
-"""Nodes of earlier releases in a cluster, and the features that they do not know.
+"""Keeps new features and nodes of older releases from meeting in one cluster.
 
-A node ignores what its release does not know: it would lead a queue without one of its rules. So a
-feature is refused while such a node is in the cluster, and such a node while the feature is used.
-The definition that uses it says so: its field `needs` is the first release that knows the feature.
+A node ignores features that its release does not support, so it could lead a queue without
+enforcing one of its rules. A feature is therefore refused while such a node is a member, and such a
+node is refused while the feature is in use. A definition that uses a new feature has a `needs`
+field with the first release that supports it.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from amqbroker.wire.tables import decode_table
 if TYPE_CHECKING:
     from amqbroker.core.cluster_api import ClusterApi
 
-# The name of the field as it stands in a definition.
+# The encoded field name, for a quick search without decoding the definition.
 _FIELD: Final = b"\x05needs"
 _KINDS: Final = {
     definitions.EXCHANGE_KIND: "exchange",
@@ -30,42 +31,43 @@ _KINDS: Final = {
 }
 
 
-def first_refused(others: ClusterApi | None, names: Iterable[str]) -> tuple[str, str]:
-    """The first of these (releases.py) that a node of the cluster may not know, and why; two empty
-    texts if all do."""
+def first_refused(cluster: ClusterApi | None, names: Iterable[str]) -> tuple[str, str]:
+    """Return the first of these features (releases.py) that a node may not support, and why.
+
+    Return two empty strings if all nodes support all of them.
+    """
     for name in names:
-        reason = _lacks(others, release_for([name]))
+        reason = _unsupported_reason(cluster, release_for([name]))
         if reason:
             return name, reason
     return "", ""
 
 
-def check_arguments(others: ClusterApi | None, resource: str, arguments: Table) -> None:
-    """Raise 406 for an argument of a queue that a node of the cluster may not know."""
+def check_arguments(cluster: ClusterApi | None, resource: str, arguments: Table) -> None:
+    """Raise 406 for a queue argument that some cluster node may not support."""
     for name, value in arguments.items():
-        reason = _lacks(others, release_for_argument(name, value))
+        reason = _unsupported_reason(cluster, release_for_argument(name, value))
         if reason:
             raise precondition_failed(
                 f"invalid arg '{name}' for {resource}: {reason}", f"{resource}: {name}: {reason}"
             )
 
 
-def _lacks(others: ClusterApi | None, release: int) -> str:
-    return others.lacks_release(release) if others is not None and release > 0 else ""
+def _unsupported_reason(cluster: ClusterApi | None, release: int) -> str:
+    return cluster.lacks_release(release) if cluster is not None and release > 0 else ""
 
 
 def first_unknown(found: Iterable[tuple[bytes, bytes]], release: int) -> str:
-    """The first of these definitions, keys and values, that a node of this release would not carry
-    out, in words; empty if there is none."""
+    """Describe the first of these definitions that `release` does not support; "" if none."""
     for key, value in found:
         if _FIELD in value:
             needed = decode_table(value, 0).get(NEEDS)
             if isinstance(needed, int) and needed > release:
-                return _words(key)
+                return _describe(key)
     return ""
 
 
-def _words(key: bytes) -> str:
+def _describe(key: bytes) -> str:
     reader = KeyReader(key)
     name = reader.name()
     if reader.kind in _KINDS:

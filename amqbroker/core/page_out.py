@@ -1,11 +1,12 @@
-"""Messages that are out for delivery leave memory, too, when it is short.
+"""Pages out unacknowledged messages under memory pressure.
 
-What waits goes to disk first (memory.py). If that is not enough, what clients have and did not
-settle yet follows: a message that its segment still has is let go of at once, others are written
-to segments of their own before, some with each batch of the journal. The entry stays, with its
-place on its channel: to settle it takes nothing else. One that comes back is ready and on disk,
-and is read when somebody wants it; one that is rejected and has a dead-letter exchange to go to is
-read first (queues/page_in.py).
+Ready messages are paged out first (queues/memory.py). If that is not enough, unacknowledged
+messages follow. A message that is still in a segment is evicted immediately. Others are first
+written to dedicated segments, a few with each journal batch.
+
+The entry stays in memory and on its channel, which is all that settling it requires. A requeued
+message stays on disk until a consumer needs it. A rejected message that must be dead-lettered is
+paged in first (queues/page_in.py).
 """
 
 from __future__ import annotations
@@ -22,32 +23,34 @@ if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
     from amqbroker.queues.line import Line
 
-# So much is written with one batch.
+# The maximum number of bytes paged out per batch.
 STORE_BYTES: Final = 8 * 1024 * 1024
 
 
 def relieve(broker: Broker) -> None:
-    """All messages together take too much. The disk can be full: then only what it has goes."""
+    """Reduce the memory used by messages. On a full disk, evict only those already stored."""
     memory = broker.memory
     can_write = not broker.alarms.disk_is_short()
     lines = broker.all_lines()
     excess = memory.relieve(lines)
     if excess > 0:
-        excess -= _unload(broker, can_write)
+        excess -= _evict_stored(broker, can_write)
     if excess > 0:
-        memory.give_back(lines, excess, _bounds(broker, broker.holders()), can_write)
+        memory.give_back(lines, excess, _held_indexes(broker, broker.holders()), can_write)
     memory.relieved()
 
 
-def _unload(broker: Broker, can_write: bool) -> i64:
-    """Let go of what is out for delivery and on disk; how much that gains, and will when the rest
-    is there too."""
+def _evict_stored(broker: Broker, can_write: bool) -> i64:
+    """Evict the unacknowledged messages that are already on disk.
+
+    Return the bytes freed, plus those that will be freed once the rest has been written.
+    """
     memory = broker.memory
     before = memory.bytes
     to_be_stored: i64 = 0
-    for entries in _loaded(_unwatched(broker)).values():
+    for entries in _loaded(_evictable_holders(broker)).values():
         line = entries[0].line
-        # What is on disk of those behind, `store_some` finds out.
+        # Check a limited number of entries here; the rest are checked while batches are prepared.
         left: i64 = memory.looked_at_max if can_write else len(entries)
         for entry in entries:
             if left <= 0 or not line.unload(entry):
@@ -60,41 +63,41 @@ def _unload(broker: Broker, can_write: bool) -> i64:
 
 
 def store_some(broker: Broker) -> None:
-    """Put some of what is out for delivery into the next batch."""
+    """Add some unacknowledged messages to the next batch, so that they can be evicted."""
     memory = broker.memory
     before = memory.bytes
-    bounds = _bounds(broker, list(broker.own_channels))
+    held_indexes = _held_indexes(broker, list(broker.own_channels))
     left = min(STORE_BYTES, memory.disk_room)
     stored: i64 = 0
-    for line_id, entries in _loaded(_unwatched(broker)).items():
+    for line_id, entries in _loaded(_evictable_holders(broker)).items():
         line = entries[0].line
         candidates: list[Entry] = []
-        others = bounds.get(line_id, [])
+        skipped = held_indexes.get(line_id, [])
         for entry in entries[: memory.looked_at_max]:
-            # What a transaction has settled is not outstanding when its batch ends. If it is
-            # transient, nothing would keep its segment, and it would be written again and again.
+            # Skip transient entries that a transaction has settled: nothing would keep their
+            # segment alive after the batch, so they would be rewritten endlessly.
             if not line.unload(entry) and (entry.outstanding or entry.state != VOLATILE):
                 candidates.append(entry)
             else:
-                others.append(int(entry.index))
+                skipped.append(int(entry.index))
         if candidates and left > stored and memory.excess() > 0:
             candidates.sort(key=index_of)
             last = candidates[-1].index
-            behind = entries[memory.looked_at_max :]
-            others.extend([int(entry.index) for entry in behind if entry.index < last])
-            stored += line.store_out(candidates, others, left - stored)
+            unchecked = entries[memory.looked_at_max :]
+            skipped.extend([int(entry.index) for entry in unchecked if entry.index < last])
+            stored += line.store_out(candidates, skipped, left - stored)
     if (stored == 0 and memory.bytes >= before) or memory.excess() <= 0:
         memory.unloading = False
         memory.relieved()
 
 
-def _unwatched(broker: Broker) -> list[Holder]:
-    """All but administrators, who look at what they have."""
+def _evictable_holders(broker: Broker) -> list[Holder]:
+    """Return all holders except administrators' channels, which need the message bodies."""
     return [holder for holder in broker.holders() if holder not in broker.own_channels]
 
 
 def _loaded(holders: list[Holder]) -> dict[int, list[QueueEntry]]:
-    """The messages of these holders that are in memory, by the line's id, in no order."""
+    """Return the holders' in-memory entries by line id, unordered."""
     found: dict[int, list[QueueEntry]] = {}
     line: Line | None = None
     entries: list[QueueEntry] = []
@@ -107,9 +110,8 @@ def _loaded(holders: list[Holder]) -> dict[int, list[QueueEntry]]:
     return found
 
 
-def _bounds(broker: Broker, holders: list[Holder]) -> dict[int, list[int]]:
-    """The indexes of what is in memory and not ready, with these holders or on its way as dead
-    letters, by the line's id."""
+def _held_indexes(broker: Broker, holders: list[Holder]) -> dict[int, list[int]]:
+    """Return, by line id, the indexes of in-memory entries that are held or being dead-lettered."""
     found: dict[int, list[int]] = {}
     entries = broker.dead_letters.entries()
     for queue in broker.all_queues():

@@ -1,15 +1,15 @@
-"""Partitioned queues: one name to publish to, several queues behind it, made in one declare.
+"""Partitioned queues: a consistent-hash exchange and its queues, created by a single declare.
 
-A consistent-hash exchange that is declared with `x-partitions: n` has n queues of its own, NAME-0
-to NAME-(n-1), each bound with weight 1, durable if the exchange is. They have the arguments in
-`x-partition-arguments`, and `x-partition-of`, which says whose they are. Messages of one routing
-key (or of one header or property, as with any such exchange) are in one queue, in order; with
-`x-single-active-consumer` among the arguments one consumer at a time gets them.
+A consistent-hash exchange declared with `x-partitions: n` owns n queues, NAME-0 to NAME-(n-1). Each
+is bound with weight 1 and is durable if the exchange is. They get the arguments in
+`x-partition-arguments`, plus `x-partition-of` with the exchange's name. Messages with the same
+routing key (or hashed header or property) stay in order in one queue. With
+`x-single-active-consumer`, one consumer at a time receives them.
 
-Who declares it needs what the single steps would need. Nothing is made if anything is refused: a
-queue of such a name that is there already, a limit, an argument. Declaring it again makes those
-queues again that were deleted meanwhile; another number is 406, as it would move keys to other
-queues while their messages wait in the old ones. The queues go when the exchange is deleted.
+The declare needs the same permissions as the individual steps. It is atomic: a name conflict, a
+limit or an invalid argument means that nothing is created. Redeclaring the exchange recreates
+deleted partitions. A different partition count fails with 406, because it would move keys to other
+queues while their messages wait in the old ones. Deleting the exchange deletes its queues.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ NAME_BYTES_MAX: Final = 255
 
 
 def check_partitions(
-    others: ClusterApi | None, user: User, vhost: VirtualHost, exchange: Exchange
+    cluster: ClusterApi | None, user: User, vhost: VirtualHost, exchange: Exchange
 ) -> None:
-    """Raise 403 or 406 unless all queues that this exchange lacks can be made by this user."""
+    """Raise 403 or 406 unless this user can create all missing partitions of the exchange."""
     if not exchange.partitions:
         return
     resource = exchange_resource(exchange.name, vhost.name)
@@ -59,29 +59,29 @@ def check_partitions(
         user.check(permissions.CONFIGURE, permissions.QUEUE, name, vhost.name)
         user.check(permissions.WRITE, permissions.QUEUE, name, vhost.name)
         arguments = _arguments(vhost, exchange)
-        check_new_queue(others, user, vhost, name, exchange.durable, False, False, arguments)
+        check_new_queue(cluster, user, vhost, name, exchange.durable, False, False, arguments)
     if missing:
         check_queue_limit(vhost, missing[-1], len(missing))
 
 
 def make_partitions(broker: Broker, vhost: VirtualHost, exchange: Exchange) -> int:
-    """Make the queues that the exchange lacks, and bind them; the journal position to wait for.
+    """Create and bind the missing partitions, and return the journal position to wait for.
 
-    A queue of such a name that is no partition stays what it is.
+    An unrelated queue that has a partition's name is left unchanged.
     """
     position = 0
     for name in _missing(vhost, exchange):
         if name in vhost.queues:
             continue
         arguments = _arguments(vhost, exchange)
-        _, made = broker.create_queue(vhost, name, exchange.durable, False, 0, arguments)
+        _, created = broker.create_queue(vhost, name, exchange.durable, False, 0, arguments)
         bound = vhost.bind(exchange, Binding(Destination(QUEUE, name), WEIGHT, {}))
-        position = max(position, made, bound)
+        position = max(position, created, bound)
     return position
 
 
 def partitions_of(vhost: VirtualHost, exchange: Exchange) -> list[Queue]:
-    """The queues that are there for this exchange."""
+    """Return the existing partitions of this exchange."""
     found: list[Queue] = []
     for name in partition_names(exchange):
         queue = vhost.queues.get(name)
@@ -91,7 +91,7 @@ def partitions_of(vhost: VirtualHost, exchange: Exchange) -> list[Queue]:
 
 
 def in_use(vhost: VirtualHost, exchange: Exchange) -> bool:
-    """Whether anything is bound but its own queues, or anyone consumes from these."""
+    """Return whether the exchange has bindings besides its partitions, or these have consumers."""
     if not exchange.partitions:
         return exchange.has_bindings()
     own = {queue.name: True for queue in partitions_of(vhost, exchange)}
@@ -102,7 +102,7 @@ def in_use(vhost: VirtualHost, exchange: Exchange) -> bool:
 
 
 def delete_exchange(broker: Broker, vhost: VirtualHost, exchange: Exchange) -> int:
-    """Delete an exchange with its partitions; the journal position to wait for."""
+    """Delete an exchange and its partitions, and return the journal position to wait for."""
     position = 0
     for queue in partitions_of(vhost, exchange):
         _, deleted = broker.delete_queue(vhost, queue)
@@ -111,13 +111,12 @@ def delete_exchange(broker: Broker, vhost: VirtualHost, exchange: Exchange) -> i
 
 
 def partition_names(exchange: Exchange) -> list[str]:
-    """The names that its queues have."""
+    """Return the queue names of the exchange's partitions."""
     return [f"{exchange.name}-{number}" for number in range(exchange.partitions)]
 
 
 def partition_number(queue: Queue) -> int:
-    """The number of a queue among those of its partitioned queue, from 0; -1 if it is no
-    partition."""
+    """Return the queue's zero-based partition number, or -1 if it is not a partition."""
     exchange = queue.arguments.get(PARTITION_OF)
     if not isinstance(exchange, str) or not queue.name.startswith(f"{exchange}-"):
         return -1
@@ -133,5 +132,5 @@ def _arguments(vhost: VirtualHost, exchange: Exchange) -> Table:
 
 
 def _missing(vhost: VirtualHost, exchange: Exchange) -> list[str]:
-    there = {queue.name: True for queue in partitions_of(vhost, exchange)}
-    return [name for name in partition_names(exchange) if name not in there]
+    existing = {queue.name: True for queue in partitions_of(vhost, exchange)}
+    return [name for name in partition_names(exchange) if name not in existing]

@@ -1,8 +1,8 @@
-"""A policy is set or cleared: every queue and exchange whose policy is another one by that.
+"""Updates the affected queues and exchanges when a policy is set or cleared.
 
-Only what changes is looked at closely: a policy that is set is searched for once in each name, and
-all others only for what it held for before. So fifty policies over ten thousand queues cost half a
-million searches, not twelve.
+A new policy is matched once against each name. The other policies are matched only against the
+queues to which the replaced or removed policy applied. Setting fifty policies over ten thousand
+queues thus costs half a million pattern searches instead of twelve million.
 
 Source: RabbitMQ's `rabbit_policy:update_matched_objects`.
 """
@@ -25,12 +25,12 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
 
 
-# So many queues are looked at in one turn.
+# The maximum number of queues to check in one turn.
 QUEUES_AT_ONCE: Final = 4096
 
 
 def set_policy(broker: Broker, vhost: VirtualHost, policy: Policy, operator: bool) -> i64:
-    """Make or replace a policy; the journal position to wait for."""
+    """Create or replace a policy, and return the journal position to wait for."""
     replaced = _policies(vhost, operator).put(policy)
     PolicyChange(broker, vhost, policy, replaced, operator).begin()
     vhost.apply_alternates()
@@ -49,7 +49,7 @@ def set_policy(broker: Broker, vhost: VirtualHost, policy: Policy, operator: boo
 
 
 def clear_policy(broker: Broker, vhost: VirtualHost, name: str, operator: bool) -> i64:
-    """Remove a policy that is there; the journal position to wait for."""
+    """Remove an existing policy, and return the journal position to wait for."""
     removed = _policies(vhost, operator).remove(name)
     assert removed is not None, name
     PolicyChange(broker, vhost, None, removed, operator).begin()
@@ -60,7 +60,7 @@ def clear_policy(broker: Broker, vhost: VirtualHost, name: str, operator: bool) 
 
 
 def apply_all(broker: Broker, vhost: VirtualHost) -> None:
-    """Policies were restored: every queue and exchange that they hold for."""
+    """Apply the restored policies to all queues and exchanges of a virtual host."""
     for queue in vhost.queues.values():
         broker.change_rules(vhost, queue, vhost.rules_for(queue))
     vhost.apply_alternates()
@@ -68,8 +68,10 @@ def apply_all(broker: Broker, vhost: VirtualHost) -> None:
 
 @final
 class PolicyChange(Work):
-    """A policy came, or another one in its place, or it went: what that is for each queue. Of very
-    many queues the last have it some turns later, one change after the other."""
+    """Applies a new, replaced or removed policy to the queues of a virtual host.
+
+    With many queues this takes several turns. Changes are applied one at a time, in order.
+    """
 
     def __init__(
         self,
@@ -85,30 +87,30 @@ class PolicyChange(Work):
         self._removed = removed
         self._operator = operator
         self._queues = list(vhost.queues.values())
-        self._place = 0
+        self._cursor = 0
 
     def begin(self) -> None:
-        """Now, or after what was begun before."""
+        """Start now, or after the changes that are already in progress."""
         changes = self._vhost.policy_changes
         changes.append(self)
         if len(changes) == 1:
             self.go_on()
 
     def go_on(self) -> None:
-        """Look at some of the queues."""
-        end = min(self._place + QUEUES_AT_ONCE, len(self._queues))
-        for queue in self._queues[self._place : end]:
+        """Update the next batch of queues."""
+        end = min(self._cursor + QUEUES_AT_ONCE, len(self._queues))
+        for queue in self._queues[self._cursor : end]:
             if not queue.deleted:
-                self._look_at(queue)
-        self._broker.turn.work += end - self._place
-        self._place = end
+                self._update_queue(queue)
+        self._broker.turn.work += end - self._cursor
+        self._cursor = end
         changes = self._vhost.policy_changes
         if end == len(self._queues):
             del changes[0]
         if changes:
             self._broker.works.append(changes[0])
 
-    def _look_at(self, queue: Queue) -> None:
+    def _update_queue(self, queue: Queue) -> None:
         policy = self._policy
         rules = queue.rules
         current = rules.operator_policy if self._operator else rules.policy

@@ -1,4 +1,4 @@
-"""Values of definitions (definitions.py) back to what they define."""
+"""Decodes stored definitions (definitions.py) into virtual hosts, queues, policies and users."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from amqbroker.queues.types import type_of
 
 
 def read_vhost(broker: Broker, vhost: VirtualHost, table: Table) -> None:
-    """Make a virtual host what this says."""
+    """Update a virtual host from its stored definition."""
     vhost.description = str(table["description"])
-    vhost.tags = _texts(table["tags"])
+    vhost.tags = _strings(table["tags"])
     vhost.default_queue_type = str(table["default_queue_type"])
     vhost.max_connections = _number(table["max_connections"])
     vhost.max_queues = _number(table["max_queues"])
@@ -29,7 +29,7 @@ def read_vhost(broker: Broker, vhost: VirtualHost, table: Table) -> None:
 
 
 def read_queue(broker: Broker, name: str, table: Table, durable: bool = True) -> Queue:
-    """A queue without its messages, which nobody knows yet."""
+    """Build an empty queue from its stored definition, without registering it."""
     settings = read_settings(table)
     queue = type_of(settings.arguments).create_queue(
         broker.turn,
@@ -47,7 +47,7 @@ def read_queue(broker: Broker, name: str, table: Table, durable: bool = True) ->
 
 
 def read_policy(broker: Broker, name: str, table: Table) -> Policy:
-    """A policy, or an operator policy."""
+    """Build a policy or an operator policy from its stored definition."""
     definition = table["definition"]
     priority = table["priority"]
     assert isinstance(definition, dict), name
@@ -57,13 +57,13 @@ def read_policy(broker: Broker, name: str, table: Table) -> Policy:
 
 
 def read_user(broker: Broker, name: str, table: Table) -> User:
-    """A user as `definitions.user_value` has it."""
+    """Build a user from the table that `definitions.user_value` encodes."""
     stored = _password_hash(broker, name, table["password_hash"])
     permissions: dict[str, Permissions] = {}
     for vhost, patterns in _table(table["permissions"]).items():
         configure, write, read = _patterns(broker, f"user '{name}'", patterns)
         permissions[vhost] = Permissions(configure, write, read)
-    user = User(name, stored, _texts(table["tags"]), permissions)
+    user = User(name, stored, _strings(table["tags"]), permissions)
     for vhost, exchanges in _table(table["topic_permissions"]).items():
         allowed: dict[str, TopicPermission] = {}
         for exchange, patterns in _table(exchanges).items():
@@ -82,35 +82,36 @@ def _read_publish_limit(broker: Broker, limit: PublishLimit, table: Table) -> No
 
 
 def _patterns(broker: Broker, owner: str, stored: object) -> tuple[str, ...]:
-    """The patterns of a user's permissions. A pattern that this version cannot read matches
-    nothing."""
+    """Return the stored patterns, replacing each invalid one with a pattern that never matches."""
     texts: list[str] = []
-    for text in _texts(stored):
+    for text in _strings(stored):
         try:
             Pattern(text)
             texts.append(text)
         except PatternError as error:
-            what = (
+            error_text = (
                 f"the pattern '{text}' of {owner} cannot be used, and matches nothing: {error}. "
                 "Set it again"
             )
-            broker.log(log.ERROR, what)
+            broker.log(log.ERROR, error_text)
             texts.append(NOTHING)
     return tuple(texts)
 
 
 def _password_hash(broker: Broker, name: str, stored: object) -> str | None:
-    """A hash that would cost too much now was accepted by a version with other limits."""
+    """Return the stored hash, or None if it is unusable, for example too costly for this
+    release.
+    """
     if stored is None:
         return None
     try:
         check_hash(str(stored))
     except ValueError as error:
-        what = (
+        error_text = (
             f"user '{name}' cannot log in with a password, because the stored one is {error}. Set "
             f"a new one (amqbroker ctl change_password {name})"
         )
-        broker.log(log.ERROR, what, user=name)
+        broker.log(log.ERROR, error_text, user=name)
         return None
     return str(stored)
 
@@ -120,7 +121,7 @@ def _table(value: object) -> Table:
     return value
 
 
-def _texts(value: object) -> tuple[str, ...]:
+def _strings(value: object) -> tuple[str, ...]:
     assert isinstance(value, list), value
     return tuple([str(text) for text in value])
 

@@ -1,6 +1,7 @@
-"""Durable definitions and messages back into virtual hosts: what a restart finds on disk.
+"""Restores durable definitions and messages at startup.
 
-Queues of a virtual host that has no record of its own (older versions wrote none) bring it back.
+A virtual host without a record of its own (older versions wrote none) is recreated from the queues
+in it.
 """
 
 from __future__ import annotations
@@ -27,29 +28,29 @@ from amqbroker.queues.replica import put_ready
 from amqbroker.store.recovery import Recovered
 from amqbroker.wire.tables import decode_table
 
-# Where messages go whose queue is not known.
+# The virtual host for messages whose queue definition is lost.
 LOST_VHOST: Final = "lost+found"
-# Who and what the rest depends on.
+# The kinds of definitions that all others depend on.
 RULERS: Final = (definitions.VHOST_KIND, definitions.USER_KIND, definitions.NODE_KIND)
 
 
 def restore(broker: Broker, recovered: Recovered) -> None:
-    """Fill an empty broker.
+    """Load the recovered state into an empty broker.
 
-    Virtual hosts and users first, then exchanges and queues, then the bindings between them, then
-    messages. DiskError for a definition that makes no sense here.
+    Virtual hosts and users are restored first, then exchanges and queues, then bindings, then
+    messages. Raise `DiskError` for a definition that cannot be decoded.
     """
     queues: list[Queue] = []
-    _restore_all(broker, recovered, _restore_ruler, queues)
+    _restore_all(broker, recovered, _restore_base, queues)
     _restore_all(broker, recovered, _restore_definition, queues)
     for vhost in broker.vhosts.values():
         if vhost.policies.by_name or vhost.operator_policies.by_name:
             apply_all(broker, vhost)
     _restore_all(broker, recovered, _restore_binding, queues)
-    # It has seen the ids of the files' messages and those of all definitions.
+    # The journal has seen the queue ids of all stored messages and definitions.
     broker.next_queue_id = max(broker.next_queue_id, broker.journal.next_queue_id)
     if recovered.problems:
-        _find_lost(broker, recovered, queues)
+        _recover_orphans(broker, recovered, queues)
     dropped = broker.journal.drop_unclaimed()
     if dropped:
         broker.log(
@@ -64,12 +65,12 @@ def restore(broker: Broker, recovered: Recovered) -> None:
             queue.seen.restore(recovered.messages.pop(-queue.id, []))
 
 
-def _find_lost(broker: Broker, recovered: Recovered, queues: list[Queue]) -> None:
-    """Queues whose definitions are in what is damaged: their messages go to queues of made-up names
-    in a virtual host where nobody has permissions.
+def _recover_orphans(broker: Broker, recovered: Recovered, queues: list[Queue]) -> None:
+    """Recover messages whose queue definition was in a damaged file.
 
-    A queue that was deleted was defined before: in what the snapshot covers, or by a definition
-    that was found.
+    They are placed in queues with generated names, in a virtual host where no user has permissions.
+    Messages of deleted queues are skipped. A queue counts as deleted if its id predates the
+    snapshot or its removed definition was found.
     """
     deleted: list[tuple[int, int]] = []
     for key, value in recovered.undone:
@@ -83,7 +84,7 @@ def _find_lost(broker: Broker, recovered: Recovered, queues: list[Queue]) -> Non
         ):
             continue
         name = f"queue-{queue_id}"
-        vhost = _vhost(broker, LOST_VHOST)
+        vhost = _ensure_vhost(broker, LOST_VHOST)
         table: Table = {"id": queue_id, "auto_delete": False, "arguments": {}}
         queue = _restore_queue(broker, vhost, name, table)
         broker.journal.define(
@@ -108,7 +109,7 @@ def _restore_all(
         try:
             restore_one(broker, definitions.KeyReader(key), value, queues)
         except Exception as error:
-            # Sound by its CRC, yet of any shape: readers of keys and tables raise all sorts.
+            # A record with a valid CRC can still be malformed, and the decoders raise many types.
             raise DiskError(
                 f"a definition in the data folder cannot be used, {key!r}: {error!r}. Another "
                 "version may have written it: start that one, or restore the folder from a copy"
@@ -118,14 +119,14 @@ def _restore_all(
 def _restore_definition(
     broker: Broker, reader: definitions.KeyReader, value: bytes, queues: list[Queue]
 ) -> None:
-    """An exchange, a queue, a policy or a parameter."""
+    """Restore an exchange, a queue, a policy or a parameter."""
     if reader.kind in RULERS or reader.kind == definitions.BINDING_KIND:
         return
     table: Table = dict(decode_table(value, 0))
     if reader.kind == definitions.GLOBAL_PARAMETER_KIND:
         broker.global_parameters[reader.name()] = str(table["json"])
         return
-    vhost = _vhost(broker, reader.name())
+    vhost = _ensure_vhost(broker, reader.name())
     name = reader.name()
     if reader.kind == definitions.EXCHANGE_KIND:
         _restore_exchange(vhost, name, table)
@@ -142,17 +143,17 @@ def _restore_definition(
 def _restore_binding(
     broker: Broker, reader: definitions.KeyReader, value: bytes, queues: list[Queue]
 ) -> None:
-    """A binding; the exchanges and queues are there."""
+    """Restore a binding. Exchanges and queues must have been restored already."""
     if reader.kind == definitions.BINDING_KIND:
-        vhost = _vhost(broker, reader.name())
+        vhost = _ensure_vhost(broker, reader.name())
         source, binding = definitions.read_binding(reader)
         vhost.restore_binding(source, binding)
 
 
-def _restore_ruler(
+def _restore_base(
     broker: Broker, reader: definitions.KeyReader, value: bytes, queues: list[Queue]
 ) -> None:
-    """Restore a definition that others depend on: a virtual host, a user, or a note of the node."""
+    """Restore a definition that others depend on: a virtual host, a user or node-local state."""
     if reader.kind == definitions.VHOST_KIND:
         _restore_vhost(broker, reader.name(), dict(decode_table(value, 0)))
     elif reader.kind == definitions.USER_KIND:
@@ -167,7 +168,7 @@ def _restore_vhost(broker: Broker, name: str, table: Table) -> None:
     broker.vhosts[name] = vhost
 
 
-def _vhost(broker: Broker, name: str) -> VirtualHost:
+def _ensure_vhost(broker: Broker, name: str) -> VirtualHost:
     vhost = broker.vhosts.get(name)
     if vhost is None:
         vhost = VirtualHost(name, broker.journal, broker.events)

@@ -1,5 +1,4 @@
-"""The settings of a queue change while it is in use (queues/settings.py): an administrator pauses
-it, for example."""
+"""Changes the settings of a live queue (queues/settings.py), for example to pause it."""
 
 from __future__ import annotations
 
@@ -16,14 +15,18 @@ if TYPE_CHECKING:
 
 
 def decided_settings(broker: Broker, queue: Queue) -> Settings:
-    """The newest settings of a queue. In a cluster this node is the controller, and may not have
-    applied them yet."""
+    """Return a queue's latest settings.
+
+    In a cluster, call this on the controller. The result may include changes not yet applied.
+    """
     return queue.settings() if broker.others is None else broker.others.decided_settings(queue)
 
 
 def change_settings(broker: Broker, queue: Queue, settings: Settings) -> i64:
-    """Give a queue other settings; the journal position to wait for. In a cluster this node is the
-    controller, and all nodes apply them when they are committed."""
+    """Change a queue's settings, and return the journal position to wait for.
+
+    In a cluster, call this on the controller. All nodes apply the change once it is committed.
+    """
     if broker.others is not None:
         broker.others.change_settings(queue, settings)
         return broker.journal.covers()
@@ -31,7 +34,7 @@ def change_settings(broker: Broker, queue: Queue, settings: Settings) -> i64:
 
 
 def apply_settings(broker: Broker, queue: Queue, settings: Settings) -> i64:
-    """Let these settings hold for a queue on this node; the journal position to wait for."""
+    """Apply settings to a queue on this node, and return the journal position to wait for."""
     assert queue.vhost is not None, queue.name
     vhost, before = broker.vhosts[queue.vhost.name], queue.settings()
     if settings.is_same(before):

@@ -1,13 +1,13 @@
-"""One virtual host: its exchanges, queues and bindings, and where a message goes.
+"""A virtual host: its exchanges, queues and bindings, and message routing.
 
-Routes are cached by address, the exchange and routing key as they stand in basic.publish. A cached
-route is forgotten when anything changes that it could depend on. Routed anew each time is a message
-that carries CC or BCC, or that passes an exchange which looks at headers or a property.
+Routes are cached by address, which is the exchange and routing key as encoded in basic.publish. A
+cached route is invalidated by any change that could affect it. A message is routed individually if
+it has CC or BCC headers, or passes an exchange that inspects headers or a property.
 
-Routing walks exchange-to-exchange bindings and visits each exchange once; each queue gets at most
-one copy. An exchange that finds no destination at all passes the message to its alternate exchange,
-if it has one that exists. The default exchange knows queues by name only for what is published to
-it: as an alternate exchange it has no bindings and leads nowhere.
+Routing follows exchange-to-exchange bindings and visits each exchange once, and each queue gets at
+most one copy. An exchange that finds no destination passes the message to its alternate exchange,
+if that exists. The default exchange routes by queue name only for messages published directly to
+it; as an alternate exchange it routes nothing.
 
 Source: RabbitMQ's `rabbit_exchange:route`, `rabbit_binding`.
 """
@@ -42,22 +42,22 @@ from amqbroker.wire.properties import property_as_text
 if TYPE_CHECKING:
     from amqbroker.core.events import Events
 
-# The virtual host whose exchange tells of events (events.py).
+# The virtual host that contains the event exchange (events.py).
 EVENT_VHOST: Final = "/"
-# Routes by address that are kept; unlimited routing keys must not become unlimited memory.
+# Bounds the route cache, because clients can use any number of routing keys.
 ROUTES_MAX: Final = 20_000
-# Who goes with more bindings than this loses them in several turns.
+# A deleted queue or exchange with more bindings than this is unbound over several turns.
 UNBOUND_AT_ONCE: Final = 2048
-# How the names of queues begin in which delayed messages wait.
+# The name prefix of the internal queues that hold delayed messages.
 WAITING_PREFIX: Final = "amq.waiting-"
 
 
 @final
 class Route:
-    """The queues for the messages of one address.
+    """The cached target queues of one address.
 
-    With `by_headers` each message must be routed by itself. With `is_reply` the routing key is an
-    address of direct replies.
+    If `by_headers` is set, each message must be routed individually. If `is_reply` is set, the
+    routing key is a direct reply-to address.
     """
 
     __slots__ = ("address", "by_headers", "exchange", "is_reply", "queues", "routing_key")
@@ -81,19 +81,19 @@ class Route:
 
 @final
 class RoutingResult:
-    """The queues that one walk through the exchanges found."""
+    """The queues found by routing one message through the exchanges."""
 
     def __init__(self) -> None:
         self.queues: dict[str, Queue] = {}
         self.by_headers = False
-        # Exchanges that want to keep the message for `delay_ms` before they route it.
+        # Exchanges that hold the message for `delay_ms` before routing it.
         self.delaying: list[Exchange] = []
         self.delay_ms = 0
 
 
 @final
 class VirtualHost(QueueHost):
-    """Everything with a name in one virtual host."""
+    """A namespace of exchanges, queues, bindings, policies and parameters."""
 
     def __init__(self, name: str, journal: Journal | None, events: Events | None = None) -> None:
         super().__init__(name)
@@ -101,34 +101,35 @@ class VirtualHost(QueueHost):
         self._events = events
         self.description = ""
         self.tags: tuple[str, ...] = ()
-        # That of queues that are declared without a type.
+        # The type of queues that are declared without `x-queue-type`.
         self.default_queue_type = CLASSIC_TYPE.name
         self.max_connections: int = NO_LIMIT
         self.max_queues: int = NO_LIMIT
         self.publish_limit = PublishLimit()
-        # On this node, and on the others of a cluster.
+        # Connection counts on this node and on the other cluster nodes.
         self.connections = 0
         self.connections_elsewhere = 0
-        # Of channels that are gone, and with those that are there, how it was.
+        # The counters of closed channels. Its history samples also include the open channels.
         self.traffic = Traffic()
         self.exchanges: dict[str, Exchange] = {}
         self.queues: dict[str, Queue] = {}
-        # The broker's own, in which delayed messages wait, by exchange and time to live. Nobody
-        # else finds them, and neither policies nor limits do.
+        # Internal delay queues by exchange name and TTL. They are invisible to clients and exempt
+        # from policies and limits.
         self.waiting: dict[tuple[str, int], Queue] = {}
         self.policies = Policies()
         self.operator_policies = Policies()
-        # Changes of policies that not all queues have yet, the first one first.
+        # Policy changes that have not reached all queues yet, oldest first.
         self.policy_changes: list[Work] = []
-        # Runtime parameters by component and name: JSON.
+        # JSON values of runtime parameters, by component and name.
         self.parameters: dict[tuple[str, str], str] = {}
-        # Whether copies of all messages go to the trace exchange.
+        # Whether all messages are copied to the trace exchange.
         self.traced = False
         self.routes: dict[bytes, Route] = {}
-        # Grows whenever a route may have changed; channels that keep a route compare it.
+        # Incremented whenever a route may have changed, so that channels can validate cached
+        # routes.
         self.version: i64 = 0
         self._alternates_by_policy = False
-        # Which exchanges have bindings to a destination, and how many.
+        # For each destination, the number of bindings from each source exchange.
         self._sources: dict[Destination, dict[str, int]] = {}
         for exchange in predeclared_exchanges():
             self.exchanges[exchange.name] = exchange
@@ -136,21 +137,21 @@ class VirtualHost(QueueHost):
             self.exchanges[EVENT_EXCHANGE] = event_exchange()
 
     def exchange(self, name: str) -> Exchange:
-        """The exchange of this name. Raises 404."""
+        """Return the named exchange, or raise 404."""
         found = self.exchanges.get(name)
         if found is None:
             raise not_found(f"no {exchange_resource(name, self.name)}")
         return found
 
     def queue(self, name: str) -> Queue:
-        """The queue of this name. Raises 404."""
+        """Return the named queue, or raise 404."""
         found = self.queues.get(name)
         if found is None:
             raise not_found(f"no {queue_resource(name, self.name)}")
         return found
 
     def add_exchange(self, exchange: Exchange) -> int:
-        """Add a new exchange; the journal position to wait for, 0 for none."""
+        """Add a new exchange, and return the journal position to wait for (0 if none)."""
         self.exchanges[exchange.name] = exchange
         if self.policies.by_name:
             exchange.alternate = self._alternate(exchange)
@@ -164,13 +165,13 @@ class VirtualHost(QueueHost):
         return 0
 
     def remove_exchange(self, exchange: Exchange) -> int:
-        """Remove an exchange with every binding of it; the journal position to wait for."""
+        """Remove an exchange and its bindings, and return the journal position to wait for."""
         return self._remove_exchanges([exchange])
 
     def _remove_exchanges(self, doomed: list[Exchange]) -> int:
-        """Remove exchanges, and the auto-delete exchanges that lose their last binding by that.
+        """Remove exchanges, and any auto-delete exchanges that lose their last binding as a result.
 
-        A loop, as a client may make a chain of them that is longer than the stack is deep.
+        This is iterative, because a client can build a chain deep enough to overflow the stack.
         """
         position = 0
         while doomed:
@@ -178,7 +179,7 @@ class VirtualHost(QueueHost):
             if exchange.name not in self.exchanges:
                 continue
             for binding in exchange.bindings():
-                position = max(position, self._unbound(exchange, binding))
+                position = max(position, self._record_unbind(exchange, binding))
             del self.exchanges[exchange.name]
             self.traffic.routed += exchange.traffic.routed
             destination = Destination(EXCHANGE, exchange.name)
@@ -187,7 +188,7 @@ class VirtualHost(QueueHost):
             )
             self.forget_routes()
             if exchange.delays:
-                # All that it delays goes, too.
+                # Its delayed messages are deleted with it.
                 for queue in self.waiting_for(exchange):
                     position = max(position, self.drop_waiting(queue))
             if self._events is not None:
@@ -198,26 +199,25 @@ class VirtualHost(QueueHost):
         return position
 
     def waiting_for(self, exchange: Exchange) -> list[Queue]:
-        """The queues in which messages wait that this exchange delays."""
+        """Return the delay queues of this exchange."""
         return [queue for key, queue in self.waiting.items() if key[0] == exchange.name]
 
     def add_waiting(self, queue: Queue) -> None:
-        """A queue in which delayed messages wait: a new one, or one that a start found."""
+        """Register a new or restored delay queue."""
         queue.vhost = self
         queue.delays = True
         exchange = queue.rules.dead_letter_exchange or ""
         self.waiting[(exchange, int(queue.rules.message_ttl_ms))] = queue
 
     def waiting_named(self, name: str) -> Queue | None:
-        """The queue of this name in which delayed messages wait."""
+        """Return the delay queue with this name, or None."""
         for queue in self.waiting.values():
             if queue.name == name:
                 return queue
         return None
 
     def drop_waiting(self, queue: Queue) -> int:
-        """Delete a queue for delayed messages with its messages; the journal position to wait
-        for."""
+        """Delete a delay queue and its messages, and return the journal position to wait for."""
         exchange = queue.rules.dead_letter_exchange or ""
         del self.waiting[(exchange, int(queue.rules.message_ttl_ms))]
         if queue.turn.forwarder is not None:
@@ -228,7 +228,7 @@ class VirtualHost(QueueHost):
         return self.journal.undefine(definitions.queue_key(self.name, queue.name))
 
     def add_queue(self, queue: Queue) -> int:
-        """Add a new queue; the journal position to wait for, 0 for none."""
+        """Add a new queue, and return the journal position to wait for (0 if none)."""
         if self.policies.by_name or self.operator_policies.by_name:
             queue.set_rules(self.rules_for(queue))
         self.queues[queue.name] = queue
@@ -244,7 +244,7 @@ class VirtualHost(QueueHost):
         return self.journal.define(key, definitions.queue_value(queue), queue.durable)
 
     def remove_queue(self, queue: Queue) -> int:
-        """Remove a queue with its bindings; the journal position to wait for."""
+        """Remove a queue and its bindings, and return the journal position to wait for."""
         del self.queues[queue.name]
         self._forget_queue_route(queue.name)
         doomed: list[Exchange] = []
@@ -256,14 +256,19 @@ class VirtualHost(QueueHost):
         return position
 
     def changed_at(self, key: bytes) -> int:
-        """The position to wait for if nothing is left to do for this definition: somebody else may
-        just have asked for the same."""
+        """Return the journal position of the last unflushed change to this definition, or 0.
+
+        A request that changes nothing must still wait for it, because another client may have just
+        made the same change.
+        """
         journal = self.journal
         return 0 if journal is None or journal.broken else journal.changed.get(key, 0)
 
     def bind(self, source: Exchange, binding: Binding) -> int:
-        """Add a binding, if it is not there; the journal position to wait for. Raises 406 if it is
-        not acceptable."""
+        """Add a binding unless it exists, and return the journal position to wait for.
+
+        Raise 406 if the exchange rejects the binding.
+        """
         if not source.bind(binding.destination, binding.key, binding.arguments):
             return self.changed_at(definitions.binding_key(self.name, source.name, binding))
         sources = self._sources.setdefault(binding.destination, {})
@@ -280,41 +285,45 @@ class VirtualHost(QueueHost):
         return self.journal.define(key, b"\0\0\0\0", durable)
 
     def restore_binding(self, source_name: str, binding: Binding) -> None:
-        """A binding from the journal, both of whose ends are there again."""
+        """Add a binding from the journal. Both endpoints must have been restored already."""
         source = self.exchanges[source_name]
         source.bind(binding.destination, binding.key, binding.arguments)
         sources = self._sources.setdefault(binding.destination, {})
         sources[source_name] = sources.get(source_name, 0) + 1
 
     def unbind(self, source: Exchange, binding: Binding) -> int:
-        """Remove a binding, if it is there; the journal position to wait for."""
-        made = source.find(binding.destination, binding.key, binding.arguments)
-        if made is None:
+        """Remove a binding if it exists, and return the journal position to wait for."""
+        stored = source.find(binding.destination, binding.key, binding.arguments)
+        if stored is None:
             return self.changed_at(definitions.binding_key(self.name, source.name, binding))
-        source.unbind(made.destination, made.key, made.arguments)
-        # The journal knows it by the octets that it was made with.
-        position = self._unbound(source, made)
+        source.unbind(stored.destination, stored.key, stored.arguments)
+        # The journal key encodes the original arguments, so use the stored binding.
+        position = self._record_unbind(source, stored)
         self.forget_routes()
-        if _is_forsaken(source):
+        if _should_auto_delete(source):
             position = max(position, self.remove_exchange(source))
         return position
 
     def unbind_some(self, source: Exchange) -> None:
-        """This exchange is to be deleted: of very many bindings remove the first. Raises TurnOver
-        then."""
+        """Remove one batch of bindings from an exchange that has too many to delete in one turn.
+
+        If a batch was removed, raise so that the delete command is retried in the next turn.
+        """
         if source.binding_count() > UNBOUND_AT_ONCE:
-            self._unbind_first(source, source.bindings())
+            self._unbind_batch(source, source.bindings())
 
     def unbind_queue(self, queue: Queue) -> None:
-        """Remove the first bindings of a queue that is to be deleted, if it has very many. Raises
-        TurnOver then."""
+        """Remove one batch of bindings from a queue that has too many to delete in one turn.
+
+        If a batch was removed, raise so that the delete command is retried in the next turn.
+        """
         destination = Destination(QUEUE, queue.name)
         for name, count in self._sources.get(destination, {}).items():
             if count > UNBOUND_AT_ONCE:
                 source = self.exchanges[name]
-                self._unbind_first(source, source.bindings_to(destination))
+                self._unbind_batch(source, source.bindings_to(destination))
 
-    def _unbind_first(self, source: Exchange, bindings: list[Binding]) -> None:
+    def _unbind_batch(self, source: Exchange, bindings: list[Binding]) -> None:
         for binding in bindings[:UNBOUND_AT_ONCE]:
             self.unbind(source, binding)
         raise TurnOver
@@ -322,8 +331,7 @@ class VirtualHost(QueueHost):
     def _remove_bindings_to(
         self, destination: Destination, durable: bool, doomed: list[Exchange]
     ) -> int:
-        """The destination was deleted: remove every binding to it; the journal position to wait
-        for.
+        """Remove all bindings to a deleted destination; return the journal position to wait for.
 
         Auto-delete exchanges that lose their last binding are added to `doomed`.
         """
@@ -331,7 +339,7 @@ class VirtualHost(QueueHost):
         if sources is None:
             return 0
         position = 0
-        gone: list[tuple[str, Binding]] = []
+        removed: list[tuple[str, Binding]] = []
         for name in list(sources):
             source = self.exchanges.get(name)
             if source is None:
@@ -339,23 +347,23 @@ class VirtualHost(QueueHost):
             in_journal = durable and source.durable and self.journal is not None
             if in_journal or self._events is not None:
                 for binding in source.bindings_to(destination):
-                    gone.append((name, binding))
+                    removed.append((name, binding))
                     if in_journal and self.journal is not None:
                         position = self.journal.undefine(
                             definitions.binding_key(self.name, name, binding)
                         )
             source.unbind_destination(destination)
-            if _is_forsaken(source):
+            if _should_auto_delete(source):
                 doomed.append(source)
         self.forget_routes()
         if self._events is not None:
-            # Last: no event may go to what is no more.
-            for name, binding in gone:
+            # Emit events last, so that none is routed to the deleted destination.
+            for name, binding in removed:
                 self._events.binding_deleted(self.name, name, binding)
         return position
 
-    def _unbound(self, source: Exchange, binding: Binding) -> int:
-        """A binding is gone: forget who is bound to whom, here and in the journal."""
+    def _record_unbind(self, source: Exchange, binding: Binding) -> int:
+        """Update the source index and the journal after a binding was removed."""
         if self._events is not None:
             self._events.binding_deleted(self.name, source.name, binding)
         sources = self._sources.get(binding.destination)
@@ -374,7 +382,7 @@ class VirtualHost(QueueHost):
         return self.journal.undefine(key, durable)
 
     def is_durable(self, source: Exchange, destination: Destination) -> bool:
-        """A binding outlives a restart if both its ends do."""
+        """Return whether a binding is durable, which requires both endpoints to be durable."""
         if not source.durable:
             return False
         if destination.kind == QUEUE:
@@ -384,13 +392,13 @@ class VirtualHost(QueueHost):
         return exchange is not None and exchange.durable
 
     def has(self, destination: Destination) -> bool:
-        """Whether a binding can lead there."""
+        """Return whether the destination queue or exchange exists."""
         if destination.kind == QUEUE:
             return destination.name in self.queues
         return destination.name in self.exchanges
 
     def rules_for(self, queue: Queue) -> Rules:
-        """The rules that the queue's arguments and the policies that match it make."""
+        """Combine the queue's arguments and matching policies into its effective rules."""
         kind = type_of(queue.arguments)
         return Rules(
             queue.arguments,
@@ -399,7 +407,7 @@ class VirtualHost(QueueHost):
         )
 
     def apply_alternates(self) -> None:
-        """Policies changed: alternate exchanges that are others by that."""
+        """Recompute the alternate exchanges after a policy change."""
         sets_alternates = self.policies.sets_alternates()
         if not sets_alternates and not self._alternates_by_policy:
             return
@@ -409,7 +417,7 @@ class VirtualHost(QueueHost):
         self.forget_routes()
 
     def _alternate(self, exchange: Exchange) -> str | None:
-        """The alternate exchange by argument, else by policy; operator policies name none."""
+        """Return the alternate exchange set by argument, or else by (non-operator) policy."""
         declared = exchange.arguments.get(ALTERNATE_EXCHANGE)
         if isinstance(declared, str):
             return declared
@@ -418,7 +426,7 @@ class VirtualHost(QueueHost):
         return named if isinstance(named, str) else None
 
     def bindings_to(self, destination: Destination) -> list[tuple[str, Binding]]:
-        """Every binding to this destination, with its source's name."""
+        """Return all bindings to this destination, each with the name of its source exchange."""
         return [
             (name, binding)
             for name in self._sources.get(destination, {})
@@ -426,28 +434,28 @@ class VirtualHost(QueueHost):
         ]
 
     def trace(self, on: bool) -> None:
-        """Begin or end to copy messages to the trace exchange (tracing.py)."""
+        """Start or stop copying messages to the trace exchange (sessions/tracing.py)."""
         self.traced = on
         self.forget_routes()
 
     def forget_routes(self) -> None:
-        """Forget all routes, after a change that any of them may depend on."""
+        """Invalidate all cached routes."""
         self.routes = {}
         self.version += 1
 
     def permissions_changed(self) -> None:
-        """Let channels look up their routes again, after a change of a user's permissions."""
+        """Make channels recheck their cached routes after a permission change."""
         self.version += 1
 
     def _forget_queue_route(self, name: str) -> None:
-        """A queue came or went: only the default exchange can know it by name."""
+        """Invalidate the default exchange's route to a queue that was created or deleted."""
         self.routes.pop(b"\0" + definitions.short(name), None)
         self.version += 1
 
     def route(self, address: bytes) -> Route:
-        """The route of an address, from the cache or made now.
+        """Return the route for an address, computing and caching it if necessary.
 
-        Raises 404 if there is no such exchange.
+        Raise 404 if the exchange does not exist.
         """
         route = self.routes.get(address)
         if route is None:
@@ -473,9 +481,9 @@ class VirtualHost(QueueHost):
         headers: Table | None,
         header: bytes | None = None,
     ) -> RoutingResult:
-        """Every queue that a message to this exchange with these keys and headers reaches.
+        """Find all queues that a message with these routing keys and headers reaches.
 
-        `header` is its content header, for exchanges that look at a property.
+        `header` is the message's content header, for exchanges that route by a property.
         """
         found = RoutingResult()
         if exchange.name == DEFAULT_EXCHANGE:
@@ -513,6 +521,6 @@ class VirtualHost(QueueHost):
         return found
 
 
-def _is_forsaken(source: Exchange) -> bool:
-    """Whether an exchange that has just lost a binding must go with it."""
+def _should_auto_delete(source: Exchange) -> bool:
+    """Return whether an auto-delete exchange has lost its last binding."""
     return source.auto_delete and not source.has_bindings()

@@ -1,23 +1,24 @@
-"""Work that is too much for one turn, and goes on in the next ones.
+"""Work that is spread over several turns.
 
-Who does something step by step asks `Turn.share` at the start how far it may go. Beyond that a
-command raises `TurnOver`: it is called once more in the next turn, and goes on where it was. What
-has no caller that waits for it is a `Work`.
+An incremental operation first calls `Turn.share` to learn its budget. A command that exhausts the
+budget raises the exception below and is called again in the next turn, where it continues.
+Background work, for which no caller waits, subclasses `Work`.
 """
 
 from __future__ import annotations
 
 
 class TurnOver(Exception):
-    """There is more to do: call the same once more, in the next turn."""
+    """The turn's work budget is used up; the same call must be repeated in the next turn."""
 
 
 class Work:
-    """Stands in `Broker.works`. `Node.end_turn` goes on with one after the other, until the turn
-    has done enough."""
+    """A deferred task. `Node.end_turn` runs such tasks in order until its work budget is used
+    up.
+    """
 
     __slots__ = ()
 
     def go_on(self) -> None:
-        """Do some more of it. If that was not all, it puts itself into `Broker.works` again."""
+        """Do the next part of the work. An unfinished task must reschedule itself."""
         raise NotImplementedError

@@ -1,6 +1,6 @@
-"""Functions for administrators of a running broker: users, policies, lists, definitions.
+"""Administrative operations on a running broker: users, policies, listings and definitions.
 
-Functions take the broker, answer at once, and raise `ManagementError` for what they refuse. Those
-that change something return the journal position after which the change is durable, 0 if there is
-nothing to wait for.
+The functions take the broker, return synchronously, and raise `ManagementError` for a refused
+request. Those that change something return the journal position at which the change is durable, or
+0 if there is nothing to wait for.
 """

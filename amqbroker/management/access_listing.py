@@ -1,5 +1,4 @@
-"""Lists of who may do what, and of the rules that administrators made: as listing.py, in columns
-with rabbitmqctl's names."""
+"""Listings of users, permissions, policies and parameters, with rabbitmqctl's column names."""
 
 from __future__ import annotations
 
@@ -31,19 +30,19 @@ def _getter(column: str) -> Callable[[Item], object]:
     return lambda item: to_json(item[column])
 
 
-def _of_vhosts(list_them: Callable[[Broker, str], list[Item]]) -> Callable[..., Iterator[Item]]:
-    """All of these virtual hosts, with their names."""
+def _per_vhost(list_items: Callable[[Broker, str], list[Item]]) -> Callable[..., Iterator[Item]]:
+    """Extend a per-vhost listing function to several virtual hosts, adding a `vhost` column."""
 
     def items(broker: Broker, found: list[VirtualHost]) -> Iterator[Item]:
         for vhost in found:
-            for item in list_them(broker, vhost.name):
+            for item in list_items(broker, vhost.name):
                 yield {**item, "vhost": vhost.name}
 
     return items
 
 
-def _of_node(list_them: Callable[[Broker], list[Item]]) -> Callable[..., Iterator[Item]]:
-    return lambda broker, _vhosts: iter(list_them(broker))
+def _node_wide(list_items: Callable[[Broker], list[Item]]) -> Callable[..., Iterator[Item]]:
+    return lambda broker, _vhosts: iter(list_items(broker))
 
 
 def _vhost_limits(broker: Broker, found: list[VirtualHost]) -> Iterator[Item]:
@@ -55,39 +54,39 @@ PERMISSIONS: Final = ("configure", "write", "read")
 POLICY: Final = ("vhost", "name", "pattern", "apply-to", "definition", "priority")
 
 RULE_KINDS: Final = (
-    _kind("users", ("user", "tags"), _of_node(users.list_users)),
+    _kind("users", ("user", "tags"), _node_wide(users.list_users)),
     _kind(
         "vhosts",
         ("name", "description", "tags", "default_queue_type", "tracing"),
-        _of_node(vhosts.list_vhosts),
+        _node_wide(vhosts.list_vhosts),
         ("name",),
     ),
     _kind(
         "permissions",
         ("user", *PERMISSIONS, "vhost"),
-        _of_vhosts(users.list_permissions),
+        _per_vhost(users.list_permissions),
         ("user", *PERMISSIONS),
     ),
     _kind(
         "topic_permissions",
         ("user", "exchange", "write", "read", "vhost"),
-        _of_vhosts(users.list_topic_permissions),
+        _per_vhost(users.list_topic_permissions),
         ("user", "exchange", "write", "read"),
     ),
     _kind("vhost_limits", ("vhost", "limits"), _vhost_limits),
-    _kind("policies", POLICY, _of_vhosts(policies.list_policies)),
-    _kind("operator_policies", POLICY, _of_vhosts(policies.list_operator_policies)),
+    _kind("policies", POLICY, _per_vhost(policies.list_policies)),
+    _kind("operator_policies", POLICY, _per_vhost(policies.list_operator_policies)),
     _kind(
         "parameters",
         ("component", "name", "value", "vhost"),
-        _of_vhosts(parameters.list_parameters),
+        _per_vhost(parameters.list_parameters),
         ("component", "name", "value"),
     ),
-    _kind("global_parameters", ("name", "value"), _of_node(parameters.list_global_parameters)),
+    _kind("global_parameters", ("name", "value"), _node_wide(parameters.list_global_parameters)),
     _kind(
         "feature_flags",
         ("name", "state", "stability", "provided_by", "desc", "doc_url"),
-        _of_node(feature_flags.list_feature_flags),
+        _node_wide(feature_flags.list_feature_flags),
         ("name", "state"),
     ),
 )

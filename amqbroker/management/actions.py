@@ -1,4 +1,4 @@
-"""Actions of administrators on queues, connections and messages.
+"""Administrative actions on queues, connections and messages.
 
 Source: RabbitMQ's `rabbit_amqqueue` (`delete`, `purge`), `rabbit_networking` (`close_connection`),
 `rabbit_mgmt_wm_exchange_publish`, `rabbit_mgmt_wm_queue_get`.
@@ -43,7 +43,7 @@ MESSAGE_COLUMNS: Final = (
 
 
 def find_queue(broker: Broker, vhost: str, name: str) -> Queue:
-    """The queue of this name. Raises ManagementError."""
+    """Return the named queue, or raise `ManagementError`."""
     queue = find_vhost(broker, vhost).queues.get(name)
     if queue is None:
         raise ManagementError(NOT_FOUND, f"there is no {queue_resource(name, vhost)}")
@@ -51,15 +51,17 @@ def find_queue(broker: Broker, vhost: str, name: str) -> Queue:
 
 
 def purge_queue(broker: Broker, vhost: str, name: str) -> int:
-    """Drop the ready, blocked and delayed messages of a queue; how many there were."""
+    """Delete a queue's ready, blocked and delayed messages, and return their number."""
     return find_queue(broker, vhost, name).purge()
 
 
 def delete_queue(
     broker: Broker, vhost: str, name: str, if_empty: bool = False, if_unused: bool = False
 ) -> tuple[int, int]:
-    """Delete a queue, also an exclusive one. Returns the number of ready, blocked and delayed
-    messages, and the journal position."""
+    """Delete a queue, even an exclusive one.
+
+    Return the number of ready, blocked and delayed messages, and the journal position to wait for.
+    """
     queue = find_queue(broker, vhost, name)
     resource = queue_resource(name, vhost)
     if if_empty and queue.spare_count() + queue.retrying_count() > 0:
@@ -70,7 +72,7 @@ def delete_queue(
 
 
 def close_connection(broker: Broker, which: str, reason: str) -> None:
-    """End the connection with this pid or name; its client is told 320 with the reason."""
+    """Close the connection with this pid or name, sending reply code 320 and the reason."""
     for client in broker.clients.values():
         if which in (connection_pid(client), client.name):
             client.force_close(reason)
@@ -83,7 +85,10 @@ def close_connection(broker: Broker, which: str, reason: str) -> None:
 def close_connections(
     broker: Broker, reason: str, vhost: str = "", user: str = "", limit: int = 0
 ) -> int:
-    """End all connections, or those of a virtual host or a user, or so many of them; how many."""
+    """Close connections, optionally filtered by virtual host or user, and return their number.
+
+    A nonzero `limit` is the maximum number to close.
+    """
     if limit < 0:
         raise ManagementError(BAD_ARGUMENT, f"a limit is a number of connections, not {limit}")
     if vhost:
@@ -92,7 +97,7 @@ def close_connections(
         find_user(broker, user)
     closed = 0
     for client in broker.own_clients():
-        if _is_meant(client, vhost, user):
+        if _matches_filter(client, vhost, user):
             client.force_close(reason)
             closed += 1
             if closed == limit:
@@ -100,7 +105,7 @@ def close_connections(
     return closed
 
 
-def _is_meant(client: Client, vhost: str, user: str) -> bool:
+def _matches_filter(client: Client, vhost: str, user: str) -> bool:
     if client.is_closing():
         return False
     return (not vhost or client.vhost_name == vhost) and (not user or client.user.name == user)
@@ -112,7 +117,7 @@ def _is_meant(client: Client, vhost: str, user: str) -> bool:
 def make_message(
     exchange: str, routing_key: str, properties: dict[str, object], body: bytes
 ) -> Message:
-    """A message as a client would send it. Raises ManagementError for what it could not send."""
+    """Build a message as if a client had published it. Raise `ManagementError` if it is invalid."""
     address = b"".join(
         (_short("exchange", exchange), _short("routing key", routing_key)),
     )
@@ -127,14 +132,14 @@ def make_message(
 
 
 def _short(what: str, text: str) -> bytes:
-    octets = text.encode("utf-8", "surrogateescape")
-    if len(octets) > SHORT_STRING_MAX:
+    raw = text.encode("utf-8", "surrogateescape")
+    if len(raw) > SHORT_STRING_MAX:
         raise ManagementError(BAD_ARGUMENT, f"the {what} is longer than {SHORT_STRING_MAX} bytes")
-    return bytes([len(octets)]) + octets
+    return bytes([len(raw)]) + raw
 
 
 def _check_property(name: str, value: object) -> None:
-    """Check a value that the encoder takes for granted."""
+    """Validate a property that the header encoder does not check itself."""
     if name in NUMBERS:
         largest = TIMESTAMP_MAX if name == "timestamp" else OCTET_MAX
         if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= largest:
@@ -149,13 +154,13 @@ def _check_property(name: str, value: object) -> None:
 def shown_message(
     message: Message, redelivered: bool, deliveries: int, body_bytes_max: int
 ) -> list[object]:
-    """A message in the columns MESSAGE_COLUMNS; a body that is no text is in base64."""
+    """Return a message as a row of MESSAGE_COLUMNS. A body that is not UTF-8 is base64-encoded."""
     end = 1 + message.address[0]
     body = message.body[:body_bytes_max]
-    is_whole = len(body) == len(message.body)
+    is_complete = len(body) == len(message.body)
     try:
-        # A text that was cut may end within a character.
-        payload, encoding = getincrementaldecoder("utf-8")().decode(body, is_whole), "string"
+        # A truncated body may end in the middle of a character.
+        payload, encoding = getincrementaldecoder("utf-8")().decode(body, is_complete), "string"
     except UnicodeDecodeError:
         payload, encoding = b64encode(body).decode(), "base64"
     return [

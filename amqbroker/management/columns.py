@@ -1,6 +1,6 @@
-"""The declaration of a column of a list such as `list_queues`.
+"""Column declarations for listings such as `list_queues`.
 
-The command line imports this module, so it must not import the broker.
+The CLI imports this module, so it must not import the broker.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Final, Generic, NamedTuple, TypeVar, final
 
 T = TypeVar("T")
 
-# The families of /metrics/detailed that hold the gauges of queues.
+# The metric families of /metrics/detailed that contain queue gauges.
 QUEUE_METRICS: Final = "queue_metrics"
 QUEUE_COARSE_METRICS: Final = "queue_coarse_metrics"
 
@@ -20,7 +20,7 @@ class InApi(Enum):
     """When the HTTP API includes a column in a queue's JSON object."""
 
     ALWAYS = auto()
-    # Unless the request has `disable_stats=true`.
+    # Included unless the request has `disable_stats=true`.
     WITH_STATS = auto()
     NEVER = auto()
 

@@ -1,7 +1,7 @@
-"""Queues whose messages are on a node that is down.
+"""Listing of queues whose leader is down.
 
-Another node lists them. It has none of their messages and consumers, so its figures mean nothing.
-Nodes send each other these figures all the same; whoever shows a list leaves them out.
+Another node lists such a queue. That node has none of its messages or consumers, so its counts are
+meaningless. They are still sent between nodes, and are hidden when the listing is displayed.
 """
 
 from __future__ import annotations
@@ -15,6 +15,6 @@ LEADER_ONLY: Final = frozenset(column.name for column in QUEUE_COLUMNS if column
 
 
 def reason(count: int, node: str) -> str:
-    """Why these queues have no figures."""
+    """Explain why these queues have no statistics."""
     queues = "1 queue is" if count == 1 else f"{count} queues are"
     return f"{queues} down: the messages are on node {node}, which does not run"

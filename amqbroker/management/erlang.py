@@ -1,4 +1,4 @@
-"""JSON values as Erlang terms, which is how RabbitMQ's texts show a value that was refused."""
+"""Formats JSON values as Erlang terms, as RabbitMQ does in its error messages."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from amqbroker.exchanges.terms import term
 
 
 def json_term(value: object) -> str:
-    """A decoded JSON value as `~tp` prints it."""
+    """Format a decoded JSON value like Erlang's `~tp`."""
     if value is None:
         return "null"
     if isinstance(value, dict):
@@ -18,6 +18,6 @@ def json_term(value: object) -> str:
 
 
 def pairs_term(pairs: dict[str, object]) -> str:
-    """A JSON object as a list of pairs."""
+    """Format a JSON object as an Erlang list of pairs."""
     shown = [f"{{{term(key)},{json_term(value)}}}" for key, value in pairs.items()]
     return f"[{','.join(shown)}]"

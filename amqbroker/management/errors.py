@@ -1,4 +1,4 @@
-"""Why a request of an administrator was refused."""
+"""Errors and error codes for refused administrative requests."""
 
 from __future__ import annotations
 
@@ -8,31 +8,30 @@ from amqbroker import errors as reply_codes
 from amqbroker.errors import AmqpError
 
 NOT_FOUND: Final = "not-found"
-# There is no such user; rabbitmqctl has an exit code for that.
+# A separate code, because rabbitmqctl has a dedicated exit status for an unknown user.
 NO_SUCH_USER: Final = "no-such-user"
-# What is asked for cannot be as it is written: a bad name, a bad pattern, a wrong type.
+# The request is invalid: a bad name, a bad pattern or a wrong type.
 BAD_ARGUMENT: Final = "bad-argument"
-# It could be, but not now, or not here.
+# The request is valid, but cannot be executed now or on this node.
 REFUSED: Final = "refused"
-# The user for whom it was asked has no permission.
+# The user on whose behalf the request was made lacks permission.
 ACCESS_REFUSED: Final = "access-refused"
-# The end of the text of a refusal that a failover causes. Its code is REFUSED like that of others.
+# The suffix that marks a REFUSED error as temporary, caused by a failover.
 TRY_AGAIN: Final = ": try again"
 
 
 class Reason(NamedTuple):
-    """Why something is refused: `text` is RabbitMQ's, for its clients; `plain` says the same in
-    plain words."""
+    """An error message in two versions: RabbitMQ's wording (`text`) and a clearer one (`plain`)."""
 
     text: str
     plain: str
 
 
 class ManagementError(Exception):
-    """The request was not carried out, and nothing of it was done.
+    """A request was refused and had no effect.
 
-    `code` is for programs and never changes its meaning. `text` is for people, in RabbitMQ's words
-    if it has some; `plain` says the same in plain words.
+    `code` is a stable identifier for programs. `text` uses RabbitMQ's wording where there is one,
+    and `plain` is a clearer version of it.
     """
 
     def __init__(self, code: str, text: str, plain: str = "") -> None:
@@ -43,23 +42,23 @@ class ManagementError(Exception):
 
 
 def led_elsewhere(queue: str) -> str:
-    """The text for a request whose queue has got another leader meanwhile."""
+    """Return the error text for a request whose queue has changed its leader in the meantime."""
     return f"another node has the messages of queue '{queue}' now{TRY_AGAIN}"
 
 
 def is_temporary(code: str, text: str) -> bool:
-    """Whether the same request may work once a failover is over."""
+    """Return whether the request may succeed if it is retried after a failover."""
     return code == REFUSED and text.endswith(TRY_AGAIN)
 
 
 def declined(error: AmqpError) -> ManagementError:
-    """Turn an error about a request as it is written into one for administrators."""
+    """Convert an AMQP error about an invalid or forbidden request into a `ManagementError`."""
     code = ACCESS_REFUSED if error.code == reply_codes.ACCESS_REFUSED else BAD_ARGUMENT
     found = refusal(error)
     return found if found.code == NOT_FOUND else ManagementError(code, found.text, found.plain)
 
 
 def refusal(error: AmqpError) -> ManagementError:
-    """Turn an error for clients into one for administrators."""
+    """Convert an AMQP error into a `ManagementError` with the code NOT_FOUND or REFUSED."""
     code = NOT_FOUND if error.code == reply_codes.NOT_FOUND else REFUSED
     return ManagementError(code, error.explanation, error.plain)

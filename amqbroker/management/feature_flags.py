@@ -1,7 +1,8 @@
-"""RabbitMQ's feature flags of what this broker does, for tools that ask before they go on.
+"""The RabbitMQ feature flags that this broker reports, for tools that check them.
 
-All are enabled, and stay so. Flags of streams and of a node's inner life are not there. Source:
-RabbitMQ 3.13's `rabbit_core_ff`.
+All flags are permanently enabled. Flags for streams and for RabbitMQ's internals are omitted.
+
+Source: RabbitMQ 3.13's `rabbit_core_ff`.
 """
 
 from __future__ import annotations
@@ -24,21 +25,21 @@ FLAGS: Final = {
 
 
 def list_feature_flags(_broker: Broker) -> list[dict[str, object]]:
-    """`name`, `state`, `stability`, `provided_by`, `desc` and `doc_url` of all."""
+    """Return one row per feature flag."""
     return [
         {
             "name": name,
             "state": "enabled",
             "stability": "stable",
             "provided_by": "rabbit",
-            "desc": what,
+            "desc": description,
             "doc_url": "",
         }
-        for name, what in FLAGS.items()
+        for name, description in FLAGS.items()
     ]
 
 
 def check_feature_flag(name: str) -> None:
-    """Raises ManagementError for a flag that there is not; `all` stands for all of them."""
+    """Raise `ManagementError` unless the name is a known flag or `all`."""
     if name not in FLAGS and name != ALL:
         raise ManagementError(NOT_FOUND, f"there is no feature flag '{name}'")

@@ -1,4 +1,4 @@
-"""Limits as administrators write them: a JSON object of names and whole numbers.
+"""Validates user and virtual host limits, given as a JSON object of integers.
 
 Source: RabbitMQ's `rabbit_parameter_validation`.
 """
@@ -21,7 +21,7 @@ LIMIT_MAX: Final = 2**31 - 1
 def checked_limits(
     kind: str, limits: Mapping[str, object], known: tuple[str, ...]
 ) -> dict[str, int]:
-    """The limits, where any number below zero has become NO_LIMIT. Raises ManagementError."""
+    """Return the limits with negative values replaced by NO_LIMIT, or raise `ManagementError`."""
     unknown = [name for name in limits if name not in known]
     if unknown:
         what = f"Unrecognised terms {unknown} in {kind}: {' and '.join(known)} are known"
@@ -38,19 +38,18 @@ def checked_limits(
 
 
 def check_nodes(broker: Broker, limits: Iterable[str]) -> None:
-    """Raise ManagementError for a limit that a node of the cluster may not know."""
+    """Raise `ManagementError` for a limit that some cluster node may not support."""
     name, reason = first_refused(broker.others, limits)
     if reason:
         raise ManagementError(REFUSED, f"{name}: {reason}")
 
 
 def shown_limits(limits: Mapping[str, int]) -> dict[str, int]:
-    """The limits without those that are not set."""
+    """Return only the limits that are set."""
     return {name: value for name, value in limits.items() if value != NO_LIMIT}
 
 
 def publish_rates(limit: PublishLimit) -> dict[str, int]:
-    """The messages and the bytes that may be published in a second, by rabbitmqctl's kind of
-    names."""
+    """Return the publish rate limits (messages and bytes per second) by limit name."""
     rates = (int(limit.messages.per_second), int(limit.bytes.per_second))
     return dict(zip(PUBLISH_LIMITS, rates, strict=True))

@@ -1,12 +1,11 @@
-"""Lists of what a broker has, in columns with RabbitMQ's names.
+"""Listings of queues, exchanges, bindings and connections, with RabbitMQ's column names.
 
-Each kind of thing has its columns; a row is made when it is asked for, so that the caller decides
-how many are made at a time. What goes while a list is under way is left out, what comes may be. No
-row costs more for a longer queue or a busier connection.
+Rows are generated lazily, so the caller decides how many to produce per turn. Objects deleted
+during a listing are omitted, and those created during it may be. The cost of a row does not depend
+on the length of a queue or the load on a connection.
 
-`pid` names a connection (`<12>`) or a channel (`<12.1>`), where RabbitMQ has Erlang's processes:
-`actions.close_connection` takes it. Where the process of a mirror would stand there is the name of
-its node.
+Where RabbitMQ shows an Erlang pid, `pid` identifies a connection (`<12>`) or a channel (`<12.1>`),
+and `actions.close_connection` accepts it. A mirror's pid is the name of its node.
 
 Source: the info keys of RabbitMQ's `rabbit_amqqueue`, `rabbit_exchange`, `rabbit_binding`,
 `rabbit_reader`, `rabbit_channel` and `rabbit_queue_consumers`.
@@ -58,7 +57,7 @@ T = TypeVar("T")
 Row = list[object]
 
 PROTOCOL: Final = "AMQP 0-9-1"
-# The moments in a list of queues: five minutes.
+# The number of samples in a queue listing, which covers five minutes.
 SAMPLES_LISTED: Final = 60
 
 HANDSHAKE_STATES: Final = {
@@ -82,7 +81,7 @@ class Kind(Generic[T]):
         items: Callable[[Broker, list[VirtualHost]], Iterator[T]],
         named: Callable[[Broker, list[VirtualHost], str], Iterator[T]] | None = None,
     ) -> None:
-        """`named` finds what has a name without a look at all others."""
+        """`named`, if given, looks up objects by name without scanning all of them."""
         self.name = name
         self.named = named
         self.defaults = defaults
@@ -90,8 +89,7 @@ class Kind(Generic[T]):
         self.items = items
 
     def chosen(self, columns: list[str]) -> list[str]:
-        """The columns that were asked for, or the usual ones. Raises ManagementError for an unknown
-        one."""
+        """Return the requested or default columns; raise `ManagementError` for an unknown one."""
         for column in columns:
             if column not in self.columns:
                 close = get_close_matches(column, self.columns, 1)
@@ -105,8 +103,10 @@ class Kind(Generic[T]):
     def rows(
         self, broker: Broker, columns: list[str], vhost: str = "", names: list[str] | None = None
     ) -> Iterator[Row]:
-        """A row for each thing of this virtual host, or of all; with names only for what has one of
-        them. Raises ManagementError at once."""
+        """Return an iterator of rows, optionally restricted to a virtual host or to `names`.
+
+        Invalid arguments raise `ManagementError` immediately, not during iteration.
+        """
         getters = [self.columns[column].getter for column in self.chosen(columns)]
         vhosts = [find_vhost(broker, vhost)] if vhost else list(broker.vhosts.values())
         if names is None:
@@ -120,7 +120,7 @@ class Kind(Generic[T]):
 
 
 def connection_pid(client: Client) -> str:
-    """The short name of a connection."""
+    """Return a connection's pid, such as `<12>`."""
     return _pid(client.id)
 
 
@@ -129,40 +129,40 @@ def _pid(connection_id: int) -> str:
 
 
 def channel_pid(channel: Channel) -> str:
-    """The short name of a channel."""
+    """Return a channel's pid, such as `<12.1>`."""
     return f"<{channel.client.id}.{channel.number}>"
 
 
 def _consumer_pid(consumer: Consumer | None) -> str:
-    """The short name of its channel; empty if it has none."""
+    """Return the pid of the consumer's channel, or "" if it has none."""
     return channel_pid(consumer.channel) if isinstance(consumer, ChannelConsumer) else ""
 
 
 def _consumer_user(consumer: Consumer) -> str:
-    """The user of a consumer; empty if it is no client."""
+    """Return the consumer's user name, or "" for an internal consumer."""
     if isinstance(consumer, ChannelConsumer):
         return consumer.channel.client.user.name
     return ""
 
 
 def _consumer_channel(consumer: Consumer) -> str:
-    """The name of its channel; empty if it has none."""
+    """Return the name of the consumer's channel, or "" if it has none."""
     if isinstance(consumer, ChannelConsumer):
         return channel_name(consumer.channel)
     return ""
 
 
 def own_name(client: Client) -> str:
-    """The name that a client gave itself; empty if none."""
+    """Return the client-provided connection name, or "" if there is none."""
     return "" if client.introduction is None else client.introduction.connection_name
 
 
-def _consumer_own_name(consumer: Consumer) -> str:
+def _consumer_connection_name(consumer: Consumer) -> str:
     return own_name(consumer.channel.client) if isinstance(consumer, ChannelConsumer) else ""
 
 
 def channel_name(channel: Channel) -> str:
-    """RabbitMQ's name of a channel."""
+    """Return a channel's name in RabbitMQ's format."""
     return f"{channel.client.name} ({channel.number})"
 
 
@@ -170,7 +170,7 @@ def channel_name(channel: Channel) -> str:
 
 
 class ConsumerName(NamedTuple):
-    """The tag of a consumer and the pid of its channel; both are empty for no consumer."""
+    """A consumer's channel pid and tag. Both are empty if there is no consumer."""
 
     pid: str
     tag: str
@@ -181,7 +181,9 @@ def _name_of(consumer: Consumer | None) -> ConsumerName:
 
 
 class QueueItem(NamedTuple):
-    """A queue in a list. The getters in queue_columns.py reach the broker through its methods."""
+    """A queue in a listing. Its methods give the getters in queue_columns.py access to the
+    broker.
+    """
 
     vhost: VirtualHost
     queue: Queue
@@ -296,20 +298,20 @@ def _moment(broker: Broker) -> int:
 
 def _queues(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[QueueItem]:
     for vhost, queue in _all_queues(vhosts):
-        if _is_known(broker, queue):
+        if _is_reported_here(broker, queue):
             yield QueueItem(vhost, queue, broker)
 
 
 def _queues_named(broker: Broker, vhosts: list[VirtualHost], name: str) -> Iterator[QueueItem]:
     for vhost in vhosts:
         queue = vhost.queues.get(name)
-        if queue is not None and _is_known(broker, queue):
+        if queue is not None and _is_reported_here(broker, queue):
             yield QueueItem(vhost, queue, broker)
 
 
-def _is_known(broker: Broker, queue: Queue) -> bool:
-    """Whether this node speaks for a queue. In a cluster the node that has its messages does."""
-    return queue.role != ELSEWHERE or _is_forsaken(broker, queue)
+def _is_reported_here(broker: Broker, queue: Queue) -> bool:
+    """Return whether this node reports the queue. In a cluster, normally its leader does."""
+    return queue.role != ELSEWHERE or _stands_in_for_leader(broker, queue)
 
 
 def _all_queues(vhosts: list[VirtualHost]) -> Iterator[tuple[VirtualHost, Queue]]:
@@ -319,26 +321,26 @@ def _all_queues(vhosts: list[VirtualHost]) -> Iterator[tuple[VirtualHost, Queue]
                 yield vhost, queue
 
 
-def _is_forsaken(broker: Broker, queue: Queue) -> bool:
-    """Whether the node that has its messages is down, and this one speaks for it."""
-    others = broker.others
-    return others is not None and others.is_controller() and not others.is_up(queue.leader)
+def _stands_in_for_leader(broker: Broker, queue: Queue) -> bool:
+    """Return whether the queue's leader is down and this node, as controller, reports it."""
+    cluster = broker.others
+    return cluster is not None and cluster.is_controller() and not cluster.is_up(queue.leader)
 
 
 def on_disk(queue: Queue) -> int:
-    """How many ready messages are on disk only."""
+    """Return the number of ready messages that are paged out."""
     return sum(int(line.ready.on_disk) for line in queue.lines())
 
 
 def memory_of(queue: Queue) -> int:
-    """The memory of a queue with its ready messages."""
+    """Return the memory used by a queue and its ready messages, in bytes."""
     lines = queue.lines()
     own = QUEUE_BYTES + (DURABLE_BYTES if queue.durable else 0)
     return sum(own + int(line.ready.head_cost() + line.ready.tail_cost()) for line in lines)
 
 
 def oldest_ready_s(queue: Queue) -> float:
-    """The age of the oldest message that `messages_ready` counts."""
+    """Return the age of the oldest message counted in `messages_ready`."""
     return max(states.oldest_s(queue, state) for state in (state_names.READY, state_names.BLOCKED))
 
 
@@ -349,7 +351,7 @@ QUEUES: Final = Kind("queues", ("name", "messages"), QUEUE_COLUMNS, _queues, _qu
 
 
 class ExchangeItem(NamedTuple):
-    """An exchange in a list."""
+    """An exchange in a listing."""
 
     vhost: VirtualHost
     exchange: Exchange
@@ -391,7 +393,7 @@ EXCHANGES: Final[Kind[ExchangeItem]] = Kind(
 
 
 class BindingItem(NamedTuple):
-    """A binding in a list, with the name of its source exchange."""
+    """A binding in a listing, with the name of its source exchange."""
 
     vhost: VirtualHost
     source: str
@@ -407,7 +409,7 @@ def _bindings(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[BindingItem
 
 
 def _bindings_to(broker: Broker, vhosts: list[VirtualHost], name: str) -> Iterator[BindingItem]:
-    """The bindings to the queue or exchange of this name."""
+    """Yield the bindings whose destination queue or exchange has this name."""
     for vhost in vhosts:
         queue = vhost.queues.get(name)
         if queue is not None and not queue.deleted:
@@ -419,12 +421,12 @@ def _bindings_to(broker: Broker, vhosts: list[VirtualHost], name: str) -> Iterat
 
 
 def implied_binding(queue: Queue) -> Binding:
-    """The default exchange reaches every queue by its name."""
+    """Return the implicit binding from the default exchange to a queue."""
     return Binding(Destination(QUEUE, queue.name), queue.name, {})
 
 
 def destination_kind(binding: Binding) -> str:
-    """`queue` or `exchange`."""
+    """Return "queue" or "exchange", depending on the binding's destination."""
     return "exchange" if binding.destination.kind == EXCHANGE else "queue"
 
 
@@ -456,12 +458,12 @@ BINDINGS: Final[Kind[BindingItem]] = Kind(
 
 
 def _connections(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[Client]:
-    everywhere = len(vhosts) == len(broker.vhosts)
+    all_vhosts = len(vhosts) == len(broker.vhosts)
     for client in list(broker.clients.values()):
-        # The socket of a connection that has ended stays until the client has closed it, too.
+        # A finished connection stays registered until the client has closed its socket too.
         if client.proxy_for or client.state == DONE or client.id not in broker.clients:
             continue
-        if everywhere or client.vhost in vhosts:
+        if all_vhosts or client.vhost in vhosts:
             yield client
 
 
@@ -471,7 +473,7 @@ def _channels(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[Channel]:
 
 
 def connection_state(client: Client) -> str:
-    """RabbitMQ's word for what a connection does."""
+    """Return a connection's state, using RabbitMQ's state names."""
     if client.is_closing():
         return "closing"
     if client.handshake.state != handshake.RUNNING:
@@ -482,7 +484,7 @@ def connection_state(client: Client) -> str:
 
 
 def address_in(name: str, end: int) -> tuple[str, int]:
-    """Host and port of the peer (0) or of the broker (1), out of a connection's name."""
+    """Parse the peer's (`end` = 0) or the broker's (1) host and port from a connection name."""
     host, _, port = name.split(" -> ")[end].rpartition(":")
     return host, int(port)
 
@@ -492,12 +494,12 @@ def _properties(client: Client) -> dict[str, object]:
     return {} if introduction is None else table_to_json(dict(introduction.properties))
 
 
-# The places of figures in a connection's history.
+# The indexes of the counters in a connection's history.
 RECEIVED: Final = 0
 SENT: Final = 1
 
 
-def _octet_rate(client: Client, place: int) -> dict[str, object]:
+def _byte_rate(client: Client, place: int) -> dict[str, object]:
     return {"rate": rate(client.octets.history, int(client.broker.turn.moment), (place,))}
 
 
@@ -533,8 +535,8 @@ CONNECTIONS: Final[Kind[Client]] = Kind(
         Column("recv_cnt", lambda client: int(client.octets.reads)),
         Column("send_oct", lambda client: int(client.octets.sent)),
         Column("send_cnt", lambda client: int(client.octets.writes)),
-        Column("recv_oct_details", lambda client: _octet_rate(client, RECEIVED)),
-        Column("send_oct_details", lambda client: _octet_rate(client, SENT)),
+        Column("recv_oct_details", lambda client: _byte_rate(client, RECEIVED)),
+        Column("send_oct_details", lambda client: _byte_rate(client, SENT)),
         Column("connected_at", lambda client: int(client.octets.since_ms)),
         Column("node", lambda client: client.broker.name),
     ),
@@ -588,7 +590,7 @@ CHANNELS: Final[Kind[Channel]] = Kind(
 
 
 class ConsumerItem(NamedTuple):
-    """A consumer in a list."""
+    """A consumer in a listing."""
 
     vhost: VirtualHost
     consumer: Consumer
@@ -601,7 +603,7 @@ def _consumers(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[ConsumerIt
 
 
 def is_active(consumer: Consumer) -> bool:
-    """Whether a queue serves this consumer: one that has a single active one serves no other."""
+    """Return False for a standby consumer of a queue with a single active consumer, else True."""
     consumers = consumer.queue.consumers
     return not consumers.single_active or consumers.active is consumer
 
@@ -626,7 +628,9 @@ CONSUMERS: Final[Kind[ConsumerItem]] = Kind(
         Column("active", lambda item: is_active(item.consumer)),
         Column("activity_status", lambda item: "up" if is_active(item.consumer) else "waiting"),
         Column("idle_reason", lambda item: idle_reason(item.consumer), since=3),
-        Column("user_provided_name", lambda item: _consumer_own_name(item.consumer), since=3),
+        Column(
+            "user_provided_name", lambda item: _consumer_connection_name(item.consumer), since=3
+        ),
         Column("arguments", lambda item: table_to_json(item.consumer.arguments)),
         Column("exclusive", lambda item: item.consumer.exclusive),
         Column("priority", lambda item: item.consumer.priority),

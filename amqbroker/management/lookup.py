@@ -1,4 +1,4 @@
-"""Finds the virtual host that a request names, and checks the names of new objects."""
+"""Looks up virtual hosts, and validates the names of new objects."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ NAME_BYTES_MAX: Final = 255
 
 
 def find_vhost(broker: Broker, name: str) -> VirtualHost:
-    """The virtual host of this name."""
+    """Return the named virtual host, or raise `ManagementError`."""
     vhost = broker.vhosts.get(name)
     if vhost is None:
         raise ManagementError(NOT_FOUND, f"Virtual host '{name}' does not exist")
@@ -21,7 +21,7 @@ def find_vhost(broker: Broker, name: str) -> VirtualHost:
 
 
 def check_name(kind: str, name: str) -> None:
-    """Refuse a name that nothing can be called: `kind` says what it would be the name of."""
+    """Reject a name that is empty, too long or invalid Unicode. `kind` is used in the error."""
     if not is_text(name):
         raise ManagementError(BAD_ARGUMENT, f"the name of {kind} is no Unicode text")
     size = len(name.encode())
@@ -34,19 +34,19 @@ def check_name(kind: str, name: str) -> None:
 
 
 def check_tags(tags: Sequence[str]) -> None:
-    """Refuse a tag that is none."""
+    """Reject tags that are not valid names."""
     for tag in tags:
         check_name("a tag", tag)
 
 
 def check_text(what: str, text: str) -> None:
-    """Refuse a text that is none."""
+    """Reject a string that is not valid Unicode."""
     if not is_text(text):
         raise ManagementError(BAD_ARGUMENT, f"{what} is no Unicode text")
 
 
 def is_text(value: object) -> bool:
-    """Whether this is a text that bytes can carry: JSON can name halves of characters."""
+    """Return whether this is a string that UTF-8 can encode. JSON allows lone surrogates."""
     if not isinstance(value, str):
         return False
     try:

@@ -1,8 +1,8 @@
-"""Runtime parameters: JSON values by component and name in a virtual host, and global ones by name.
+"""Runtime parameters: JSON values stored per virtual host and component, or globally.
 
-They are kept and listed for tools that look for them. No component of this broker reads any yet:
-federation and shovels are not built in, and limits of virtual hosts and users have functions of
-their own.
+They are stored and listed only for the benefit of external tools. The broker itself reads none of
+them: federation and shovels are not built in, and virtual host and user limits have their own
+functions.
 
 Source: RabbitMQ's `rabbit_runtime_parameters`.
 """
@@ -19,7 +19,7 @@ from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
 from amqbroker.management.lookup import check_name, find_vhost
 from amqbroker.management.values import DEPTH_MAX, is_too_deep
 
-# Those of RabbitMQ and of the plugins that come with it.
+# The components of RabbitMQ and its bundled plugins.
 COMPONENTS: Final = (
     "federation",
     "federation-upstream",
@@ -31,7 +31,7 @@ VHOST_LIMITS: Final = "vhost-limits"
 
 
 def set_parameter(broker: Broker, vhost: str, component: str, name: str, value: object) -> int:
-    """Make or replace a parameter; the value is decoded JSON."""
+    """Create or replace a parameter. `value` is decoded JSON."""
     found = find_vhost(broker, vhost)
     if component in POLICIES:
         raise ManagementError(BAD_ARGUMENT, "policies may not be set using this method")
@@ -62,7 +62,7 @@ def clear_parameter(broker: Broker, vhost: str, component: str, name: str) -> in
 
 
 def list_parameters(broker: Broker, vhost: str) -> list[dict[str, object]]:
-    """The parameters of a virtual host, by component and name."""
+    """Return the parameters of a virtual host, sorted by component and name."""
     found = find_vhost(broker, vhost)
     return [
         {"vhost": vhost, "component": component, "name": name, "value": json.loads(text)}
@@ -71,7 +71,7 @@ def list_parameters(broker: Broker, vhost: str) -> list[dict[str, object]]:
 
 
 def set_global_parameter(broker: Broker, name: str, value: object) -> int:
-    """Make or replace a global parameter; the value is decoded JSON."""
+    """Create or replace a global parameter. `value` is decoded JSON."""
     check_name("a global parameter", name)
     text = encoded(value)
     broker.global_parameters[name] = text
@@ -90,7 +90,7 @@ def clear_global_parameter(broker: Broker, name: str) -> int:
 
 
 def list_global_parameters(broker: Broker) -> list[dict[str, object]]:
-    """The global parameters, by name."""
+    """Return the global parameters, sorted by name."""
     return [
         {"name": name, "value": json.loads(text)}
         for name, text in sorted(broker.global_parameters.items())
@@ -98,8 +98,8 @@ def list_global_parameters(broker: Broker) -> list[dict[str, object]]:
 
 
 def encoded(value: object) -> str:
-    """The JSON that is kept of a value."""
-    # What is not refused here could be kept, but not listed.
+    """Encode a parameter value as JSON for storage, or raise `ManagementError`."""
+    # A value that is nested too deeply could be stored, but not listed afterwards.
     if is_too_deep(value):
         raise ManagementError(BAD_ARGUMENT, f"the value is nested deeper than {DEPTH_MAX} levels")
     try:

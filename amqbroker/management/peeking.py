@@ -1,14 +1,14 @@
-"""A look at the first messages of a queue, also at those on disk; nothing of the queue changes.
+"""Reads the first messages of a queue, including paged-out ones, without changing the queue.
 
-The caller reads pieces of segments until there are no more to read:
+The caller performs the disk reads:
 
     peek = Peek(queue, count)
     while (piece := peek.next_piece()) is not None:
         peek.piece_read(... the bytes of the piece)
     peek.messages()
 
-What is in memory is of the moment when the look began, so messages that are consumed meanwhile are
-shown all the same, and each once.
+In-memory messages are captured when the peek starts, so a message that is consumed in the meantime
+is still shown, exactly once.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ PIECE_BYTES: Final = 64 * 1024
 
 @final
 class Seen:
-    """A message of a queue."""
+    """A snapshot of one message and its delivery state."""
 
     __slots__ = ("deliveries", "index", "message", "redelivered")
 
@@ -45,8 +45,7 @@ class Seen:
 
 @final
 class Peek:
-    """The first `count` messages of a queue in one state; without a state, ready and blocked
-    ones."""
+    """Collects a queue's first `count` messages in one state (by default, ready or blocked)."""
 
     def __init__(self, queue: Queue, count: int, state: str | None = None) -> None:
         self._count = count
@@ -55,7 +54,7 @@ class Peek:
         self._lines = [_LinePeek(line, count, READY in states, others) for line in queue.lines()]
 
     def next_piece(self) -> SegmentPiece | None:
-        """The piece to read next; None if there is none, or if `is_in_flight`."""
+        """Return the next piece to read, or None if finished or if `is_in_flight` is true."""
         found = 0
         for line in self._lines:
             if found >= self._count:
@@ -66,28 +65,28 @@ class Peek:
         return None
 
     def is_in_flight(self) -> bool:
-        """Whether what is to be read next is being written: after a turn it may be there."""
+        """Return whether the next piece is still being written. If so, retry in a later turn."""
         return any(line.in_flight for line in self._lines)
 
     def piece_read(self, data: bytes) -> None:
-        """The piece that was asked for."""
+        """Accept the data of the piece that `next_piece` returned."""
         next(line for line in self._lines if line.wants_more()).piece_read(data)
 
     def messages(self) -> list[Seen]:
-        """The messages that were found, the next one to be delivered first."""
+        """Return the collected messages in delivery order."""
         return [seen for line in self._lines for seen in line.messages()][: self._count]
 
     def problems(self) -> list[str]:
-        """The problems of pieces that could not be read, with file and offset."""
+        """Return the read errors, each with its file and offset."""
         return [problem for line in self._lines for problem in line.problems + line.absent.problems]
 
 
 @final
 class _LinePeek:
-    """The first messages of one line: some before those on disk, some among them, some behind."""
+    """Collects the first messages of one line, merging those in memory with those on disk."""
 
     def __init__(self, line: Line, count: int, shows_ready: bool, others: list[QueueEntry]) -> None:
-        """`others` are the messages to show that are not in a ready list."""
+        """`others` are additional entries to show that are not in the ready list."""
         ready = line.ready
         self.problems: list[str] = []
         self.in_flight = False
@@ -99,7 +98,8 @@ class _LinePeek:
         ]
         self._line = line
         self.absent = EvictedMessages()
-        # The messages that are not ready and whose bodies are still to be read, the first one last.
+        # Paged-out messages outside the ready list whose bodies must still be read, in reverse
+        # order.
         self._unread = [seen for seen in self._memory if seen.message.is_absent()]
         self._unread.sort(key=lambda seen: -seen.index)
         self._unread_piece: SegmentPiece | None = None
@@ -116,14 +116,16 @@ class _LinePeek:
             self._offset = self._backlog.unread_offset()
         self._length = PIECE_BYTES
         self._searching = False
-        # The queue goes on to its next segment only when it reads again.
+        # Skip exhausted segments. The queue itself drops them only at its next read.
         while self._segments and self._segments[0].unread == 0:
             del self._segments[0]
             self._begin_segment()
 
     def _find_unread(self) -> None:
-        """Fill in the bodies that were read, and choose the piece for the next one. A message that
-        has left the disk meanwhile is left out."""
+        """Fill in the bodies read so far, and choose the next piece to read.
+
+        A message that has been removed from disk in the meantime is omitted.
+        """
         while self._unread:
             seen = self._unread[-1]
             message = self.absent.find(self._line, seen.index)
@@ -137,11 +139,11 @@ class _LinePeek:
         self._unread_piece = None
 
     def wants_more(self) -> bool:
-        """Whether something is to be read."""
+        """Return whether more data must be read."""
         return bool(self._unread) or (bool(self._segments) and len(self._disk) < self._wanted)
 
     def next_piece(self) -> SegmentPiece | None:
-        """Only if this `wants_more`; None if that is in flight."""
+        """Return the next piece, or None if it is still being written. Requires `wants_more`."""
         if self._unread:
             return self._unread_piece
         segment = self._segments[0]
@@ -154,7 +156,7 @@ class _LinePeek:
         return SegmentPiece(segment.name, self._offset, length, 0)
 
     def piece_read(self, data: bytes) -> None:
-        """Take the messages out of a piece."""
+        """Decode the messages in a piece."""
         if self._unread:
             self.absent.piece_read(data)
             self._find_unread()
@@ -170,7 +172,7 @@ class _LinePeek:
                 is_redelivered = bool(reader.flags & REDELIVERED) or redelivered.contains(
                     reader.index
                 )
-                returns = self._returns_of(reader.index, reader.deliveries)
+                returns = self._requeue_count(reader.index, reader.deliveries)
                 self._disk.append(Seen(reader.index, message, is_redelivered, returns))
         self.problems += [f"{segment.name}, offset {at}: {what}" for at, what in reader.problems]
         stuck = reader.offset == self._offset and reader.wanted <= len(data)
@@ -181,8 +183,8 @@ class _LinePeek:
             del self._segments[0]
             self._begin_segment()
 
-    def _returns_of(self, index: int, written: int) -> int:
-        """How often a message on disk came back; it may have since it was written there."""
+    def _requeue_count(self, index: int, written: int) -> int:
+        """Return a stored message's requeue count, which may have grown since it was written."""
         line = self._line
         counted = written if line.log is None else line.log.counts.of(index, written)
         return line.came_back.get(index, counted)
@@ -193,7 +195,7 @@ class _LinePeek:
         self._searching = False
 
     def messages(self) -> list[Seen]:
-        """The messages that were found, in order."""
+        """Return the collected messages in queue order."""
         found = [seen for seen in self._memory if not seen.message.is_absent()] + self._disk
         found.sort(key=lambda seen: seen.index)
         return found[: self._count]

@@ -1,4 +1,4 @@
-"""The RabbitMQ plug-ins whose functions are built into this broker, by their names."""
+"""The names of the RabbitMQ plugins whose features are built into this broker."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Policies and operator policies: set, cleared, listed, and which of them holds for what.
+"""Sets, clears and lists policies and operator policies.
 
-The names are rabbitmqctl's, and so are the texts of refusals. A definition is a decoded JSON
-object; what is listed has the keys that rabbitmqctl and definition files use.
+Function names and error messages follow rabbitmqctl. A definition is a decoded JSON object. Listed
+policies have the same keys as in rabbitmqctl and in definitions files.
 
 Source: RabbitMQ's `rabbit_policy`, `rabbit_runtime_parameters`.
 """
@@ -35,7 +35,7 @@ def set_policy(
     priority: object = 0,
     apply_to: object = ALL,
 ) -> int:
-    """Make or replace a policy. It holds at once, for what is there and what comes."""
+    """Create or replace a policy. It applies to both existing and future objects."""
     return _set(broker, vhost, name, pattern, definition, priority, apply_to, False)
 
 
@@ -48,46 +48,44 @@ def set_operator_policy(
     priority: object = 0,
     apply_to: object = ALL,
 ) -> int:
-    """Make or replace an operator policy, which can only set limits."""
+    """Create or replace an operator policy, which can only set limits."""
     return _set(broker, vhost, name, pattern, definition, priority, apply_to, True)
 
 
 def clear_policy(broker: Broker, vhost: str, name: str) -> int:
     """Remove a policy."""
     found = find_vhost(broker, vhost)
-    _check_there(found.policies, name)
+    _check_exists(found.policies, name)
     return policy_changes.clear_policy(broker, found, name, False)
 
 
 def clear_operator_policy(broker: Broker, vhost: str, name: str) -> int:
     """Remove an operator policy."""
     found = find_vhost(broker, vhost)
-    _check_there(found.operator_policies, name)
+    _check_exists(found.operator_policies, name)
     return policy_changes.clear_policy(broker, found, name, True)
 
 
 def list_policies(broker: Broker, vhost: str) -> list[dict[str, object]]:
-    """The policies of a virtual host, the weakest first."""
+    """Return the policies of a virtual host, lowest priority first."""
     found = find_vhost(broker, vhost)
-    return [_listed(found, policy) for policy in reversed(found.policies.ranked())]
+    return [_policy_row(found, policy) for policy in reversed(found.policies.ranked())]
 
 
 def list_operator_policies(broker: Broker, vhost: str) -> list[dict[str, object]]:
-    """The operator policies of a virtual host, the weakest first."""
+    """Return the operator policies of a virtual host, lowest priority first."""
     found = find_vhost(broker, vhost)
-    return [_listed(found, policy) for policy in reversed(found.operator_policies.ranked())]
+    return [_policy_row(found, policy) for policy in reversed(found.operator_policies.ranked())]
 
 
 def policy_of_queue(queue: Queue) -> dict[str, object]:
-    """The names of the policies that apply to a queue, empty for none, and the definition that they
-    make together."""
-    return _in_force(queue.rules.policy, queue.rules.operator_policy)
+    """Return the names of a queue's policies ("" if none) and their merged definition."""
+    return _effective(queue.rules.policy, queue.rules.operator_policy)
 
 
 def policy_of_exchange(vhost: VirtualHost, exchange: Exchange) -> dict[str, object]:
-    """The names of the policies that apply to an exchange, and the definition that they make
-    together."""
-    return _in_force(
+    """Return the names of an exchange's policies ("" if none) and their merged definition."""
+    return _effective(
         vhost.policies.for_exchange(exchange.name),
         vhost.operator_policies.for_exchange(exchange.name),
     )
@@ -150,12 +148,12 @@ def _set(
     return policy_changes.set_policy(broker, found, policy, operator)
 
 
-def _check_there(policies: Policies, name: str) -> None:
+def _check_exists(policies: Policies, name: str) -> None:
     if name not in policies.by_name:
         raise ManagementError(NOT_FOUND, "Parameter does not exist")
 
 
-def _listed(vhost: VirtualHost, policy: Policy) -> dict[str, object]:
+def _policy_row(vhost: VirtualHost, policy: Policy) -> dict[str, object]:
     return {
         "vhost": vhost.name,
         "name": policy.name,
@@ -166,7 +164,7 @@ def _listed(vhost: VirtualHost, policy: Policy) -> dict[str, object]:
     }
 
 
-def _in_force(policy: Policy | None, operator_policy: Policy | None) -> dict[str, object]:
+def _effective(policy: Policy | None, operator_policy: Policy | None) -> dict[str, object]:
     return {
         "policy": "" if policy is None else policy.name,
         "operator_policy": "" if operator_policy is None else operator_policy.name,

@@ -1,7 +1,7 @@
-"""On which nodes of a cluster a queue is, by their names.
+"""The names of the cluster nodes that hold a queue's replicas.
 
-RabbitMQ has other words for each type: a classic queue has a master and slaves, a quorum queue has
-a leader and members, the leader among them.
+RabbitMQ's terms depend on the queue type: a classic queue has a master and slaves, while a quorum
+queue has members, one of which is the leader.
 """
 
 from __future__ import annotations
@@ -12,19 +12,19 @@ from amqbroker.queues.queue import Queue
 
 
 def leader_of(broker: Broker, queue: Queue) -> str:
-    """The node that has a queue's messages."""
+    """Return the name of the node that leads the queue."""
     if broker.others is None or queue.role != ELSEWHERE:
         return broker.name
     return broker.others.name_of(queue.leader)
 
 
 def in_sync(broker: Broker, queue: Queue) -> list[str]:
-    """The nodes that have all messages of a mirrored queue."""
+    """Return the nodes whose replicas of the queue are in sync."""
     return [] if queue.placement is None else _names(broker, queue.placement.in_sync)
 
 
 def members(broker: Broker, queue: Queue) -> list[str]:
-    """The nodes of a quorum queue."""
+    """Return the members of a quorum queue; empty for other queue types."""
     if not queue.type.has_members:
         return []
     if queue.placement is None:
@@ -33,32 +33,32 @@ def members(broker: Broker, queue: Queue) -> list[str]:
 
 
 def online(broker: Broker, queue: Queue) -> list[str]:
-    """The members of a quorum queue that are running."""
-    others = broker.others
-    if others is None or queue.placement is None or not queue.type.has_members:
+    """Return the members of a quorum queue that are running."""
+    cluster = broker.others
+    if cluster is None or queue.placement is None or not queue.type.has_members:
         return members(broker, queue)
-    return _names(broker, [node for node in queue.placement.copies if others.is_up(node)])
+    return _names(broker, [node for node in queue.placement.copies if cluster.is_up(node)])
 
 
 def mirrors(broker: Broker, queue: Queue) -> list[str]:
-    """The nodes that run and are to have copies of a classic queue, without its leader."""
+    """Return the running nodes that are assigned to mirror a classic queue."""
     return _names(broker, _mirrors(broker, queue))
 
 
 def mirrors_in_sync(broker: Broker, queue: Queue) -> list[str]:
-    """The mirrors that have all messages."""
+    """Return the mirrors of a classic queue that are in sync."""
     placement = queue.placement
     known = [] if placement is None else placement.in_sync
     return _names(broker, [node for node in _mirrors(broker, queue) if node in known])
 
 
 def _mirrors(broker: Broker, queue: Queue) -> list[str]:
-    others, placement = broker.others, queue.placement
-    if others is None or placement is None or queue.type.has_members:
+    cluster, placement = broker.others, queue.placement
+    if cluster is None or placement is None or queue.type.has_members:
         return []
-    return [node for node in placement.copies if node != placement.leader and others.is_up(node)]
+    return [node for node in placement.copies if node != placement.leader and cluster.is_up(node)]
 
 
 def _names(broker: Broker, nodes: list[str]) -> list[str]:
-    others = broker.others
-    return [] if others is None else sorted([others.name_of(node) for node in nodes])
+    cluster = broker.others
+    return [] if cluster is None else sorted([cluster.name_of(node) for node in nodes])

@@ -1,9 +1,8 @@
-"""A channel of the broker's own: an administrator's publish and get go the way of any other.
+"""An internal channel, so that administrative publishes and gets take the normal code path.
 
-The session is a client that nobody is connected to, for as long as one request takes. Its user may
-do everything, unless it is somebody's; what the rules say to a client (overflow, dead letters,
-topic permissions ...) holds for it too. What the core writes to it is dropped, but for the sign
-that a message was returned.
+A session is a client without a socket that lasts for one request. It has full permissions unless a
+user is given. Overflow, dead-lettering, topic permissions and all other rules apply as they do to
+any client. Its output is discarded, and only checked to detect a returned message.
 """
 
 from __future__ import annotations
@@ -34,21 +33,21 @@ from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
 from amqbroker.wire import methods as m
 
 NAME: Final = "amqbroker ctl"
-# Connections with a socket have numbers from 1 on.
+# The ids of real connections start at 1.
 NO_CONNECTION: Final = 0
 
 
 def why_down(broker: Broker, queue: Queue, vhost: VirtualHost) -> str:
-    """Why a queue takes no messages, if the node that has it does not run; or nothing."""
-    others = broker.others
-    if others is None or queue.role != ELSEWHERE or others.is_up(queue.leader):
+    """Return an error text if the queue's leader is down, or "" otherwise."""
+    cluster = broker.others
+    if cluster is None or queue.role != ELSEWHERE or cluster.is_up(queue.leader):
         return ""
-    resource, node = queue_resource(queue.name, vhost.name), others.name_of(queue.leader)
+    resource, node = queue_resource(queue.name, vhost.name), cluster.name_of(queue.leader)
     return f"{resource} is down: it is on node {node}, which does not run"
 
 
 def full_queue(broker: Broker) -> str:
-    """Why a queue that is not down refused a message."""
+    """Return the error text for a message that a running queue has rejected."""
     what = "a queue is full and rejects the message"
     if broker.others is not None:
         what = f"{what}, or too few of the nodes that have it run"
@@ -56,14 +55,14 @@ def full_queue(broker: Broker) -> str:
 
 
 def administrator(vhost: str) -> User:
-    """A user who may do everything in this virtual host."""
+    """Return a temporary user with full permissions in this virtual host."""
     everything = Permissions(EVERYTHING, EVERYTHING, EVERYTHING)
     return User(NAME, None, (ADMINISTRATOR, IMPERSONATOR), {vhost: everything})
 
 
 @final
 class Session:
-    """One channel on one virtual host, until it is closed."""
+    """An internal channel in one virtual host. The caller must close it."""
 
     def __init__(self, broker: Broker, vhost: VirtualHost, user: User | None = None) -> None:
         client = Client(broker, NO_CONNECTION, NAME, "", broker.now)
@@ -78,14 +77,15 @@ class Session:
         broker.own_channels.append(self._channel)
 
     def carry_out(self, frame: Frame, client_node: str = "") -> int:
-        """Do what the same method of a client of `client_node` (by default this node) does. Returns
-        the journal position after which it outlives a crash, 0 for at once. Raises
-        ManagementError."""
+        """Execute an AMQP method as if a client of `client_node` (default: this node) had sent it.
+
+        Return the journal position to wait for (0 if none), or raise `ManagementError`.
+        """
         self._client.proxy_for = client_node
         try:
             HANDLERS[type(frame)](self._channel, frame)
         except Redirect:
-            # It is there, and agrees, or this node could not have said so.
+            # A redirect here means that the object already exists and is equivalent.
             return 0
         except AmqpError as error:
             raise declined(error) from None
@@ -94,14 +94,16 @@ class Session:
         return int(self._channel.waiting_position)
 
     def publish(self, message: Message) -> tuple[bool, int]:
-        """Publish, mandatory; whether any queue got the message, and the journal position after
-        which it outlives a crash. Another node may still refuse it: `awaits_answers`. Raises
-        ManagementError."""
+        """Publish a mandatory message, or raise `ManagementError`.
+
+        Return whether it was routed to any queue, and the journal position to wait for. Another
+        node may still reject it while its confirm is pending.
+        """
         if self._broker.alarm:
             what = f"publishers are blocked: the broker is {self._broker.alarm}"
             raise ManagementError(REFUSED, what)
         confirms = self._confirms
-        # Answers to earlier ones.
+        # Discard the confirms of earlier publishes.
         self._client.output.take()
         try:
             publish(self._channel, message)
@@ -109,12 +111,12 @@ class Session:
             raise refusal(error) from None
         if confirms.is_refused():
             raise ManagementError(REFUSED, self.down_queue() or full_queue(self._broker))
-        # Nothing else is written to a publisher before the turn is settled.
+        # Before the turn ends, the only possible output is a basic.return.
         is_returned = self._client.output.size() > 0
         return not is_returned, confirms.last_position()
 
     def down_queue(self) -> str:
-        """Why the last message was refused, if its route has a queue that is down; or nothing."""
+        """Return an error text if a queue on the last message's route is down, or "" otherwise."""
         route = self._channel.last_route
         for queue in [] if route is None else route.queues:
             if why := why_down(self._broker, queue, self._channel.vhost):
@@ -122,18 +124,16 @@ class Session:
         return ""
 
     def awaits_answers(self) -> bool:
-        """Whether queues have not taken all that was published. The session must stay open until
-        they have."""
+        """Return whether publishes are unconfirmed. The session must stay open while they are."""
         return self._confirms.pending()
 
     def taken_count(self) -> int:
-        """How many messages were published and taken before the first one that was refused."""
+        """Return the number of messages that were published before the first rejected one."""
         refused = self._confirms.first_nacked
         return int(refused - 1 if refused > 0 else self._confirms.publish_seq)
 
     def get(self, queue: str) -> None:
-        """Take the next message, if there is one; it may be on its way from disk. Raises
-        ManagementError."""
+        """Fetch the next message, if any, or raise `ManagementError`. A page-in may delay it."""
         self._client.output.take()
         try:
             consuming.get(self._channel, m.BasicGet(0, queue, False))
@@ -143,22 +143,25 @@ class Session:
             raise refusal(error) from None
 
     def is_waiting(self) -> bool:
-        """Whether the message is on its way from disk."""
+        """Return whether the last `get` is waiting for a message to be paged in."""
         return self._channel.waiting_get is not None
 
     def taken(self) -> list[QueueEntry]:
-        """The messages that were taken, the first one first."""
+        """Return the fetched, unsettled messages in order."""
         return self._channel.unacked.entries()
 
     def settle(self, count: int) -> None:
-        """The first so many messages that were taken are done with."""
+        """Acknowledge the first `count` fetched messages."""
         if count > 0:
             tag = self.taken()[count - 1].delivery_tag
             settling.finish(self._channel, settling.take(self._channel, tag, True), ACK)
 
     def close(self, *, ack: bool, reject: bool = False) -> None:
-        """The end: what was taken is done with, perhaps as dead letters, or goes back to its
-        place."""
+        """Close the session and settle the fetched messages.
+
+        Without `ack` they are requeued. With `ack` they are removed, and dead-lettered if `reject`
+        is also set.
+        """
         entries = self._channel.unacked.take_all()
         outcome = REJECT if reject else ACK
         settling.finish(self._channel, entries, outcome if ack else REQUEUE)

@@ -1,8 +1,7 @@
-"""Counts and rates as RabbitMQ's management API shows them: `publish`, and beside it
-`publish_details` with the rate a second.
+"""Counters and rates in the format of RabbitMQ's management API.
 
-Rates are those between the last two moments at which figures were kept (sessions/sampling.py). If
-none were kept, they are 0.
+Each counter, such as `publish`, has a companion `publish_details` with its rate per second. Rates
+are computed from the last two samples (sessions/sampling.py), and are 0 if there are none.
 
 Source: RabbitMQ's `rabbit_mgmt_format` and `rabbit_mgmt_stats`.
 """
@@ -21,11 +20,11 @@ OF_QUEUES: Final = (
     *("publish", "deliver", "deliver_no_ack", "get", "get_no_ack", "get_empty", "redeliver", "ack"),
 )
 OF_CHANNELS: Final = (*OF_QUEUES, "confirm", "return_unroutable", "drop_unroutable")
-# Exchanges have names of their own for what goes in and out.
+# The API uses different counter names for exchanges.
 OF_EXCHANGES: Final = {"publish": "publish_in", "publish_out": "publish_out"}
 DELIVERIES: Final = ("deliver", "deliver_no_ack", "get", "get_no_ack")
-PLACES: Final = {name: place for place, name in enumerate(FIGURES)}
-# Behind the figures of traffic, a queue's, a virtual host's and the node's history has these.
+PLACES: Final = {name: index for index, name in enumerate(FIGURES)}
+# In the history of a queue, virtual host or node, these two values follow the traffic counters.
 READY: Final = len(FIGURES)
 UNACKED: Final = READY + 1
 LENGTHS: Final = {
@@ -38,54 +37,54 @@ Stats = dict[str, object]
 
 
 def rate(history: History, moment: int, places: tuple[int, ...]) -> float:
-    """How fast these figures grow together, a second."""
-    grown = 0
-    for place in places:
-        grown += int(history.change(moment, place))
-    return grown / SAMPLE_S
+    """Return the combined increase per second of the counters at these indexes."""
+    increase = 0
+    for index in places:
+        increase += int(history.change(moment, index))
+    return increase / SAMPLE_S
 
 
 def message_stats(traffic: Traffic, moment: int, names: tuple[str, ...] = OF_QUEUES) -> Stats:
-    """The counts and rates of a queue, a channel or more; empty if nothing went through."""
-    figures = traffic.figures()
-    if not any(figures):
+    """Return the counters and rates of a queue, channel or total; empty if there was no traffic."""
+    counters = traffic.figures()
+    if not any(counters):
         return {}
     stats: Stats = {}
     for name in names:
-        place = PLACES[name]
-        stats[name] = figures[place]
-        stats[f"{name}_details"] = {"rate": rate(traffic.history, moment, (place,))}
+        index = PLACES[name]
+        stats[name] = counters[index]
+        stats[f"{name}_details"] = {"rate": rate(traffic.history, moment, (index,))}
     places = tuple(PLACES[name] for name in DELIVERIES)
-    stats["deliver_get"] = sum(figures[place] for place in places)
+    stats["deliver_get"] = sum(counters[index] for index in places)
     stats["deliver_get_details"] = {"rate": rate(traffic.history, moment, places)}
     return stats
 
 
 def exchange_stats(traffic: Traffic, moment: int) -> Stats:
-    """The counts and rates of an exchange; empty if nothing went through."""
+    """Return the counters and rates of an exchange; empty if there was no traffic."""
     if traffic.published == 0:
         return {}
-    figures = traffic.figures()
+    counters = traffic.figures()
     stats: Stats = {}
     for name, shown in OF_EXCHANGES.items():
-        place = PLACES[name]
-        stats[shown] = figures[place]
-        stats[f"{shown}_details"] = {"rate": rate(traffic.history, moment, (place,))}
+        index = PLACES[name]
+        stats[shown] = counters[index]
+        stats[f"{shown}_details"] = {"rate": rate(traffic.history, moment, (index,))}
     return stats
 
 
 def length_rate(history: History, moment: int, name: str) -> Stats:
-    """How fast a queue grows, by one of LENGTHS."""
+    """Return the rate of change of one of the message counts in LENGTHS."""
     return {"rate": rate(history, moment, LENGTHS[name])}
 
 
 def samples(history: History, moment: int, places: tuple[int, ...], count: int) -> list[int]:
-    """The sums of these figures at the last moments, the newest first."""
-    return [sum(int(history.at(moment - back, place)) for place in places) for back in range(count)]
+    """Return the sum of these counters in each of the last `count` samples, newest first."""
+    return [sum(int(history.at(moment - back, index)) for index in places) for back in range(count)]
 
 
 def totals_of(queues: Iterable[Queue]) -> dict[str, int]:
-    """Add up the counts TOTALS of these queues."""
+    """Sum the message counts named in TOTALS over these queues."""
     totals = dict.fromkeys(TOTALS, 0)
     for queue in queues:
         for name, state in TOTALS.items():

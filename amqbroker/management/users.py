@@ -1,8 +1,8 @@
-"""Users, their permissions and their limits, while the broker runs.
+"""Manages users, their permissions and their limits at run time.
 
-Names, values and texts are those of `rabbitmqctl`. Every change acts on open connections at once
-and is a record in the data folder. A user that the configuration names is an exception: a change
-holds until the next start, when the configuration has the last word; `note` says so.
+Names, values and error messages follow `rabbitmqctl`. Changes take effect on open connections
+immediately and are stored in the data directory. Changes to a configured user are not stored: they
+last until the next start, and the administrator is warned about that.
 
 Callers pass password hashes, because hashing is slow: they run `auth.passwords.hash_password` in a
 thread. Only internal users can be administered; auth/backends.py handles logins.
@@ -39,8 +39,7 @@ LIMITS: Final = (MAX_CONNECTIONS, MAX_CHANNELS, *PUBLISH_LIMITS)
 
 
 def note(broker: Broker, name: str) -> str:
-    """A warning for an administrator who changes a user of the configuration; empty for other
-    users."""
+    """Return a warning if the next start will reset this user from the configuration, else ""."""
     if not is_configured_user(broker, name):
         return ""
     return (
@@ -50,7 +49,7 @@ def note(broker: Broker, name: str) -> str:
 
 
 def find_user(broker: Broker, qualified_name: str) -> User:
-    """Return the user that a command acts for, from any back end. Raises ManagementError."""
+    """Return the user that a command acts for, from any backend, or raise `ManagementError`."""
     return _require(broker.authenticators.find_user(qualified_name), qualified_name)
 
 
@@ -66,8 +65,7 @@ def _require(user: User | None, name: str) -> User:
 
 
 def add_user(broker: Broker, name: str, password_hash: str | None, tags: Sequence[str] = ()) -> int:
-    """A new user, who may enter no virtual host yet. Without a hash only a certificate lets the
-    user in."""
+    """Create a user without permissions. Without a hash, only certificate login is possible."""
     check_name("a user", name)
     check_tags(tags)
     if broker.users.get(name) is not None:
@@ -78,11 +76,11 @@ def add_user(broker: Broker, name: str, password_hash: str | None, tags: Sequenc
         raise ManagementError(BAD_ARGUMENT, str(error)) from None
     broker.users.put(user)
     broker.events.emit("user.created", {"name": name, "tags": list(tags)})
-    return _changed(broker, user, "was added")
+    return _record_change(broker, user, "was added")
 
 
 def delete_user(broker: Broker, name: str) -> int:
-    """The end of a user, and of the user's connections."""
+    """Delete a user and close the user's connections."""
     user = _internal_user(broker, name)
     broker.users.remove(name)
     for client in list(broker.clients.values()):
@@ -96,22 +94,22 @@ def delete_user(broker: Broker, name: str) -> int:
 
 
 def change_password(broker: Broker, name: str, password_hash: str) -> int:
-    """Another password. Open connections stay."""
+    """Change a user's password. Existing connections stay open."""
     user = _internal_user(broker, name)
     try:
         user.set_password_hash(password_hash)
     except ValueError as error:
         raise ManagementError(BAD_ARGUMENT, str(error)) from None
     broker.events.emit("user.password.changed", {"name": name})
-    return _changed(broker, user, "has another password")
+    return _record_change(broker, user, "has another password")
 
 
 def clear_password(broker: Broker, name: str) -> int:
-    """No password: the user cannot log in with one any more."""
+    """Remove a user's password, which disables password login."""
     user = _internal_user(broker, name)
     user.set_password_hash(None)
     broker.events.emit("user.password.cleared", {"name": name})
-    return _changed(broker, user, "has no password any more")
+    return _record_change(broker, user, "has no password any more")
 
 
 def password_hash(broker: Broker, name: str) -> str | None:
@@ -125,28 +123,28 @@ def set_user_tags(broker: Broker, name: str, tags: Sequence[str]) -> int:
     check_tags(tags)
     user.tags = tuple(tags)
     broker.events.emit("user.tags.set", {"name": name, "tags": list(tags)})
-    return _changed(broker, user, f"has the tags {list(tags)}")
+    return _record_change(broker, user, f"has the tags {list(tags)}")
 
 
 def list_users(broker: Broker) -> list[dict[str, object]]:
-    """`user` and `tags` of everybody, by name."""
-    return [{"user": user.name, "tags": list(user.tags)} for user in _by_name(broker)]
+    """Return the name and tags of every user, sorted by name."""
+    return [{"user": user.name, "tags": list(user.tags)} for user in _sorted_users(broker)]
 
 
-# Permissions on names.
+# Resource permissions.
 
 
 def set_permissions(
     broker: Broker, vhost: str, name: str, configure: str, write: str, read: str
 ) -> int:
-    """Set the permissions of a user in a virtual host: three regular expressions on names."""
+    """Set a user's configure, write and read patterns in a virtual host."""
     user = _internal_user(broker, name)
-    place = find_vhost(broker, vhost)
+    virtual_host = find_vhost(broker, vhost)
     try:
         user.permissions[vhost] = Permissions(configure, write, read)
     except ValueError as error:
         raise ManagementError(BAD_ARGUMENT, str(error)) from None
-    place.permissions_changed()
+    virtual_host.permissions_changed()
     facts: Table = {
         "user": name,
         "vhost": vhost,
@@ -155,38 +153,39 @@ def set_permissions(
         "read": read,
     }
     broker.events.emit("permission.created", facts)
-    return _changed(
+    return _record_change(
         broker, user, f"has permissions in vhost '{vhost}': '{configure}' '{write}' '{read}'"
     )
 
 
 def clear_permissions(broker: Broker, vhost: str, name: str) -> int:
-    """The user may not enter the virtual host any more. Connections that are in it stay, and may do
-    nothing."""
+    """Revoke a user's access to a virtual host. Open connections remain, but lose all rights."""
     user = _internal_user(broker, name)
     find_vhost(broker, vhost).permissions_changed()
     user.permissions.pop(vhost, None)
     broker.events.emit("permission.deleted", {"user": name, "vhost": vhost})
-    return _changed(broker, user, f"has no permissions in vhost '{vhost}' any more")
+    return _record_change(broker, user, f"has no permissions in vhost '{vhost}' any more")
 
 
 def list_permissions(broker: Broker, vhost: str) -> list[dict[str, object]]:
-    """`user`, `configure`, `write` and `read` of everybody who may enter a virtual host."""
+    """Return the permissions of every user who has access to a virtual host."""
     find_vhost(broker, vhost)
     return [
-        {"user": user.name, **_shown(user.permissions[vhost])}
-        for user in _by_name(broker)
+        {"user": user.name, **_permission_fields(user.permissions[vhost])}
+        for user in _sorted_users(broker)
         if vhost in user.permissions
     ]
 
 
 def list_user_permissions(broker: Broker, name: str) -> list[dict[str, object]]:
-    """`vhost`, `configure`, `write` and `read` of all that a user may enter."""
+    """Return a user's permissions in every accessible virtual host."""
     permissions = _internal_user(broker, name).permissions
-    return [{"vhost": vhost, **_shown(permissions[vhost])} for vhost in sorted(permissions)]
+    return [
+        {"vhost": vhost, **_permission_fields(permissions[vhost])} for vhost in sorted(permissions)
+    ]
 
 
-def _shown(permissions: Permissions) -> dict[str, object]:
+def _permission_fields(permissions: Permissions) -> dict[str, object]:
     return {
         "configure": permissions.configure.text,
         "write": permissions.write.text,
@@ -194,16 +193,15 @@ def _shown(permissions: Permissions) -> dict[str, object]:
     }
 
 
-# Permissions on topics.
+# Topic permissions.
 
 
 def set_topic_permissions(
     broker: Broker, vhost: str, name: str, exchange: str, write: str, read: str
 ) -> int:
-    """Set the permissions of a user for a topic exchange: two regular expressions on keys. The
-    exchange need not exist."""
+    """Set a user's write and read routing key patterns for an exchange, which need not exist."""
     user = _internal_user(broker, name)
-    place = find_vhost(broker, vhost)
+    virtual_host = find_vhost(broker, vhost)
     if exchange:
         check_name("an exchange", exchange)
     try:
@@ -211,7 +209,7 @@ def set_topic_permissions(
     except ValueError as error:
         raise ManagementError(BAD_ARGUMENT, str(error)) from None
     user.topic_permissions.setdefault(vhost, {})[exchange] = allowed
-    place.permissions_changed()
+    virtual_host.permissions_changed()
     facts: Table = {
         "user": name,
         "vhost": vhost,
@@ -220,7 +218,7 @@ def set_topic_permissions(
         "read": read,
     }
     broker.events.emit("topic.permission.created", facts)
-    return _changed(
+    return _record_change(
         broker,
         user,
         f"has topic permissions on exchange '{exchange}' in vhost '{vhost}': '{write}' '{read}'",
@@ -230,7 +228,7 @@ def set_topic_permissions(
 def clear_topic_permissions(
     broker: Broker, vhost: str, name: str, exchange: str | None = None
 ) -> int:
-    """No restriction on the keys of an exchange any more, or of all exchanges of a virtual host."""
+    """Remove a user's topic restrictions for one exchange, or for all in the virtual host."""
     user = _internal_user(broker, name)
     find_vhost(broker, vhost).permissions_changed()
     exchanges = user.topic_permissions.get(vhost, {})
@@ -241,32 +239,32 @@ def clear_topic_permissions(
     facts: Table = {"user": name, "vhost": vhost, "exchange": exchange}
     broker.events.emit("topic.permission.deleted", facts)
     where = "any exchange" if exchange is None else f"exchange '{exchange}'"
-    return _changed(
+    return _record_change(
         broker, user, f"has no topic permissions on {where} in vhost '{vhost}' any more"
     )
 
 
 def list_topic_permissions(broker: Broker, vhost: str) -> list[dict[str, object]]:
-    """`user`, `exchange`, `write` and `read`, all of a virtual host."""
+    """Return the topic permissions of all users in a virtual host."""
     find_vhost(broker, vhost)
     return [
-        {"user": user.name, "exchange": exchange, **_shown_topic(allowed)}
-        for user in _by_name(broker)
+        {"user": user.name, "exchange": exchange, **_topic_permission_fields(allowed)}
+        for user in _sorted_users(broker)
         for exchange, allowed in sorted(user.topic_permissions.get(vhost, {}).items())
     ]
 
 
 def list_user_topic_permissions(broker: Broker, name: str) -> list[dict[str, object]]:
-    """`vhost`, `exchange`, `write` and `read`, all of a user."""
+    """Return a user's topic permissions in all virtual hosts."""
     permissions = _internal_user(broker, name).topic_permissions
     return [
-        {"vhost": vhost, "exchange": exchange, **_shown_topic(allowed)}
+        {"vhost": vhost, "exchange": exchange, **_topic_permission_fields(allowed)}
         for vhost in sorted(permissions)
         for exchange, allowed in sorted(permissions[vhost].items())
     ]
 
 
-def _shown_topic(allowed: TopicPermission) -> dict[str, object]:
+def _topic_permission_fields(allowed: TopicPermission) -> dict[str, object]:
     return {"write": allowed.write.text, "read": allowed.read.text}
 
 
@@ -274,7 +272,7 @@ def _shown_topic(allowed: TopicPermission) -> dict[str, object]:
 
 
 def set_user_limits(broker: Broker, name: str, limits: Mapping[str, object]) -> int:
-    """Set any of the LIMITS; below zero is no limit, others stay."""
+    """Set the given limits and leave the others unchanged. A negative value removes a limit."""
     user = _internal_user(broker, name)
     checked = checked_limits("user-limits", limits, LIMITS)
     check_nodes(broker, shown_limits(checked))
@@ -282,21 +280,23 @@ def set_user_limits(broker: Broker, name: str, limits: Mapping[str, object]) -> 
     user.max_channels = checked.get(MAX_CHANNELS, user.max_channels)
     rates = publish_rates(user.publish_limit) | checked
     broker.limit_publishes(user.publish_limit, *[rates[each] for each in PUBLISH_LIMITS])
-    left: Table = dict(limits_of(user))
-    broker.events.emit("user.limits.set" if left else "user.limits.cleared", {"name": name, **left})
-    return _changed(broker, user, f"has the limits {limits_of(user)}")
+    remaining: Table = dict(limits_of(user))
+    broker.events.emit(
+        "user.limits.set" if remaining else "user.limits.cleared", {"name": name, **remaining}
+    )
+    return _record_change(broker, user, f"has the limits {limits_of(user)}")
 
 
 def clear_user_limits(broker: Broker, name: str, limit: str = ALL) -> int:
-    """One limit, or `all`."""
+    """Remove one of a user's limits, or all of them if `limit` is `all`."""
     user = _internal_user(broker, name)
     cleared = LIMITS if limit == ALL else (limit,)
     return set_user_limits(broker, user.name, dict.fromkeys(cleared, NO_LIMIT))
 
 
 def list_user_limits(broker: Broker, name: str | None = None) -> list[dict[str, object]]:
-    """`user` and `limits`, of one user or of all who have any."""
-    users = _by_name(broker) if name is None else [_internal_user(broker, name)]
+    """Return the limits of one user, or of all users who have any."""
+    users = _sorted_users(broker) if name is None else [_internal_user(broker, name)]
     shown: list[dict[str, object]] = [
         {"user": user.name, "limits": limits_of(user)} for user in users
     ]
@@ -304,20 +304,20 @@ def list_user_limits(broker: Broker, name: str | None = None) -> list[dict[str, 
 
 
 def limits_of(user: User) -> dict[str, int]:
-    """The limits of a user, by rabbitmqctl's names."""
+    """Return a user's limits under rabbitmqctl's names."""
     limits = {MAX_CONNECTIONS: user.max_connections, MAX_CHANNELS: user.max_channels}
     return shown_limits(limits | publish_rates(user.publish_limit))
 
 
-# What all of them share.
+# Helpers.
 
 
-def _by_name(broker: Broker) -> list[User]:
+def _sorted_users(broker: Broker) -> list[User]:
     return [user for _, user in sorted(broker.users.users.items())]
 
 
-def _changed(broker: Broker, user: User, what: str) -> int:
-    """Record a user as it is now; the position to wait for."""
+def _record_change(broker: Broker, user: User, what: str) -> int:
+    """Log and persist a change to a user, and return the journal position to wait for."""
     _report(broker, user.name, what)
     if is_configured_user(broker, user.name):
         return 0

@@ -1,8 +1,8 @@
-"""Field values as JSON has them, for lists, definitions and messages that people look at.
+"""Converts AMQP field values to JSON for listings, definitions and displayed messages.
 
-JSON knows fewer types than AMQP: octets that are no text lose what is not UTF-8, a timestamp is the
-number of its seconds, a decimal is a floating-point number, as in RabbitMQ's definitions and its
-HTTP API. Back from JSON, values have the types that a client library would choose.
+JSON has fewer types than AMQP. As in RabbitMQ's definitions and HTTP API, invalid UTF-8 in byte
+strings is replaced, a timestamp becomes a number of seconds, and a decimal becomes a float. Values
+that come from JSON get the types that a client library would choose.
 
 Source: RabbitMQ's `rabbit_misc:amqp_table`, `rabbit_mgmt_format:amqp_table`.
 """
@@ -19,14 +19,14 @@ from amqbroker.values import LateTimestamp
 
 INT_MIN: Final = -(2**63)
 INT_MAX: Final = 2**63 - 1
-# A name of a field is a short string.
+# A field name is an AMQP short string.
 FIELD_NAME_BYTES_MAX: Final = 255
-# As deep as a client may send them.
+# The same nesting limit as for tables that clients send.
 DEPTH_MAX: Final = 64
 
 
 def to_json(value: object) -> object:
-    """A field value as JSON can have it."""
+    """Convert a field value to a JSON-compatible value."""
     if isinstance(value, dict):
         return {str(name): to_json(item) for name, item in value.items()}
     if isinstance(value, list | tuple):
@@ -45,12 +45,12 @@ def to_json(value: object) -> object:
 
 
 def table_to_json(table: Table) -> dict[str, object]:
-    """A field table as JSON can have it."""
+    """Convert a field table to a JSON-compatible dict."""
     return {name: to_json(item) for name, item in table.items()}
 
 
 def is_too_deep(value: object, depth: int = 0) -> bool:
-    """Whether a JSON value is nested deeper than DEPTH_MAX."""
+    """Return whether a JSON value is nested deeper than DEPTH_MAX."""
     if isinstance(value, dict):
         value = list(value.values())
     if not isinstance(value, list):
@@ -59,7 +59,7 @@ def is_too_deep(value: object, depth: int = 0) -> bool:
 
 
 def problem_of(value: object, path: str, depth: int = 0) -> tuple[str, str] | None:
-    """The place and the reason why a JSON value cannot be a field value; None if it can."""
+    """Return the path and reason if a JSON value is not a valid field value, or else None."""
     if depth > DEPTH_MAX:
         return path, f"nested deeper than {DEPTH_MAX}"
     if isinstance(value, int) and not isinstance(value, bool) and not INT_MIN <= value <= INT_MAX:
@@ -72,8 +72,8 @@ def problem_of(value: object, path: str, depth: int = 0) -> tuple[str, str] | No
             if found is not None:
                 return found
     if isinstance(value, list):
-        for place, item in enumerate(value):
-            found = problem_of(item, f"{path}[{place}]", depth + 1)
+        for index, item in enumerate(value):
+            found = problem_of(item, f"{path}[{index}]", depth + 1)
             if found is not None:
                 return found
     return None

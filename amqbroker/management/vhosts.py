@@ -1,7 +1,7 @@
-"""Virtual hosts and their limits, while the broker runs.
+"""Manages virtual hosts and their limits at run time.
 
-Names, values and texts are those of `rabbitmqctl`. A virtual host that the configuration names is
-what it says at the next start, whatever is changed here; `note` says so.
+Names, values and error messages follow `rabbitmqctl`. A configured virtual host is reset from the
+configuration at the next start, and an administrator who changes it is warned about that.
 
 Source: RabbitMQ's `rabbit_vhost`, `rabbit_vhost_limit` and `rabbitmq_cli`.
 """
@@ -29,7 +29,7 @@ MAX_CONNECTIONS: Final = "max-connections"
 MAX_QUEUES: Final = "max-queues"
 LIMITS: Final = (MAX_CONNECTIONS, MAX_QUEUES, *PUBLISH_LIMITS)
 TEXT_BYTES_MAX: Final = 4096
-# Records of rules that end with their virtual host.
+# The kinds of policy and parameter records, which are deleted with their virtual host.
 RULES: Final = (
     definitions.POLICY_KIND,
     definitions.OPERATOR_POLICY_KIND,
@@ -38,8 +38,7 @@ RULES: Final = (
 
 
 def note(broker: Broker, name: str) -> str:
-    """A warning for an administrator who changes a virtual host of the configuration; empty for
-    others."""
+    """Return a warning if the next start will reset this vhost from the configuration, else ""."""
     if not is_configured_vhost(broker, name):
         return ""
     return (
@@ -55,8 +54,10 @@ def add_vhost(
     tags: Sequence[str] | None = None,
     default_queue_type: str | None = None,
 ) -> int:
-    """A new virtual host, which nobody may enter yet. One that exists gets what is given here, and
-    keeps what is not."""
+    """Create a virtual host, or update the given fields of an existing one.
+
+    No user has access to a new virtual host.
+    """
     check_name("a virtual host", name)
     check_tags(tags or ())
     if default_queue_type is not None and default_queue_type not in QUEUE_TYPES:
@@ -80,11 +81,11 @@ def add_vhost(
         vhost.default_queue_type = default_queue_type
     if is_new:
         broker.events.emit("vhost.created", {"name": name})
-    return _changed(broker, vhost, "was added" if is_new else "was changed")
+    return _record_change(broker, vhost, "was added" if is_new else "was changed")
 
 
 def check_description(text: str) -> None:
-    """Refuse a text that is too long, or none."""
+    """Reject a description that is too long or not valid Unicode."""
     check_text("the description", text)
     if len(text.encode()) > TEXT_BYTES_MAX:
         raise ManagementError(BAD_ARGUMENT, f"a description has at most {TEXT_BYTES_MAX} bytes")
@@ -97,7 +98,7 @@ def update_vhost(
     tags: Sequence[str] | None = None,
     default_queue_type: str | None = None,
 ) -> int:
-    """Another description, other tags, another default queue type of a virtual host that exists."""
+    """Change the description, tags or default queue type of an existing virtual host."""
     find_vhost(broker, name)
     return add_vhost(broker, name, description, tags, default_queue_type)
 
@@ -108,8 +109,10 @@ def set_vhost_tags(broker: Broker, name: str, tags: Sequence[str]) -> int:
 
 
 def delete_vhost(broker: Broker, name: str) -> int:
-    """The end of a virtual host: of its connections, queues, exchanges and rules, and of what users
-    may do in it. Raises TurnOver if it has more of them than one turn has time for."""
+    """Delete a virtual host with its connections, queues, exchanges, policies and permissions.
+
+    If that exceeds the turn's work budget, raise so that the call is repeated in the next turn.
+    """
     vhost = find_vhost(broker, name)
     turn = broker.turn
     work_max = turn.share()
@@ -137,12 +140,12 @@ def delete_vhost(broker: Broker, name: str) -> int:
     del broker.vhosts[name]
     _report(broker, name, "was deleted")
     broker.events.emit("vhost.deleted", {"name": name})
-    # The last word, so that a crash in between leaves a virtual host that can be deleted again.
+    # Remove this record last, so that a crash leaves a virtual host that can be deleted again.
     return int(broker.journal.undefine(definitions.vhost_key(name)))
 
 
 def list_vhosts(broker: Broker) -> list[dict[str, object]]:
-    """`name`, `description`, `tags`, `default_queue_type` and `tracing` of all, by name."""
+    """Return one row per virtual host, sorted by name."""
     return [
         {
             "name": name,
@@ -156,7 +159,7 @@ def list_vhosts(broker: Broker) -> list[dict[str, object]]:
 
 
 def set_vhost_limits(broker: Broker, name: str, limits: Mapping[str, object]) -> int:
-    """Set the LIMITS of a virtual host. A limit that is left out or below zero is none."""
+    """Replace the limits of a virtual host. An omitted or negative limit means unlimited."""
     vhost = find_vhost(broker, name)
     checked = checked_limits("vhost-limits", limits, LIMITS)
     check_nodes(broker, shown_limits(checked))
@@ -164,19 +167,19 @@ def set_vhost_limits(broker: Broker, name: str, limits: Mapping[str, object]) ->
     vhost.max_queues = checked.get(MAX_QUEUES, NO_LIMIT)
     rates = [checked.get(each, NO_LIMIT) for each in PUBLISH_LIMITS]
     broker.limit_publishes(vhost.publish_limit, *rates)
-    left: Table = dict(_limits_of(vhost))
-    event = "vhost.limits.set" if left else "vhost.limits.cleared"
-    broker.events.emit(event, {"name": name, **left})
-    return _changed(broker, vhost, f"has the limits {_limits_of(vhost)}")
+    remaining: Table = dict(_limits_of(vhost))
+    event = "vhost.limits.set" if remaining else "vhost.limits.cleared"
+    broker.events.emit(event, {"name": name, **remaining})
+    return _record_change(broker, vhost, f"has the limits {_limits_of(vhost)}")
 
 
 def clear_vhost_limits(broker: Broker, name: str) -> int:
-    """No limits."""
+    """Remove all limits of a virtual host."""
     return set_vhost_limits(broker, name, {})
 
 
 def list_vhost_limits(broker: Broker, name: str | None = None) -> list[dict[str, object]]:
-    """`vhost` and `limits`, of one virtual host or of all that have any."""
+    """Return the limits of one virtual host, or of all that have any."""
     vhosts = sorted(broker.vhosts) if name is None else [find_vhost(broker, name).name]
     shown: list[dict[str, object]] = [
         {"vhost": each, "limits": _limits_of(broker.vhosts[each])} for each in vhosts
@@ -189,8 +192,8 @@ def _limits_of(vhost: VirtualHost) -> dict[str, int]:
     return shown_limits(limits | publish_rates(vhost.publish_limit))
 
 
-def _changed(broker: Broker, vhost: VirtualHost, what: str) -> int:
-    """Record a virtual host as it is now; the position to wait for."""
+def _record_change(broker: Broker, vhost: VirtualHost, what: str) -> int:
+    """Log and persist a change to a virtual host; return the journal position to wait for."""
     _report(broker, vhost.name, what)
     key = definitions.vhost_key(vhost.name)
     return int(broker.journal.define(key, definitions.vhost_value(vhost)))

@@ -1,5 +1,7 @@
-"""The end of each test with a broker in memory: its clients go, it starts again, and it still has
-what it should have, and nothing else."""
+"""Checks that run after each in-memory broker test.
+
+They disconnect all clients, restart the broker, and verify that exactly the durable state survives.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,7 @@ from tests.semantics.transports import NodeBroker
 
 
 def check_accounts(broker: Broker) -> None:
-    """The broker counts the messages that it has in memory, and no others."""
+    """Assert that the broker's memory accounting matches the messages in memory."""
     assert not broker.journal.replaces
     held = [entry for holder in broker.holders() for entry in holder.held()]
     entries = [entry for entry in held if entry.file != HELD_ELSEWHERE]
@@ -34,7 +36,7 @@ def check_accounts(broker: Broker) -> None:
 
 
 def check_end(house: NodeBroker) -> None:
-    """Check a broker that has done what it was to do."""
+    """Check the broker's invariants at the end of a test, before and after a crash."""
     broker = house.node._broker
     if broker.journal.broken:
         return
@@ -44,10 +46,10 @@ def check_end(house: NodeBroker) -> None:
     house.advance(0.1)
     _check_clients(broker)
     check_accounts(broker)
-    messages, lasting = _messages(broker), _lasting(broker)
+    messages, durable = _messages(broker), _durable_definitions(broker)
     house.restart(clean=False)
     broker = house.node._broker
-    assert _lasting(broker) == lasting
+    assert _durable_definitions(broker) == durable
     after = _messages(broker)
     for name in messages.keys() & after.keys():
         assert after[name] == messages[name], name
@@ -55,7 +57,7 @@ def check_end(house: NodeBroker) -> None:
 
 
 def _check_clients(broker: Broker) -> None:
-    """Nothing is left of clients."""
+    """Assert that no client state remains."""
     assert not broker.clients
     for user in broker.users.users.values():
         assert (user.connections, user.channels) == (0, 0), user.name
@@ -68,14 +70,14 @@ def _check_clients(broker: Broker) -> None:
         assert queue.unacked_count == sum(each.line.queue is queue for each in lent), queue.name
 
 
-def _lasting(broker: Broker) -> dict[bytes, bytes]:
-    """The definitions that outlive a restart, but those that the configuration makes anew."""
+def _durable_definitions(broker: Broker) -> dict[bytes, bytes]:
+    """Return the durable definitions, except those that the configuration recreates."""
     found = broker.journal.definitions.items()
     return {key: value for key, value in found if key[:1] not in (b"v", b"u")}
 
 
 def _messages(broker: Broker) -> dict[int, list[tuple[int, bytes, bytes, int, int]]]:
-    """The messages that last, by line; only of lines that are wholly in memory."""
+    """Return the persistent messages by line, for lines that are entirely in memory."""
     held = [entry for holder in broker.holders() for entry in holder.held()]
     found: dict[int, list[tuple[int, bytes, bytes, int, int]]] = {}
     for line in broker.all_lines():

@@ -1,4 +1,4 @@
-"""A broker in memory with its clock and disk in the test's hands, for the tests of the core."""
+"""Fixtures for the core tests: an in-memory broker with a simulated clock and disk."""
 
 from __future__ import annotations
 
@@ -22,5 +22,5 @@ def house() -> Iterator[House]:
 
 @pytest.fixture
 def ch(house: House) -> Channel:
-    """An open channel on a connection of its own."""
+    """An open channel on a new connection."""
     return house.channel()

@@ -1,4 +1,4 @@
-"""A node in memory with clients, and parts of it made by hand, for the tests of the core."""
+"""An in-memory node with clients, and factories for its parts, for the core tests."""
 
 from __future__ import annotations
 
@@ -33,45 +33,45 @@ PERSISTENT = commands.Basic.Properties(delivery_mode=2)
 
 
 class House(NodeBroker):
-    """A node in memory, and the peers connected to it.
+    """An in-memory node and its connected peers.
 
-    While it is `paused` what peers send gathers, to be carried out in one turn.
+    While it is `paused`, input from peers accumulates and is later processed in a single turn.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self.paused = False
-        # Set by tests that leave something in the middle: see at_end.py.
+        # Set by tests that stop mid-operation, to skip the checks in at_end.py.
         self.is_unfinished = False
 
     @staticmethod
     def _config() -> Config:
-        """The same users and virtual hosts, and a disk that is behind soon."""
+        """Return the base configuration with a low threshold for disk backpressure."""
         config = NodeBroker._config()
         store = Store(journal_pending_bytes_max=PENDING_BYTES_MAX)
         return Config(vhosts=config.vhosts, users=config.users, store=store)
 
     def run(self) -> None:
-        """Turns of the node, unless it is paused."""
+        """Run the node's turns, unless it is paused."""
         if not self.paused:
             super().run()
 
     def hand_over(self) -> None:
-        """Give the node what peers have sent, and nothing else."""
+        """Pass the peers' pending input to the node without ending the turn."""
         for connection_id, transport in list(self._connections.items()):
             if transport.unread and not self.node.must_pause(connection_id):
                 data, transport.unread = transport.unread, b""
                 self.node.client_received(connection_id, data, self.now)
 
     def settle(self) -> None:
-        """Hand over and settle, as an edge does whose sockets are all full: no output is taken."""
+        """Process all input without taking any output, as if every socket were full."""
         self.hand_over()
         self.node.end_turn(self.now)
         while self.node.has_work():
             self.node.end_turn(self.now)
 
     def take_output(self, peer: Peer) -> int:
-        """One peer's socket has room: it gets what is in its output buffer; how many bytes."""
+        """Move one peer's buffered output to its socket, and return the number of bytes."""
         assert isinstance(peer.transport, NodeTransport)
         data = b"".join(self.node.take_output(peer.transport._id))
         peer.transport.output += data
@@ -85,41 +85,40 @@ class House(NodeBroker):
         capabilities: FieldTable | None = None,
         heartbeat: int = 0,
     ) -> Peer:
-        """A peer with an open connection."""
+        """Return a peer with an open connection."""
         peer = Peer(self.transport())
         password = "guest" if user == "guest" else f"{user}-pw"
         peer.handshake(user, password, vhost, capabilities=capabilities, heartbeat=heartbeat)
         return peer
 
     def channel(self) -> Channel:
-        """An open channel on a connection of its own."""
+        """Return an open channel on a new connection."""
         return self.connect().open_channel()
 
     def core_client(self, peer: Peer) -> Client:
-        """The broker's side of a peer's connection."""
+        """Return the broker's object for a peer's connection."""
         assert isinstance(peer.transport, NodeTransport)
         return core(self.node).clients[peer.transport._id]
 
     def core_channel(self, channel: Channel) -> CoreChannel:
-        """The broker's side of a peer's channel."""
+        """Return the broker's object for a peer's channel."""
         return self.core_client(channel.peer).channels[channel.number]
 
     def vhost(self, name: str = "/") -> VirtualHost:
-        """A virtual host."""
         return core(self.node).vhosts[name]
 
     def queue(self, name: str) -> Queue:
-        """A queue of the virtual host "/"."""
+        """Return a queue of the virtual host "/"."""
         return self.vhost().queues[name]
 
 
 def core(node: Node) -> Broker:
-    """What is behind a node."""
+    """Return a node's broker."""
     return node._broker
 
 
 def items(channel: Channel) -> list[Item]:
-    """All that has come on a channel and was not expected; gone afterwards."""
+    """Take all unread items that a channel has received."""
     found = [item for number, item in channel.peer.waiting() if number == channel.number]
     channel.peer._inbox[channel.number].clear()
     return found
@@ -128,7 +127,7 @@ def items(channel: Channel) -> list[Item]:
 def assert_each_waits_for_the_disk(
     house: House, ch: Channel, changes: Sequence[tuple[base.Frame, type[base.Frame]]]
 ) -> None:
-    """Methods with their answers: none is answered before the disk has it."""
+    """Send each method, and assert that its reply arrives only after the disk write."""
     for method, answer in changes:
         house.disk_is_slow = True
         ch.send(method)
@@ -138,7 +137,7 @@ def assert_each_waits_for_the_disk(
 
 
 def make_message(body: bytes = b"m", *, persistent: bool = False, key: str = "q") -> Message:
-    """A message to the default exchange without properties."""
+    """Return a message for the default exchange, without properties."""
     address = b"\0" + bytes([len(key)]) + key.encode()
     header = b"\0\x3c\0\0" + len(body).to_bytes(8, "big") + b"\0\0"
     return Message(1, address, 0, header, body, persistent)
@@ -147,19 +146,19 @@ def make_message(body: bytes = b"m", *, persistent: bool = False, key: str = "q"
 def make_queue(
     name: str = "q", *, queue_id: int = 1, arguments: Table | None = None, turn: Turn | None = None
 ) -> Queue:
-    """A queue that no virtual host knows, and that is not durable."""
+    """Return a transient queue that belongs to no virtual host."""
     return Queue(turn or Turn(), queue_id, name, False, False, 0, arguments or {})
 
 
 def make_entry(queue: Queue, index: int, *, tag: int = 0) -> QueueEntry:
-    """A message's place in a queue, and its tag on the channel that has it."""
+    """Return a queue entry with the given index and delivery tag."""
     entry = QueueEntry(make_message(b"%d" % index), queue.line, index)
     entry.delivery_tag = tag
     return entry
 
 
 def make_broker(journal: Journal | None = None) -> Broker:
-    """A broker with `guest` and the virtual host "/", by default with an empty journal."""
+    """Return a broker with `guest` and the virtual host "/", by default with an empty journal."""
     broker = _bare_broker(journal or Journal())
     apply_config(broker)
     return broker
@@ -171,14 +170,14 @@ def _bare_broker(journal: Journal) -> Broker:
 
 
 def make_channel(broker: Broker | None = None, number: int = 1) -> CoreChannel:
-    """A channel of a client that nobody is connected to."""
+    """Return a channel of a client that has no socket."""
     broker = broker or make_broker()
     client = Client(broker, 1, "a -> b", "127.0.0.1", 0.0)
     return CoreChannel(client, number, VirtualHost("/", None))
 
 
 class Restartable:
-    """A broker without clients that can be started again from what it has in its journal."""
+    """A broker without clients that can be restarted from its journal."""
 
     def __init__(self) -> None:
         self._disk = MemoryDisk()
@@ -192,7 +191,7 @@ class Restartable:
         self.vhost = self.broker.vhosts["/"]
 
     def restart(self) -> None:
-        """Write what waits, and start again from that."""
+        """Flush the journal and restart from it."""
         journal = self.broker.journal
         batch = journal.take_batch()
         if batch is not None:

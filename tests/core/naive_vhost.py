@@ -1,4 +1,4 @@
-"""A slow and obvious model of a virtual host: lists of what there is, a walk without a cache."""
+"""A simple reference model of a virtual host, with plain lists and no route cache."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class NaiveExchange:
 
 @dataclass(frozen=True)
 class NaiveBinding:
-    """A binding; `to_exchange` tells what the destination is."""
+    """A binding. `to_exchange` distinguishes exchange destinations from queues."""
 
     source: str
     to_exchange: bool
@@ -42,7 +42,6 @@ class NaiveBinding:
     any_of: bool  # for headers exchanges: x-match any, so that nothing matches
 
     def arguments(self) -> Table:
-        """The arguments of the binding."""
         return {"x-match": "any"} if self.any_of else {}
 
 
@@ -55,12 +54,12 @@ class NaiveVhost:
     bindings: list[NaiveBinding] = field(default_factory=list)
 
     def bind(self, binding: NaiveBinding) -> None:
-        """Add a binding, if it is new."""
+        """Add a binding unless it exists."""
         if binding not in self.bindings:
             self.bindings.append(binding)
 
     def unbind(self, binding: NaiveBinding) -> None:
-        """Remove a binding, if it is there."""
+        """Remove a binding if it exists."""
         if binding in self.bindings:
             self._remove([binding])
 
@@ -76,13 +75,13 @@ class NaiveVhost:
         self._remove(self._to(True, name))
 
     def restart(self) -> None:
-        """Only what is durable remains: of bindings, those between two durable ends."""
+        """Keep only durable exchanges and queues, and the bindings between them."""
         self.exchanges = {name: each for name, each in self.exchanges.items() if each.durable}
         self.queues = {name: durable for name, durable in self.queues.items() if durable}
         self.bindings = [binding for binding in self.bindings if self._has_ends(binding)]
 
     def route(self, exchange: str, key: str) -> set[str]:
-        """The queues that a message without headers goes to."""
+        """Return the queues that a message without headers reaches."""
         if not exchange:
             return {key} if key in self.queues else set()
         reached: set[str] = set()
@@ -119,7 +118,7 @@ class NaiveVhost:
         ]
 
     def _remove(self, gone: list[NaiveBinding]) -> None:
-        """Take bindings away; an auto-delete exchange goes with its last one."""
+        """Remove bindings, and any auto-delete exchange that loses its last one."""
         self.bindings = [binding for binding in self.bindings if binding not in gone]
         for source in {binding.source for binding in gone}:
             if (

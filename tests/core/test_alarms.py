@@ -1,4 +1,4 @@
-"""When an alarm begins and ends, and what publishers and consumers notice."""
+"""When alarms are set and cleared, and how they affect publishers and consumers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The users and virtual hosts that the configuration makes in a data folder at each start."""
+"""Configured users and virtual hosts are applied to the data directory at every start."""
 
 from __future__ import annotations
 

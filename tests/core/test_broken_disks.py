@@ -1,5 +1,6 @@
-"""A disk that breaks at any moment: until the restart every message that waits is delivered, in
-order and once, whether it was in memory, on disk, or on its way there.
+"""After a disk failure at any point, every ready message is still delivered once and in order.
+
+This holds until the restart, whether the message was in memory, on disk or being written.
 """
 
 from __future__ import annotations

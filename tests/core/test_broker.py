@@ -1,4 +1,4 @@
-"""The life of queues: made, used, expired, deleted, and what goes with them."""
+"""The queue lifecycle: creation, use, expiry, deletion and the related cleanup."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The journal gives up old files, whatever entries keep them."""
+"""Compaction frees old journal files, whichever kind of live entries they contain."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Power cuts while messages die and go on: none is lost on its way, and only a crash doubles one.
+"""Power failures during dead-lettering lose no message, and only a crash can duplicate one.
 
-The node and its disk are those of test_power_cuts.py. Messages die in every way, in queues whose
-dead letters go to a roomy queue or to a narrow one that refuses what is too much. After each cut
-every confirmed message that nobody acked must be in some queue; after a clean stop as often as
-before.
+The node and its disk come from test_power_cuts.py. Messages are dead-lettered for every possible
+reason, either to an unlimited queue or to a small one that rejects overflow. After each power
+failure, every confirmed, unacknowledged message must be in some queue. A clean stop must not change
+the number of copies.
 """
 
 from __future__ import annotations

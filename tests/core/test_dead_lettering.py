@@ -1,4 +1,4 @@
-"""Dead letters on their way: in slices, without recursion, and never gone from both queues."""
+"""Dead letters are routed in batches, without recursion, and are always in at least one queue."""
 
 from __future__ import annotations
 

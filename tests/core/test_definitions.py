@@ -1,4 +1,4 @@
-"""Definitions as bytes: what is written is what is read, whatever the names and arguments."""
+"""Definitions survive encoding and decoding, for any names and arguments."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""A node on a disk that is full now and then: nothing that was confirmed is lost, nobody waits for
-ever, and the order stays. The power may fail at any disk call in between.
+"""An intermittently full disk causes no loss of confirmed messages, no hang and no reordering.
+
+The power may also fail at any disk operation.
 """
 
 from __future__ import annotations

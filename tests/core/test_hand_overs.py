@@ -1,6 +1,6 @@
-"""Workers take a message, publish what comes of it, and acknowledge, all in one transaction.
+"""Workers consume a message, publish a result and acknowledge, all in one transaction.
 
-Whatever the disk does, a start finds the one or the other: never both, never neither.
+After any disk fault, a restart finds either the message or its result, never both or neither.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Everything that is there is in the account, and nothing of what is gone."""
+"""Memory accounting includes every live object and no deleted one."""
 
 from __future__ import annotations
 

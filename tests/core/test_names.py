@@ -1,4 +1,4 @@
-"""Made-up names, and how texts name resources."""
+"""Server-generated names, and resource names in error messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The checks before a queue is made."""
+"""Validation of queue declarations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Arguments and settings that earlier releases ignore, in clusters whose nodes run several."""
+"""Mixed-release clusters refuse the arguments and settings that older releases would ignore."""
 
 import pytest
 from pamqp import commands

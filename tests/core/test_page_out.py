@@ -1,4 +1,4 @@
-"""Messages out for delivery leave memory under pressure, and come back as they were."""
+"""Unacknowledged messages are paged out under memory pressure, and paged in unchanged."""
 
 from __future__ import annotations
 

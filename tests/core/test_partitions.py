@@ -1,4 +1,4 @@
-"""Partitioned queues: made, served, refused and deleted as one."""
+"""Declaring, using and deleting a partitioned queue as one unit."""
 
 from __future__ import annotations
 

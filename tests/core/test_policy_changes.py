@@ -1,4 +1,4 @@
-"""Policies that come and go: the rules of queues and the alternates of exchanges follow."""
+"""Setting and clearing policies updates queue rules and alternate exchanges."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""A whole node on a disk that loses what was not synced: power cuts at random disk calls.
+"""Power failures at random disk operations, on a disk that loses unsynced data.
 
-The node has next to no memory, small segments and small journal files, so that all that it does
-with a disk happens between two cuts; now and then a backup holds what is there. After each cut, and
-now and then after a clean stop, every confirmed message that was not acked must be there, in order
-and once, and nothing that was never published, deleted or transient.
+The node has very little memory and small segment and journal files, so that every kind of disk
+operation occurs between two failures. Sometimes a backup pins the files. After each failure, and
+after an occasional clean stop, every confirmed, unacknowledged message must be present once and in
+order. No unpublished, deleted or transient message may appear.
 """
 
 from __future__ import annotations

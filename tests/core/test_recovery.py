@@ -1,4 +1,4 @@
-"""A restart: what it must not mix up, and what it says in the log."""
+"""Recovery at startup: which state is restored, and what is logged."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""A publisher that lost its confirm publishes again, and the queue has one copy: the power fails at
-any moment, and each message is published until it is confirmed."""
+"""A message that is republished after a lost confirm is stored only once.
+
+The power fails at arbitrary points, and each message is republished until it is confirmed.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A virtual host against an obvious model without caches, and the corners of its routing."""
+"""Compares a virtual host with a simple reference model, and tests routing edge cases."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A broker in memory that lives in its data folder: its configuration names nobody."""
+"""Fixtures for an in-memory broker whose configuration names no users or virtual hosts."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["ch"]
 
 
 class Plain(House):
-    """A node without configuration: `guest` and `/` are made by its first start."""
+    """A node with the default configuration, whose first start creates `guest` and `/`."""
 
     @staticmethod
     def _config() -> Config:
@@ -24,23 +24,23 @@ class Plain(House):
 
     @property
     def broker(self) -> Broker:
-        """What management functions take; it is another one after a restart."""
+        """The current broker, which a restart replaces."""
         return core(self.node)
 
     def add(self, name: str, *, vhost: str = "/", allowed: str = EVERYTHING) -> None:
-        """A user with the password `<name>-pw`, who may do what is allowed in a virtual host."""
+        """Add a user with the password `<name>-pw` and `allowed` as all three permissions."""
         users.add_user(self.broker, name, hash_of(f"{name}-pw"))
         users.set_permissions(self.broker, vhost, name, allowed, allowed, allowed)
         self.run()
 
     def crash(self) -> None:
-        """A power cut, once what was promised is on disk."""
+        """Flush pending writes, then simulate a power failure and restart."""
         self.run()
         self.restart(clean=False)
 
 
 def hash_of(password: str) -> str:
-    """A hash that is made at once."""
+    """Return a password hash that is cheap to compute."""
     return rabbit_hash(password.encode(), b"salt")
 
 

@@ -1,4 +1,4 @@
-"""Documents for the tests of imports, and how they are imported."""
+"""Helpers that build and import definitions documents."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from tests.core.house import House, core
 
 
 def check(house: House, document: object, vhost: str = "") -> DefinitionsImport:
-    """A document that was looked at."""
+    """Validate a document without applying it."""
     work = DefinitionsImport(core(house.node), document, vhost)
     for _ in work.check():
         pass
@@ -15,7 +15,7 @@ def check(house: House, document: object, vhost: str = "") -> DefinitionsImport:
 
 
 def done(house: House, document: object, vhost: str = "") -> DefinitionsImport:
-    """A document without mistakes that was imported."""
+    """Import a document, asserting that it has no errors."""
     work = check(house, document, vhost)
     assert work.problems == []
     for _ in work.apply():
@@ -25,7 +25,7 @@ def done(house: House, document: object, vhost: str = "") -> DefinitionsImport:
 
 
 def binding(source: str, destination: str, kind: str = "queue") -> dict[str, object]:
-    """A binding of the virtual host "/"."""
+    """Return a binding entry for the virtual host "/"."""
     return {
         "source": source,
         "vhost": "/",
@@ -37,12 +37,12 @@ def binding(source: str, destination: str, kind: str = "queue") -> dict[str, obj
 
 
 def policy(name: str, pattern: str, definition: dict[str, object], **more: object) -> object:
-    """A policy of the virtual host "/"."""
+    """Return a policy entry for the virtual host "/"."""
     return {"vhost": "/", "name": name, "pattern": pattern, "definition": definition, **more}
 
 
 def losses(work: DefinitionsImport) -> list[str]:
-    """What is lost, without what all these lines begin with."""
+    """Return the import's retention warnings without their common prefix."""
     start = "other messages are kept or refused: "
     assert all(line.startswith(start) for line in work.losses)
     return [line.removeprefix(start) for line in work.losses]

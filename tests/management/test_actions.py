@@ -1,4 +1,4 @@
-"""Actions of an administrator on queues, connections and messages of a node in memory."""
+"""Administrative actions on the queues, connections and messages of an in-memory node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The details of a queue whose node is down."""
+"""The explanation shown for queues whose leader is down."""
 
 from amqbroker.management.down_queues import LEADER_ONLY, reason
 

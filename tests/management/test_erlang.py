@@ -1,4 +1,4 @@
-"""JSON values in RabbitMQ's texts."""
+"""Formatting of JSON values as Erlang terms."""
 
 from __future__ import annotations
 

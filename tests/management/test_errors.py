@@ -1,4 +1,4 @@
-"""A refused request, all the way to the client of the control socket."""
+"""A refused request's error reaches the client of the control socket."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Each action of an administrator is an event."""
+"""Every administrative action publishes an event."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Limits as administrators write them."""
+"""Validation of user and virtual host limits."""
 
 from __future__ import annotations
 

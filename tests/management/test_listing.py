@@ -1,4 +1,4 @@
-"""Lists in columns, of a node in memory."""
+"""Listings of an in-memory node's objects."""
 
 from __future__ import annotations
 

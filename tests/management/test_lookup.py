@@ -1,4 +1,4 @@
-"""Virtual hosts that are asked for, and names that cannot be."""
+"""Virtual host lookup and name validation."""
 
 from __future__ import annotations
 

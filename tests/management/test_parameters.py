@@ -1,4 +1,4 @@
-"""Runtime parameters: kept as they are, over restarts."""
+"""Runtime parameters are stored unchanged and survive restarts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A look at queues in memory and on disk that changes nothing."""
+"""Peeking reads messages from memory and disk without changing the queue."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Policies as an administrator sets, lists and clears them."""
+"""Setting, listing and clearing policies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The settings of policies, and RabbitMQ's words for those that it refuses."""
+"""Validation of policy definitions, with RabbitMQ's error messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""On which nodes of a cluster queues are, in RabbitMQ's words."""
+"""The columns that list the nodes of a queue's replicas."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Queues that administrators pause and change, on a single node and in a cluster."""
+"""Pausing and changing queues, on a single node and in a cluster."""
 
 import json
 import re

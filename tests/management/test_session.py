@@ -1,4 +1,4 @@
-"""A channel of the broker's own, on a node in memory."""
+"""The internal channel for administrative publishes and gets."""
 
 from __future__ import annotations
 

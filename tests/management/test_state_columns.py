@@ -1,4 +1,4 @@
-"""The figures of all message states agree in ctl, the HTTP API and the metrics."""
+"""The statistics of each message state agree between ctl, the HTTP API and the metrics."""
 
 import json
 import urllib.request

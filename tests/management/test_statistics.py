@@ -1,4 +1,4 @@
-"""Counts and rates by RabbitMQ's names."""
+"""Counters and rates in RabbitMQ's format."""
 
 from amqbroker.management.statistics import (
     OF_CHANNELS,

@@ -1,4 +1,4 @@
-"""Users that change while the broker runs: at once, for those who are connected, and for ever."""
+"""Changes to users apply immediately, affect open connections, and survive restarts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Field values as JSON has them."""
+"""Conversion between AMQP field values and JSON."""
 
 from __future__ import annotations
 

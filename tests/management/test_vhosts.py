@@ -1,4 +1,4 @@
-"""Virtual hosts that come and go while the broker runs."""
+"""Creating, changing and deleting virtual hosts at run time."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Virtual hosts, users, permissions, parameters and policies of an imported document.
+"""Imports virtual hosts, users, permissions, parameters and policies.
 
-What is there is brought to what the document says. A pattern that cannot be read keeps nothing else
-from being imported: a permission allows nothing then, and a policy is left out.
+Existing objects are updated to match the document. An invalid pattern does not fail the import: a
+permission with such a pattern allows nothing, and a policy is skipped.
 
 Source: RabbitMQ's `rabbit_definitions`, `add_vhost`, `add_permission`, `add_parameter` and
 `add_policy`, and `rabbit_auth_backend_internal:put_user`.
@@ -45,19 +45,19 @@ SALT_SIZE: Final = 4
 
 @final
 class Rules:
-    """The checks of these sections."""
+    """Validates and plans the import of virtual hosts, users, permissions, parameters, policies."""
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
         self._broker = plan.broker
-        # Virtual hosts that get limits.
+        # The virtual hosts whose limits the document sets.
         self.limited: dict[str, bool] = {}
-        # Policies without something that decides about messages, by virtual host and whether they
-        # are an operator's: what they lack, by name.
-        self._lacking: dict[tuple[str, bool], dict[str, str]] = {}
+        # The unsupported retention settings of each policy, by (virtual host, is operator policy)
+        # and then by policy name.
+        self._unsupported: dict[tuple[str, bool], dict[str, str]] = {}
 
     def check_vhost(self, reader: Reader) -> None:
-        """A virtual host."""
+        """Validate a virtual host and plan its import."""
         plan, name = self._plan, reader.text("name")
         metadata = reader.table("metadata", {})
         for key in ("description", "tags", "default_queue_type"):
@@ -79,10 +79,12 @@ class Rules:
         if note:
             plan.note(reader, note)
         planned = plan.vhost(name) or plan.add_vhost(name)
-        # A virtual host that is there keeps the type that the document says nothing about.
-        asked = None if kind == NO_QUEUE_TYPE else kind
-        planned.default_queue_type = asked or planned.default_queue_type
-        plan.will(reader, partial(vhosts.add_vhost, self._broker, name, description, tags, asked))
+        # An existing virtual host keeps its default queue type unless the document sets one.
+        requested = None if kind == NO_QUEUE_TYPE else kind
+        planned.default_queue_type = requested or planned.default_queue_type
+        plan.will(
+            reader, partial(vhosts.add_vhost, self._broker, name, description, tags, requested)
+        )
         if limits:
             self.limited[name] = True
             plan.will(reader, partial(vhosts.set_vhost_limits, self._broker, name, limits))
@@ -90,7 +92,7 @@ class Rules:
     # Users.
 
     def check_user(self, reader: Reader) -> None:
-        """A user."""
+        """Validate a user and plan its import."""
         name = reader.text("name")
         stored = self._password_hash(reader)
         tags = reader.words("tags")
@@ -105,7 +107,7 @@ class Rules:
         self._plan.will(reader, partial(_put_user, self._broker, name, stored, tags, limits))
 
     def _password_hash(self, reader: Reader) -> str | None:
-        """The hash as it is stored; None if no password lets the user in."""
+        """Return the password hash to store, or None if the user has no password."""
         if OWN_HASH in reader.item:
             stored = reader.text(OWN_HASH)
             if not is_argon2(stored):
@@ -116,7 +118,7 @@ class Rules:
         if password and reader.item.get("password_hash"):
             reader.wrong("password", "there is a password_hash as well")
         if password:
-            # It stood in a file to be read: there is nothing to hide by a slow hash.
+            # The file holds the password in plain text, so a slow hash would protect nothing.
             return rabbit_hash(password.encode(), self._broker.random.randbytes(SALT_SIZE))
         stored = reader.text("password_hash", "")
         if not stored:
@@ -138,7 +140,7 @@ class Rules:
         return stored
 
     def check_permissions(self, reader: Reader) -> None:
-        """Check the permissions of a user in a virtual host."""
+        """Validate a user's permissions in a virtual host and plan their import."""
         user, vhost = self._user(reader), self._plan.vhost_of(reader)
         patterns = [
             self._pattern(reader, key, user, vhost) for key in ("configure", "write", "read")
@@ -148,7 +150,7 @@ class Rules:
         )
 
     def check_topic_permissions(self, reader: Reader) -> None:
-        """Check the permissions of a user for the topics of an exchange."""
+        """Validate a user's topic permissions for an exchange and plan their import."""
         user, vhost = self._user(reader), self._plan.vhost_of(reader)
         exchange = reader.text("exchange")
         patterns = [self._pattern(reader, key, user, vhost) for key in ("write", "read")]
@@ -164,7 +166,7 @@ class Rules:
         return name
 
     def _pattern(self, reader: Reader, key: str, user: str, vhost: str) -> str:
-        """The empty pattern, which allows nothing, in place of one that cannot be read."""
+        """Read a permission pattern. An invalid one becomes "", which allows nothing."""
         text = reader.text(key)
         try:
             Pattern(text)
@@ -181,7 +183,7 @@ class Rules:
     # Parameters and policies.
 
     def check_parameter(self, reader: Reader) -> None:
-        """A parameter, which may be an operator policy or limits."""
+        """Validate a runtime parameter, which may hold an operator policy or vhost limits."""
         plan = self._plan
         vhost, component = plan.vhost_of(reader), reader.text("component")
         name = reader.text("name")
@@ -189,7 +191,7 @@ class Rules:
             inner = Reader(reader.item.get("value"), f"{reader.path}.value", plan.problems)
             if inner.is_table:
                 inner.item["name"] = name
-                self._check_rule(inner, reader, vhost, True)
+                self._check_any_policy(inner, reader, vhost, True)
         elif component == VHOST_LIMITS:
             limits = reader.pairs("value")
             self.limited[vhost] = True
@@ -206,17 +208,17 @@ class Rules:
             plan.note(reader, f"component '{component}' is not known; '{name}' is left out")
 
     def check_global_parameter(self, reader: Reader) -> None:
-        """A global parameter."""
+        """Validate a global parameter and plan its import."""
         name, value = reader.text("name"), reader.value("value")
         _check(reader, "value", parameters.encoded, value)
         setter = parameters.set_global_parameter
         self._plan.will(reader, partial(setter, self._broker, name, value))
 
     def check_policy(self, reader: Reader) -> None:
-        """A policy."""
-        self._check_rule(reader, reader, self._plan.vhost_of(reader), False)
+        """Validate a policy and plan its import."""
+        self._check_any_policy(reader, reader, self._plan.vhost_of(reader), False)
 
-    def _check_rule(self, reader: Reader, whole: Reader, vhost: str, operator: bool) -> None:
+    def _check_any_policy(self, reader: Reader, entry: Reader, vhost: str, operator: bool) -> None:
         name, pattern = reader.text("name"), reader.text("pattern")
         definition = dict(reader.pairs("definition"))
         priority = reader.number("priority", 0)
@@ -225,32 +227,32 @@ class Rules:
         apply_to = reader.text("apply-to", ALL)
         if apply_to not in APPLY_TO:
             reader.wrong("apply-to", f"one of {', '.join(APPLY_TO)} is needed")
-        lacking = self._check_definition(reader, name, definition, operator)
+        unsupported = self._check_definition(reader, name, definition, operator)
         try:
             Pattern(pattern)
         except PatternError as error:
             what = f"policy '{name}' is left out: not a regular expression: {error}"
             self._plan.note(reader, what)
-            lacking = [key for key in definition if key in DECIDING]
-            if lacking:
+            unsupported = [key for key in definition if key in DECIDING]
+            if unsupported:
                 resource = f"policy '{name}' in vhost '{vhost}'"
-                self._plan.losses.add(resource, f"it is left out, with {', '.join(lacking)}")
+                self._plan.losses.add(resource, f"it is left out, with {', '.join(unsupported)}")
             return
         policy = Policy(name, pattern, apply_to, priority, definition)
         planned = self._plan.vhost(vhost)
         if planned is not None:
             (planned.operator_policies if operator else planned.policies).put(policy)
-        self._lacking.setdefault((vhost, operator), {})[name] = ", ".join(lacking)
-        self._plan.will(whole, partial(_put_policy, self._broker, vhost, policy, operator))
+        self._unsupported.setdefault((vhost, operator), {})[name] = ", ".join(unsupported)
+        self._plan.will(entry, partial(_put_policy, self._broker, vhost, policy, operator))
 
     def _check_definition(
         self, reader: Reader, name: str, definition: Item, operator: bool
     ) -> list[str]:
-        """Note what has no effect; of that, what decides about messages.
+        """Add notes for policy keys that have no effect, and return those that affect retention.
 
-        What is not known stays in the definition: without it another policy might hold.
+        Unknown keys stay in the definition. Dropping them could let another policy apply instead.
         """
-        lacking: list[str] = []
+        unsupported: list[str] = []
         known: Item = {}
         in_cluster = self._broker.config.cluster.name != ""
         for key, value in list(definition.items()):
@@ -266,40 +268,40 @@ class Rules:
                 hint = did_you_mean(key, POLICY_KEYS)
                 what = f"{key} of policy '{name}' is not known; it has no effect{hint}"
                 self._plan.note(reader, what)
-            # The second one is the name of RabbitMQ's plug-in for this setting.
+            # x-message-deduplication is the key that RabbitMQ's deduplication plugin uses.
             if key in DECIDING or key == "x-message-deduplication":
-                lacking.append(key)
+                unsupported.append(key)
         error = definition_error(known, operator) if known or not definition else None
         if error is not None:
             reader.wrong("definition", error.plain)
         refused, reason = first_refused(self._broker.others, known)
         if reason:
             reader.wrong(f"definition.{refused}", reason)
-        return lacking
+        return unsupported
 
     def find_losses(self) -> Iterator[None]:
-        """Find the queues that get a policy without a setting that decides about messages."""
-        for (vhost, operator), policies in self._lacking.items():
+        """Record the queues whose policy has an unsupported setting that affects retention."""
+        for (vhost, operator), policies in self._unsupported.items():
             planned = self._plan.vhost(vhost)
             if planned is None or not any(policies.values()):
                 continue
             ranked = planned.operator_policies if operator else planned.policies
-            unmet = {name: lacking for name, lacking in policies.items() if lacking}
+            unmatched = {name: unsupported for name, unsupported in policies.items() if unsupported}
             for queue, kind in self._plan.queues_of(vhost):
                 policy = ranked.for_queue(queue, type_named(kind))
-                lacking = "" if policy is None else policies.get(policy.name, "")
-                if policy is not None and lacking:
-                    unmet.pop(policy.name, None)
-                    reason = f"{lacking} of policy '{policy.name}' has no effect"
+                unsupported = "" if policy is None else policies.get(policy.name, "")
+                if policy is not None and unsupported:
+                    unmatched.pop(policy.name, None)
+                    reason = f"{unsupported} of policy '{policy.name}' has no effect"
                     self._plan.losses.add(queue_resource(queue, vhost), reason)
                 yield None
-            for name, lacking in unmet.items():
+            for name, unsupported in unmatched.items():
                 resource = f"queues to come that policy '{name}' in vhost '{vhost}' is for"
-                self._plan.losses.add(resource, f"{lacking} has no effect")
+                self._plan.losses.add(resource, f"{unsupported} has no effect")
 
 
 def _check(reader: Reader, key: str, check: Callable[..., object], *values: object) -> None:
-    """Report a value as a mistake of the document if the broker would refuse it."""
+    """Run a validator, and record its `ManagementError` as an error in the document."""
     try:
         check(*values)
     except ManagementError as error:
@@ -311,7 +313,7 @@ def _put_policy(broker: Broker, vhost: str, policy: Policy, operator: bool) -> i
 
 
 def _put_user(broker: Broker, name: str, stored: str | None, tags: list[str], limits: Item) -> int:
-    """Add a user, or make the one of this name what it should be."""
+    """Create a user, or update the existing user of that name."""
     if broker.users.get(name) is None:
         position = users.add_user(broker, name, stored, tags)
     else:

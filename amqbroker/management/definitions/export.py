@@ -1,11 +1,11 @@
-"""Writes and reads all definitions of a broker in the format of RabbitMQ's definition files.
+"""Exports a broker's definitions in RabbitMQ's JSON format, and parses such files.
 
-Everything but messages, as far as such a file can say it: users with the hashes of their passwords,
-virtual hosts, permissions, limits, parameters, policies, exchanges, queues and bindings, durable or
-not. What every virtual host has from the start is left out, and so are queues of one connection.
+An export contains users with their password hashes, virtual hosts, permissions, limits, parameters,
+policies, exchanges, queues and bindings, whether durable or not. It omits messages, predeclared
+exchanges and exclusive queues.
 
-Hashes of passwords that RabbitMQ does not know stand in a field of their own, and it takes such a
-user for one without a password.
+A password hash that RabbitMQ does not support is stored in a separate field, so RabbitMQ imports
+that user without a password.
 
 Source: RabbitMQ's `rabbit_definitions:all_definitions`.
 """
@@ -28,7 +28,7 @@ from amqbroker.management.listing import destination_kind
 from amqbroker.management.values import table_to_json
 from amqbroker.queues.queue import Queue
 
-# The lists of a file, in the order in which they are imported.
+# The sections of a definitions file, in import order.
 SECTIONS: Final = (
     "vhosts",
     "users",
@@ -42,7 +42,7 @@ SECTIONS: Final = (
     "bindings",
 )
 
-# What one entry of a section is called, where that is not the section's name without its s.
+# Irregular singular forms of section names.
 SINGULAR: Final = {"policies": "policy"}
 
 OPERATOR_POLICY: Final = "operator_policy"
@@ -53,7 +53,7 @@ PRODUCT: Final = "amqbroker"
 # The arguments that a queue had before `change_queue`. RabbitMQ ignores this field.
 EARLIER_ARGUMENTS: Final = "amqbroker_earlier_arguments"
 
-# Of a hash that RabbitMQ does not know, and what stands in its place.
+# The field for a hash that RabbitMQ does not support, and the algorithm that is reported instead.
 OWN_HASH: Final = "amqbroker_password_hash"
 DEFAULT_ALGORITHM: Final = "rabbit_password_hashing_sha256"
 
@@ -62,9 +62,9 @@ PREDECLARED_NAMES: Final = (*(name for name, _ in PREDECLARED), EVENT_EXCHANGE)
 Item = dict[str, object]
 
 
-def read_document(octets: bytes) -> Item:
-    """Read the text of a file. ValueError with the reason if it cannot be definitions."""
-    text = text_of(octets)
+def read_document(data: bytes) -> Item:
+    """Parse a definitions file. Raise `ValueError` unless it is a valid JSON object."""
+    text = text_of(data)
     if not text.strip():
         raise ValueError("the file is empty")
     try:
@@ -80,13 +80,13 @@ def _table(pairs: list[tuple[str, object]]) -> Item:
     table = dict(pairs)
     if len(table) < len(pairs):
         names = [name for name, _ in pairs]
-        twice = next(name for name in names if names.count(name) > 1)
-        raise ValueError(f"the key '{twice}' is there twice in one object")
+        duplicate = next(name for name in names if names.count(name) > 1)
+        raise ValueError(f"the key '{duplicate}' is there twice in one object")
     return table
 
 
 def counted(counts: Mapping[str, int]) -> str:
-    """`2 users, 1 policy`: how many entries of each section, for people."""
+    """Summarize the entry counts per section, as in `2 users, 1 policy`."""
     return ", ".join(
         f"{count} {SINGULAR.get(name, name.removesuffix('s')) if count == 1 else name}"
         for name, count in counts.items()
@@ -95,19 +95,18 @@ def counted(counts: Mapping[str, int]) -> str:
 
 
 def head(broker: Broker, version: str) -> Item:
-    """The fields of a file that are not lists. RabbitMQ reads its own version there, by which it
-    knows how old a file is."""
-    like = broker.config.server_properties.version
+    """Return the top-level version fields, from which RabbitMQ infers the file's format."""
+    rabbit_version = broker.config.server_properties.version
     return {
-        "rabbit_version": like,
-        "rabbitmq_version": like,
+        "rabbit_version": rabbit_version,
+        "rabbitmq_version": rabbit_version,
         "product_name": PRODUCT,
         "product_version": version,
     }
 
 
 def items(broker: Broker) -> Iterator[tuple[str, Item]]:
-    """Every entry of a file, with its section."""
+    """Yield every entry of the export with the name of its section."""
     for row in vhosts.list_vhosts(broker):
         yield "vhosts", _vhost(row)
     for _, user in sorted(broker.users.users.items()):
@@ -126,7 +125,7 @@ def _vhost(row: Item) -> Item:
 
 
 def user_item(user: User) -> Item:
-    """A user with the hash of the password, the tags and the limits."""
+    """Return a user's entry, including the password hash, tags and limits."""
     stored = user.password_hash or ""
     item: Item = {"name": user.name, "password_hash": stored}
     item["hashing_algorithm"] = hashing_algorithm(stored) if stored else DEFAULT_ALGORITHM
@@ -199,13 +198,13 @@ def _topology(vhost: VirtualHost) -> Iterator[tuple[str, Item]]:
                 },
             )
     for queue in list(vhost.queues.values()):
-        if _is_shared(queue):
+        if _is_exportable(queue):
             yield "queues", _queue(vhost, queue)
     for exchange in list(vhost.exchanges.values()):
         for binding in exchange.bindings():
             destination = binding.destination
             bound = vhost.queues.get(destination.name) if destination.kind == QUEUE else None
-            if bound is None or _is_shared(bound):
+            if bound is None or _is_exportable(bound):
                 yield (
                     "bindings",
                     {
@@ -234,6 +233,6 @@ def _queue(vhost: VirtualHost, queue: Queue) -> Item:
     return item
 
 
-def _is_shared(queue: Queue) -> bool:
-    """One of a single connection ends with it, and nobody can make it anew for that connection."""
+def _is_exportable(queue: Queue) -> bool:
+    """Return whether to export a queue. Exclusive queues cannot outlive their connection."""
     return queue.owner == 0 and not queue.deleted

@@ -1,10 +1,10 @@
-"""Import of definitions: RabbitMQ's, or ours, which have its form.
+"""Imports a definitions document exported by RabbitMQ or by this broker.
 
-The whole document is checked before anything is changed, with the path of each mistake in the JSON
-(`queues[3].arguments.x-max-length`). What this broker cannot honour is no mistake: it is left out,
-or kept without effect, and named.
+The whole document is validated before anything is changed, and each error is reported with its JSON
+path (`queues[3].arguments.x-max-length`). Unsupported features are not errors: they are skipped or
+stored without effect, and reported as notes.
 
-Check and import are iterators, so that whoever runs them can do so a piece at a time:
+Both phases are iterators, so that the caller can spread them over several turns:
 
     work = DefinitionsImport(broker, document)
     for _ in work.check(): ...
@@ -39,7 +39,7 @@ PASSED_OVER: Final = (
     "explanation",
     "metadata",
 )
-# By which keys the entries of a section are told apart, and what else they may have.
+# The keys that identify an entry of each section, followed by its other allowed keys.
 NAMED_BY: Final[dict[str, tuple[str, ...]]] = {
     "vhosts": ("name",),
     "users": ("name",),
@@ -64,17 +64,20 @@ MORE_KEYS: Final[dict[str, tuple[str, ...]]] = {
     "queues": ("type", "durable", "auto_delete", "arguments", EARLIER_ARGUMENTS),
     "bindings": (),
 }
-# What is there stays as it is, and so does what comes first.
+# Sections in which an existing object, or the first of several duplicates, is never overwritten.
 STAY: Final = ("exchanges", "queues", "bindings")
 
 
 @final
 class DefinitionsImport:
-    """One import. `problems` are paths with what is wrong, `notes` name what is not honoured, and
-    `losses` the queues which keep or refuse other messages by that."""
+    """The validation and import of one document.
+
+    `problems` lists errors with their paths, and `notes` lists unsupported features. `losses` lists
+    the queues that will retain or reject messages differently as a result.
+    """
 
     def __init__(self, broker: Broker, document: object, vhost: str = "") -> None:
-        """`vhost` is that of everything which names none."""
+        """`vhost` is the default for entries that do not name a virtual host."""
         plan = self._plan = Plan(broker, vhost)
         self.problems = plan.problems
         self.notes = plan.notes
@@ -82,7 +85,7 @@ class DefinitionsImport:
         self.counts: dict[str, int] = {}
         self.failures: list[str] = []
         self._document = document
-        # Every entry by its section and what names it, with its path.
+        # The path and content of each entry seen so far, by section and identifying keys.
         self._entries: dict[tuple[str, ...], tuple[str, Item]] = {}
         self._rules = rules = Rules(plan)
         self._topology = topology = Topology(plan)
@@ -100,7 +103,7 @@ class DefinitionsImport:
         }
 
     def check(self) -> Iterator[None]:
-        """Look at every entry; fills `problems`, `notes` and `losses`."""
+        """Validate every entry, filling in `problems`, `notes` and `losses`."""
         document = self._document
         if not isinstance(document, dict):
             self.problems.append("definitions are a JSON object with lists such as queues")
@@ -115,11 +118,11 @@ class DefinitionsImport:
             if not isinstance(entries, list):
                 self.problems.append(f"{section}: a list is needed")
                 continue
-            for place, entry in enumerate(entries):
-                reader = Reader(entry, f"{section}[{place}]", self.problems)
+            for index, entry in enumerate(entries):
+                reader = Reader(entry, f"{section}[{index}]", self.problems)
                 if reader.is_table:
                     self._note_unknown(section, reader)
-                    if not self._is_passed_over(section, reader):
+                    if not self._skips_duplicate(section, reader):
                         self._checks[section](reader)
                 yield None
         self._topology.add_partitions()
@@ -128,29 +131,32 @@ class DefinitionsImport:
         self.losses = self._plan.losses.lines()
 
     def _note_unknown(self, section: str, reader: Reader) -> None:
-        """A key that is not known is one that has no effect, or one that is spelt wrong."""
+        """Add a note for each unknown key, since it may be a misspelling."""
         known = NAMED_BY[section] + MORE_KEYS[section]
         for key in reader.item:
             if key not in known:
                 self._plan.note(reader, f"{key} is not known; left out")
 
-    def _is_passed_over(self, section: str, reader: Reader) -> bool:
-        """Whether an entry of this name came before, and counts."""
+    def _skips_duplicate(self, section: str, reader: Reader) -> bool:
+        """Return whether to skip this entry because an earlier duplicate takes precedence."""
         values = [reader.item.get(key, self._plan.default_vhost) for key in NAMED_BY[section]]
         path, first = self._entries.setdefault(
             (section, *map(repr, values)), (reader.path, reader.item)
         )
         if path == reader.path:
             return False
-        stays = section in STAY
+        first_wins = section in STAY
         if first != reader.item:
-            which = "the first" if stays else "the last"
+            which = "the first" if first_wins else "the last"
             self._plan.note(reader, f"has the name of {path}, and differs; {which} counts")
-        return stays
+        return first_wins
 
     def apply(self) -> Iterator[int]:
-        """Make every change; the journal positions to wait for. What fails all the same, as the
-        broker changed meanwhile, is in `failures`."""
+        """Apply the planned changes, yielding the journal position of each.
+
+        A step can still fail if the broker has changed since validation. It is then added to
+        `failures`.
+        """
         assert not self.problems, self.problems
         for path, step in self._plan.steps:
             position = 0

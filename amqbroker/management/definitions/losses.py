@@ -1,7 +1,7 @@
-"""Queues that will keep or refuse other messages than an imported document says.
+"""Warnings about queues that will retain or reject messages differently after an import.
 
-Most of what an import cannot honour harms nobody. This may: whoever relies on a limit, on a dead
-letter or on a route should hear of it last, and by the names of the queues.
+Most unsupported features are harmless, but an application may rely on a length limit, a dead-letter
+exchange or a route. These warnings are therefore shown last, and name the affected queues.
 """
 
 from __future__ import annotations
@@ -16,42 +16,48 @@ from amqbroker.queues.arguments import format_value
 DECIDING: Final = tuple(
     sorted(name for name, option in OPTIONS.items() if option.affects_retention)
 )
-# Besides arguments: what is not durable ends with the process.
-_DECIDING_KEYS: Final = ("type", "durable", "alternate-exchange", *(f"x-{key}" for key in DECIDING))
+# Durability counts too, because a transient object is lost at a restart.
+_RETENTION_KEYS: Final = (
+    "type",
+    "durable",
+    "alternate-exchange",
+    *(f"x-{key}" for key in DECIDING),
+)
 
 
 @final
 class Losses:
-    """Resources that lose something that decides about messages, with the reasons."""
+    """The resources whose message retention differs from the document, with the reasons."""
 
     def __init__(self) -> None:
         self._reasons: dict[str, list[str]] = {}
 
     def add(self, resource: str, reason: str) -> None:
-        """One more reason."""
+        """Record a reason for a resource."""
         self._reasons.setdefault(resource, []).append(reason)
 
     def lines(self) -> list[str]:
-        """A line for each resource."""
+        """Return one warning line per resource."""
         return [
             f"other messages are kept or refused: {resource}: {'; '.join(reasons)}"
             for resource, reasons in self._reasons.items()
         ]
 
 
-def differences(there: Mapping[str, object], wanted: Mapping[str, object]) -> list[str]:
-    """The differences that decide about messages between an object that is there and the wanted
-    one."""
+def differences(existing: Mapping[str, object], wanted: Mapping[str, object]) -> list[str]:
+    """Describe how an existing object differs from the imported one in ways that affect
+    retention.
+    """
     return [
-        f"{key} stays {format_value(there.get(key, 'unset'))} "
+        f"{key} stays {format_value(existing.get(key, 'unset'))} "
         f"and is not {format_value(wanted.get(key, 'unset'))}"
-        for key in _DECIDING_KEYS
-        if there.get(key) != wanted.get(key)
+        for key in _RETENTION_KEYS
+        if existing.get(key) != wanted.get(key)
     ]
 
 
 def ids_stay_longer(arguments: Mapping[str, object]) -> str:
-    """The reason for a queue that was deduplicated by RabbitMQ's plug-in."""
+    """Explain how deduplication here differs from that of RabbitMQ's plugin."""
     ttl_ms = arguments.get("x-cache-ttl", DEFAULT_CACHE_TTL_MS)
     return (
         "RabbitMQ's deduplication plug-in forgets an id when its message leaves the queue, but "

@@ -1,6 +1,6 @@
-"""The plan of an import: all objects that it will make, so far as its document was checked.
+"""The plan of an import, built up while the document is validated.
 
-The checks of all sections share it: what comes later in a document names what came before.
+All sections share one plan, because later entries refer to objects from earlier ones.
 """
 
 from __future__ import annotations
@@ -13,22 +13,22 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.management.definitions.losses import Losses
 from amqbroker.management.definitions.reader import Reader
 
-# Names that clients may not give, and that RabbitMQ imports neither.
+# The reserved name prefix. Clients cannot declare such names, and RabbitMQ does not import them.
 RESERVED: Final = "amq."
 
-# A change that the import makes; the journal position to wait for.
+# One change of an import. It returns the journal position to wait for.
 Step = Callable[[], int]
 
 
 @final
 class Plan:
-    """The objects that there will be, the steps to make them, and the problems and notes."""
+    """The objects that will exist after an import, the steps to create them, errors and notes."""
 
     def __init__(self, broker: Broker, default_vhost: str) -> None:
-        """The default virtual host is that of everything which names none."""
+        """`default_vhost` applies to entries that do not name a virtual host."""
         self.broker = broker
         self.default_vhost = default_vhost
-        # Whether RabbitMQ wrote the document: some settings mean something else there.
+        # Whether RabbitMQ exported the document, since some settings have another meaning there.
         self.is_from_rabbitmq = False
         self.problems: list[str] = []
         self.notes: list[str] = []
@@ -37,55 +37,57 @@ class Plan:
         self.users = dict.fromkeys(broker.users.users, True)
         # The types of the document's queues, by virtual host and name.
         self.queues: dict[tuple[str, str], str] = {}
-        # Exchanges and queues that were left out, so that their bindings are left out too.
+        # Skipped exchanges and queues, whose bindings must be skipped too.
         self.left_out: dict[tuple[int, str, str], bool] = {}
         self._vhosts: dict[str, VirtualHost] = {}
 
     def will(self, reader: Reader, step: Step) -> None:
-        """Add a step."""
+        """Add a step for the entry that `reader` reads."""
         self.steps.append((reader.path, step))
 
     def note(self, reader: Reader, text: str) -> None:
-        """Name something that is not honoured."""
+        """Record a note about an unsupported or ignored part of an entry."""
         self.notes.append(f"{reader.path}: {text}")
 
     def vhost_of(self, reader: Reader) -> str:
-        """The name of the virtual host that an entry is in."""
+        """Return the name of an entry's virtual host, recording an error if it will not exist."""
         name = reader.text("vhost", self.default_vhost or None)
         if self.vhost(name) is None and (name or reader.item.get("vhost") == ""):
             reader.wrong("vhost", f"there is no virtual host '{name}': it must be among vhosts")
         return name
 
     def vhost(self, name: str) -> VirtualHost | None:
-        """A virtual host as it will be, with exchanges and policies, but without queues."""
-        there = self.broker.vhosts.get(name)
-        if name not in self._vhosts and there is not None:
+        """Return a virtual host's planned state, with exchanges and policies but without queues."""
+        existing = self.broker.vhosts.get(name)
+        if name not in self._vhosts and existing is not None:
             planned = self.add_vhost(name)
-            planned.default_queue_type = there.default_queue_type
-            planned.exchanges.update(there.exchanges)
-            for policy in there.policies.ranked():
+            planned.default_queue_type = existing.default_queue_type
+            planned.exchanges.update(existing.exchanges)
+            for policy in existing.policies.ranked():
                 planned.policies.put(policy)
-            for policy in there.operator_policies.ranked():
+            for policy in existing.operator_policies.ranked():
                 planned.operator_policies.put(policy)
         return self._vhosts.get(name)
 
     def add_vhost(self, name: str) -> VirtualHost:
-        """One that there is not yet."""
+        """Add an empty virtual host to the plan."""
         planned = VirtualHost(name, None)
         self._vhosts[name] = planned
         return planned
 
     def has_queue(self, vhost: str, name: str) -> bool:
-        """Whether there will be such a queue."""
-        there = self.broker.vhosts.get(vhost)
-        return (vhost, name) in self.queues or (there is not None and name in there.queues)
+        """Return whether the queue will exist after the import."""
+        existing = self.broker.vhosts.get(vhost)
+        return (vhost, name) in self.queues or (existing is not None and name in existing.queues)
 
     def queues_of(self, vhost: str) -> Iterator[tuple[str, str]]:
-        """The names and types of all queues that there will be in a virtual host."""
-        there = self.broker.vhosts.get(vhost)
-        known = {} if there is None else dict(there.queues)
+        """Yield the name and type of each queue that the virtual host will have after the
+        import.
+        """
+        existing = self.broker.vhosts.get(vhost)
+        known = {} if existing is None else dict(existing.queues)
         for queue in known.values():
             yield queue.name, queue.type.name
-        for (place, name), kind in self.queues.items():
-            if place == vhost and name not in known:
+        for (queue_vhost, name), kind in self.queues.items():
+            if queue_vhost == vhost and name not in known:
                 yield name, kind

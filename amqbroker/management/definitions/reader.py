@@ -1,6 +1,6 @@
-"""Reads entries of a JSON document, and notes what is wrong with them by its path.
+"""Reads typed values from the entries of a JSON document, recording errors by path.
 
-A value that is not right is replaced by one that is, so that one look finds every mistake.
+An invalid value is replaced by a default, so that a single pass finds all errors.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from amqbroker.management.values import problem_of
 
 Item = dict[str, object]
 
-# Names and keys are short strings on the wire.
+# Fields that must fit in an AMQP short string.
 SHORT: Final = ("name", "vhost", "user", "source", "destination", "routing_key", "exchange", "type")
 
 
 @final
 class Reader:
-    """One entry: `item`, found at `path`. Mistakes go to `problems`."""
+    """Reads the entry `item` at `path`, and appends errors to `problems`."""
 
     def __init__(self, value: object, path: str, problems: list[str]) -> None:
         self.path = path
@@ -30,11 +30,11 @@ class Reader:
             problems.append(f"{path}: an object is needed")
 
     def wrong(self, key: str, what: str) -> None:
-        """This value is wrong; the whole entry without a key."""
+        """Record an error for this key, or for the whole entry if `key` is empty."""
         self.problems.append(f"{self.path}.{key}: {what}" if key else f"{self.path}: {what}")
 
     def text(self, key: str, default: str | None = None) -> str:
-        """A string; it must be there unless there is a default, which null stands for as well."""
+        """Read a string. It is required unless `default` is given, which also replaces null."""
         value = self.item.get(key, default)
         if value is None and default is not None:
             return default
@@ -52,7 +52,7 @@ class Reader:
         return value
 
     def flag(self, key: str, default: bool) -> bool:
-        """True or false."""
+        """Read a boolean."""
         value = self.item.get(key, default)
         if not isinstance(value, bool):
             self.wrong(key, "true or false is needed")
@@ -60,7 +60,7 @@ class Reader:
         return value
 
     def number(self, key: str, default: int) -> int:
-        """A whole number."""
+        """Read an integer."""
         value = self.item.get(key, default)
         if not isinstance(value, int) or isinstance(value, bool):
             self.wrong(key, "a whole number is needed")
@@ -68,13 +68,13 @@ class Reader:
         return value
 
     def value(self, key: str) -> object:
-        """Any value that is there."""
+        """Read a required value of any type."""
         if key not in self.item:
             self.wrong(key, "is missing")
         return self.item.get(key)
 
     def table(self, key: str, default: Item) -> Item:
-        """An object."""
+        """Read a JSON object."""
         value = self.item.get(key, default)
         if not isinstance(value, dict):
             self.wrong(key, "an object is needed")
@@ -82,7 +82,7 @@ class Reader:
         return value
 
     def pairs(self, key: str) -> Item:
-        """An object, or as RabbitMQ exports some of them, a list of pairs."""
+        """Read a JSON object, also accepting the list of pairs that RabbitMQ sometimes exports."""
         value = self.item.get(key, {})
         if isinstance(value, list) and all(
             isinstance(pair, list) and len(pair) == 2 and isinstance(pair[0], str) for pair in value
@@ -91,8 +91,10 @@ class Reader:
         return self.table(key, {})
 
     def words(self, key: str) -> list[str]:
-        """A list of strings, or as old files have them, words between commas; null is none. An
-        empty one is left out: RabbitMQ has it of who sets no tags by `set_user_tags ann ""`."""
+        """Read a list of strings, or a comma-separated string as in old files. Null means empty.
+
+        Empty strings are dropped. RabbitMQ exports one after `set_user_tags ann ""`.
+        """
         value = self.item.get(key, [])
         if value is None:
             return []
@@ -106,18 +108,20 @@ class Reader:
         return [word for word in value if word]
 
     def field_tables(self, key: str) -> list[Table]:
-        """A list of arguments; an empty one by default."""
+        """Read an optional list of argument tables."""
         value = self.item.get(key, [])
         if not isinstance(value, list):
             self.wrong(key, "a list of objects is needed")
             return []
-        items = {f"{key}[{place}]": each for place, each in enumerate(value)}
+        items = {f"{key}[{index}]": each for index, each in enumerate(value)}
         reader = Reader(items, self.path, self.problems)
         return [reader.field_table(name) for name in items]
 
     def field_table(self, key: str) -> Table:
-        """Arguments: an object whose values can be AMQP's. As in RabbitMQ, an empty list will do:
-        languages whose tables are lists write that."""
+        """Read an argument table: a JSON object whose values are valid AMQP field values.
+
+        As in RabbitMQ, `[]` is accepted, because some languages serialize an empty map that way.
+        """
         value = {} if self.item.get(key) == [] else self.table(key, {})
         problem = problem_of(value, f"{self.path}.{key}")
         if problem is not None:

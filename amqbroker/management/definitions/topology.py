@@ -1,6 +1,4 @@
-"""Exchanges, queues and bindings of an imported document: looked at, and made.
-
-Those that are there stay as they are.
+"""Imports exchanges, queues and bindings. Existing ones are left unchanged.
 
 Source: RabbitMQ's `rabbit_definitions`, `add_exchange`, `add_queue` and `add_binding`.
 """
@@ -43,17 +41,17 @@ LEADER_LOCATOR: Final = "x-queue-leader-locator"
 
 @final
 class Topology:
-    """The checks of these three sections."""
+    """Validates and plans the import of exchanges, queues and bindings."""
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
         self._broker = plan.broker
         self._partitioned: list[tuple[str, Exchange]] = []
-        # How many queues come, by virtual host.
+        # The number of new queues per virtual host.
         self._added: dict[str, int] = {}
 
     def check_exchange(self, reader: Reader) -> None:
-        """An exchange."""
+        """Validate an exchange and plan its import."""
         plan = self._plan
         vhost, name, kind = plan.vhost_of(reader), reader.text("name", ""), reader.text("type")
         durable, auto_delete = reader.flag("durable", True), reader.flag("auto_delete", False)
@@ -78,18 +76,18 @@ class Topology:
         planned = plan.vhost(vhost)
         if planned is None:
             return
-        there = planned.exchanges.setdefault(name, made)
-        if there is made:
+        existing = planned.exchanges.setdefault(name, made)
+        if existing is made:
             plan.will(reader, partial(_add_exchange, self._broker, vhost, made))
             if made.partitions:
                 self._partitioned.append((vhost, made))
-        elif _facts(there) != _facts(made):
+        elif _properties(existing) != _properties(made):
             plan.note(reader, f"{resource} is there already and differs; it stays as it is")
-            for difference in differences(_facts(there), _facts(made)):
+            for difference in differences(_properties(existing), _properties(made)):
                 plan.losses.add(resource, difference)
 
     def _is_reserved(self, reader: Reader, kind: int, vhost: str, name: str) -> bool:
-        """Whether only a broker gives this name: whoever wants it makes it anew."""
+        """Return whether the name is reserved for the broker, and if so, skip the entry."""
         if not name.startswith(RESERVED):
             return False
         self._plan.left_out[(kind, vhost, name)] = True
@@ -97,7 +95,7 @@ class Topology:
         return True
 
     def check_queue(self, reader: Reader) -> None:
-        """A queue."""
+        """Validate a queue and plan its import."""
         plan = self._plan
         vhost, name = plan.vhost_of(reader), reader.text("name")
         durable, auto_delete = reader.flag("durable", True), reader.flag("auto_delete", False)
@@ -124,28 +122,28 @@ class Topology:
             plan.losses.add(resource, ids_stay_longer(arguments))
         plan.queues[(vhost, name)] = kind
         found = self._broker.vhosts.get(vhost)
-        there = None if found is None else found.queues.get(name)
-        if there is None:
+        existing = None if found is None else found.queues.get(name)
+        if existing is None:
             self._added[vhost] = self._added.get(vhost, 0) + 1
             settings = Settings(arguments, history=tuple(earlier))
             made = partial(_add_queue, self._broker, vhost, name, durable, auto_delete, settings)
             plan.will(reader, made)
-        elif (there.durable, there.auto_delete) != (durable, auto_delete) or not same_value(
-            there.arguments, arguments
+        elif (existing.durable, existing.auto_delete) != (durable, auto_delete) or not same_value(
+            existing.arguments, arguments
         ):
             plan.note(reader, f"{resource} is there already and differs; it stays as it is")
-            old = {**there.arguments, "type": there.type.name, "durable": there.durable}
+            old = {**existing.arguments, "type": existing.type.name, "durable": existing.durable}
             for difference in differences(old, {**arguments, "type": kind, "durable": durable}):
                 plan.losses.add(resource, difference)
 
     def _earlier_arguments(self, reader: Reader) -> list[Table]:
-        """The arguments with which applications may still declare a queue."""
+        """Read the queue's earlier arguments, with which applications may still declare it."""
         earlier = reader.field_tables(EARLIER_ARGUMENTS)
-        for place, arguments in enumerate(earlier):
+        for index, arguments in enumerate(earlier):
             kind = arguments.get("x-queue-type", CLASSIC)
             if not is_registered(kind):
                 reader.wrong(
-                    f"{EARLIER_ARGUMENTS}[{place}]", describe_invalid("x-queue-type", kind)
+                    f"{EARLIER_ARGUMENTS}[{index}]", describe_invalid("x-queue-type", kind)
                 )
         return earlier
 
@@ -159,7 +157,7 @@ class Topology:
             if invalid is not None:
                 reader.wrong("arguments", invalid[1])
             elif key == LEADER_LOCATOR and key not in accepted:
-                # RabbitMQ 4 knows it for classic queues, too.
+                # RabbitMQ 4 also accepts this argument for classic queues.
                 self._plan.note(reader, f"argument {key} of {resource} is kept and has no effect")
             elif key in ARGUMENTS and key not in accepted:
                 reader.wrong(f"arguments.{key}", f"not for queues of type {kind.name}")
@@ -179,7 +177,7 @@ class Topology:
             reader.wrong("", f"a {kind.name} queue is durable and not auto_delete")
 
     def check_binding(self, reader: Reader) -> None:
-        """A binding."""
+        """Validate a binding and plan its import."""
         plan = self._plan
         vhost, source = plan.vhost_of(reader), reader.text("source", "")
         name, key = reader.text("destination"), reader.text("routing_key", "")
@@ -192,16 +190,16 @@ class Topology:
         if source == DEFAULT_EXCHANGE or planned is None:
             return
         exchange = planned.exchanges.get(source)
-        is_there = plan.has_queue(vhost, name) if kind == QUEUE else name in planned.exchanges
+        exists = plan.has_queue(vhost, name) if kind == QUEUE else name in planned.exchanges
         resource = queue_resource(name, vhost) if kind == QUEUE else exchange_resource(name, vhost)
-        if exchange is None and is_there and kind == QUEUE:
-            # RabbitMQ exports bindings of internal exchanges, but not those exchanges.
+        if exchange is None and exists and kind == QUEUE:
+            # RabbitMQ exports the bindings of internal exchanges, but not the exchanges themselves.
             plan.losses.add(resource, f"there is no exchange '{source}' to send to it")
         if (EXCHANGE, vhost, source) in plan.left_out or (kind, vhost, name) in plan.left_out:
             return
-        if exchange is None or not is_there:
-            lacking = exchange_resource(source, vhost) if exchange is None else resource
-            plan.note(reader, f"there is no {lacking}; left out")
+        if exchange is None or not exists:
+            missing = exchange_resource(source, vhost) if exchange is None else resource
+            plan.note(reader, f"there is no {missing}; left out")
             return
         try:
             exchange.check_binding(key, arguments)
@@ -211,17 +209,19 @@ class Topology:
         plan.will(reader, partial(_bind, self._broker, vhost, source, binding))
 
     def add_partitions(self) -> None:
-        """The queues of partitioned exchanges that the document does not name."""
-        for place, (vhost, exchange) in enumerate(self._partitioned):
+        """Plan the creation of the partitions that the document does not list as queues."""
+        for index, (vhost, exchange) in enumerate(self._partitioned):
             names = partition_names(exchange)
-            lacking = [name for name in names if not self._plan.has_queue(vhost, name)]
-            if lacking:
-                self._added[vhost] = self._added.get(vhost, 0) + len(lacking)
+            missing = [name for name in names if not self._plan.has_queue(vhost, name)]
+            if missing:
+                self._added[vhost] = self._added.get(vhost, 0) + len(missing)
                 step = partial(_make_partitions, self._broker, vhost, exchange.name)
-                self._plan.steps.append((f"partitions[{place}]", step))
+                self._plan.steps.append((f"partitions[{index}]", step))
 
     def check_room(self, limited: dict[str, bool]) -> None:
-        """No more queues than a virtual host may have, but for those that get other limits."""
+        """Check the queue limit of each virtual host, unless the document sets new limits for
+        it.
+        """
         for name, count in self._added.items():
             vhost = self._broker.vhosts.get(name)
             if vhost is None or name in limited or vhost.max_queues == NO_LIMIT:
@@ -233,8 +233,8 @@ class Topology:
                 )
 
 
-def _facts(exchange: Exchange) -> dict[str, object]:
-    """The properties of an exchange, without its name and bindings."""
+def _properties(exchange: Exchange) -> dict[str, object]:
+    """Return the properties of an exchange, without its name and bindings."""
     return {
         **exchange.arguments,
         "type": exchange.type_name,

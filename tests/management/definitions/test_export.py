@@ -1,4 +1,4 @@
-"""Definitions of a broker in RabbitMQ's format, and back."""
+"""Exporting definitions in RabbitMQ's format, and importing them again."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Import of definitions: what is accepted, what is refused and where, what is named."""
+"""Importing definitions: valid documents, errors with their paths, and notes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Warnings of an import about queues that would keep other messages."""
+"""Import warnings about queues whose message retention would differ."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Entries of a JSON document, and what is wrong with them."""
+"""Reading and validating the entries of a JSON document."""
 
 from __future__ import annotations
 
