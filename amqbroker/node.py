@@ -179,8 +179,8 @@ class Node:
         if client.state != DONE:
             client.give_up(
                 f"accepted no bytes for {seconds:.0f} s",
-                "Messages or answers wait for the client, and it does not read them: it hangs, or "
-                "its network is gone",
+                "The client is not reading its pending messages or replies: it has hung, or "
+                "its network is down",
             )
 
     def client_broke(self, connection_id: int, now: float) -> None:

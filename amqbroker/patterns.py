@@ -69,7 +69,7 @@ def _pcre_search(text: str) -> Callable[[str], object]:
         reason = error.msg.partition("; ")[2]
         raise PatternError(reason, max(error.pos - len(_LIMIT), 0)) from None
     except UnicodeEncodeError as error:
-        raise PatternError("no Unicode text", error.start - len(_LIMIT)) from None
+        raise PatternError("invalid Unicode", error.start - len(_LIMIT)) from None
 
     def search(name: str) -> object:
         try:

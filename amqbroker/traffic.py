@@ -30,7 +30,7 @@ class History:
     are omitted, so an idle object has one row, or none if all its counters are 0.
     """
 
-    __slots__ = ("_started_at_zero", "_moments", "_rows")
+    __slots__ = ("_moments", "_rows", "_started_at_zero")
 
     def __init__(self) -> None:
         # Most objects have no samples, and share two empty lists to save memory.

@@ -71,7 +71,7 @@ def test_a_character_is_one_of_unicode() -> None:
         ("(", "missing closing parenthesis", 1),
         ("[[:alpha:]", "missing terminating ]", 10),
         ("a\\", "end of pattern", 2),
-        ("a(\udcff)", "no Unicode text", 2),
+        ("a(\udcff)", "invalid Unicode", 2),
         ("(" * 1000 + ")" * 1000, "too deeply nested", 251),
     ],
 )

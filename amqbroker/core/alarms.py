@@ -144,9 +144,9 @@ class Alarms:
         if self.memory_is_low and self.id_bytes > self.memory_watermark // IDS_DIVISOR:
             advice += (
                 f". The ids that queues remember for deduplication take {megabytes(self.id_bytes)}"
-                f", most of all in {self.most_ids}. They stay for x-cache-ttl, also when their "
+                f", most in {self.most_ids}. They are kept for x-cache-ttl, even after their "
                 "messages are consumed or purged. To free this memory now, lower x-cache-size "
-                "with change_queue or a policy: the queue then forgets its oldest ids"
+                "with change_queue or a policy: the queue then drops its oldest ids"
             )
         return advice
 

@@ -55,7 +55,7 @@ def apply_config(broker: Broker) -> None:
 def warn_of_nobody(broker: Broker) -> None:
     """Log a warning if no user exists."""
     if not broker.users.users:
-        text = "there is no user: nobody can log in until you add one (amqbroker ctl add_user)"
+        text = "no users exist: add one to allow logins (amqbroker ctl add_user)"
         broker.log(log.WARNING, text)
 
 
@@ -182,7 +182,7 @@ def _apply_user(broker: Broker, configured: ConfiguredUser) -> None:
 def _remove_stored_user(broker: Broker, name: str) -> int:
     broker.log(
         log.WARNING,
-        f"user '{name}' of the configuration replaces the user '{name}' of the data folder",
+        f"user '{name}' in the configuration replaces the user '{name}' in the data directory",
     )
     return int(broker.journal.undefine(definitions.user_key(name)))
 
@@ -249,7 +249,7 @@ def _make_first_user(broker: Broker, first: FirstStart) -> None:
         stored = rabbit_hash(password, broker.random.randbytes(RABBIT_SALT_SIZE))
         if first.user != GUEST:
             text = (
-                f"user '{first.user}' has the password '{GUEST}', which everybody knows: change it "
+                f"user '{first.user}' has the password '{GUEST}', a well-known default: change it "
                 f"(amqbroker ctl change_password {first.user})"
             )
             broker.log(log.WARNING, text)

@@ -165,7 +165,7 @@ class Broker:
             text = f"{who} is {self.alarm}: publishers are blocked ({where})"
             self.log(log.WARNING, text + self.alarms.advice())
         else:
-            self.log(log.INFO, f"{who} is no longer {before}: publishers go on ({where})")
+            self.log(log.INFO, f"{who} is no longer {before}: publishers resume ({where})")
 
     def _usage_summary(self) -> str:
         alarms = self.alarms

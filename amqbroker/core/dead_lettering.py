@@ -381,9 +381,9 @@ class DeadLettering(TimerTarget):
             path = ", ".join([target.name, *letter.deaths.queues()])
             self._warn_once(
                 path,
-                f"dead letters are dropped in vhost '{vhost.name}', because they go in a cycle and "
+                f"dead letters are dropped in vhost '{vhost.name}', because they form a cycle and "
                 f"no consumer rejected them. Change the dead-letter exchange of one of these "
-                f"queues (the last one first): {path}",
+                f"queues (most recent first): {path}",
             )
         return found
 
@@ -541,7 +541,7 @@ class DeadLettering(TimerTarget):
         assert target.vhost is not None
         self._warn_once(
             f"{queue.id} {target.id}",
-            f"dead letters of {queue_resource(queue.name, target.vhost.name)} stay in it, because "
+            f"dead letters of {queue_resource(queue.name, target.vhost.name)} are held, because "
             f"{queue_resource(target.name, target.vhost.name)} is full or cannot be reached. "
             "Consume from that queue, raise its limit, or start the nodes of its replicas",
         )

@@ -51,7 +51,7 @@ def refused(broker: Broker, reason: str) -> None:
     broker.log(
         log.ERROR,
         f"the disk is full: {reason}. Free some space. Until then publishers are blocked; their "
-        "messages are not lost, and are confirmed as soon as there is room",
+        "messages are not lost, and are confirmed once space is available",
     )
     broker.alarms.disk_full = True
     broker.alarms_changed()
@@ -79,6 +79,6 @@ def read_refused(broker: Broker) -> list[ReadRequest]:
 def look_again(broker: Broker) -> None:
     """Clear the disk-full alarm after a successful write, if no data is left to retry."""
     if broker.alarms.disk_full and not broker.journal.is_full() and not broker.journal.broken:
-        broker.log(log.INFO, "the disk has room again: all waiting messages are written")
+        broker.log(log.INFO, "the disk has free space again: all pending messages were written")
         broker.alarms.disk_full = False
         broker.alarms_changed()

@@ -54,7 +54,7 @@ def check_partitions(
     for name in missing:
         if name in vhost.queues:
             raise precondition_failed(
-                f"{queue_resource(name, vhost.name)} is there and no partition of {resource}"
+                f"{queue_resource(name, vhost.name)} exists and is not a partition of {resource}"
             )
         user.check(permissions.CONFIGURE, permissions.QUEUE, name, vhost.name)
         user.check(permissions.WRITE, permissions.QUEUE, name, vhost.name)

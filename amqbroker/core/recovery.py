@@ -111,8 +111,8 @@ def _restore_all(
         except Exception as error:
             # A record with a valid CRC can still be malformed, and the decoders raise many types.
             raise DiskError(
-                f"a definition in the data folder cannot be used, {key!r}: {error!r}. Another "
-                "version may have written it: start that one, or restore the folder from a copy"
+                f"a definition in the data directory is invalid, {key!r}: {error!r}. Another "
+                "version may have written it: start that version, or restore a backup"
             ) from error
 
 

@@ -78,7 +78,7 @@ def close_connection(broker: Broker, which: str, reason: str) -> None:
             client.force_close(reason)
             return
     raise ManagementError(
-        NOT_FOUND, f"there is no connection '{which}': a pid or a name of list_connections is one"
+        NOT_FOUND, f"there is no connection '{which}': use a pid or name from list_connections"
     )
 
 
@@ -90,7 +90,7 @@ def close_connections(
     A nonzero `limit` is the maximum number to close.
     """
     if limit < 0:
-        raise ManagementError(BAD_ARGUMENT, f"a limit is a number of connections, not {limit}")
+        raise ManagementError(BAD_ARGUMENT, f"the limit must be 0 or more, not {limit}")
     if vhost:
         find_vhost(broker, vhost)
     if user:
@@ -143,7 +143,7 @@ def _check_property(name: str, value: object) -> None:
     if name in NUMBERS:
         largest = TIMESTAMP_MAX if name == "timestamp" else OCTET_MAX
         if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= largest:
-            what = f"the property {name} is a whole number from 0 to {largest}"
+            what = f"the property {name} must be an integer from 0 to {largest}"
             raise ManagementError(BAD_ARGUMENT, what)
     elif name == "headers":
         problem = problem_of(value, "headers")

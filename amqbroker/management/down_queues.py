@@ -17,4 +17,4 @@ LEADER_ONLY: Final = frozenset(column.name for column in QUEUE_COLUMNS if column
 def reason(count: int, node: str) -> str:
     """Explain why these queues have no statistics."""
     queues = "1 queue is" if count == 1 else f"{count} queues are"
-    return f"{queues} down: the messages are on node {node}, which does not run"
+    return f"{queues} down: the messages are on node {node}, which is not running"

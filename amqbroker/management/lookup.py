@@ -23,7 +23,7 @@ def find_vhost(broker: Broker, name: str) -> VirtualHost:
 def check_name(kind: str, name: str) -> None:
     """Reject a name that is empty, too long or invalid Unicode. `kind` is used in the error."""
     if not is_text(name):
-        raise ManagementError(BAD_ARGUMENT, f"the name of {kind} is no Unicode text")
+        raise ManagementError(BAD_ARGUMENT, f"the name of {kind} is not valid Unicode")
     size = len(name.encode())
     if size == 0:
         raise ManagementError(BAD_ARGUMENT, f"{kind} must have a name")
@@ -42,7 +42,7 @@ def check_tags(tags: Sequence[str]) -> None:
 def check_text(what: str, text: str) -> None:
     """Reject a string that is not valid Unicode."""
     if not is_text(text):
-        raise ManagementError(BAD_ARGUMENT, f"{what} is no Unicode text")
+        raise ManagementError(BAD_ARGUMENT, f"{what} is not valid Unicode")
 
 
 def is_text(value: object) -> bool:

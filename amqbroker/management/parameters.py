@@ -105,4 +105,4 @@ def encoded(value: object) -> str:
     try:
         return json.dumps(value, allow_nan=False)
     except (TypeError, ValueError, RecursionError) as error:
-        raise ManagementError(BAD_ARGUMENT, f"the value is no JSON: {error}") from error
+        raise ManagementError(BAD_ARGUMENT, f"the value is not valid JSON: {error}") from error

@@ -112,23 +112,25 @@ def _set(
             errors.append(error)
     else:
         text = f"definition must be a dictionary: {json_term(definition)}"
-        errors.append(Reason(text, "a definition is a JSON object"))
+        errors.append(Reason(text, "the definition must be a JSON object"))
     if not isinstance(apply_to, str) or apply_to not in APPLY_TO:
         text = (
             f"apply-to '{apply_to}' unrecognised; should be one of: 'queues', 'classic_queues', "
             " 'quorum_queues', 'streams', 'exchanges', or 'all'"
         )
-        errors.append(Reason(text, f"apply-to is one of {', '.join(APPLY_TO)}, not {apply_to}"))
+        errors.append(
+            Reason(text, f"apply-to must be one of {', '.join(APPLY_TO)}, not {apply_to}")
+        )
     if not is_text(pattern):
         text = f"pattern should be a binary but was {json_term(pattern)}"
-        errors.append(Reason(text, "a pattern is a text"))
+        errors.append(Reason(text, "the pattern must be a string"))
     if (
         not isinstance(priority, int)
         or isinstance(priority, bool)
         or not -INTEGER_MAX <= priority <= INTEGER_MAX
     ):
         text = f"priority should be a number, actually was {json_term(priority)}"
-        errors.append(Reason(text, "a priority is a whole number of 64 bits"))
+        errors.append(Reason(text, "the priority must be a 64-bit integer"))
     policy: Policy | None = None
     if not errors:
         assert isinstance(pattern, str)

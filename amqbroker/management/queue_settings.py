@@ -30,7 +30,7 @@ def pause_queue(broker: Broker, vhost: str, name: str, is_paused: bool) -> int:
     queue = find_queue(broker, vhost, name)
     before = decided_settings(broker, queue)
     if is_paused != before.is_paused:
-        state = "paused: its consumers get nothing until resume_queue" if is_paused else "resumed"
+        state = "paused: delivery stops until resume_queue" if is_paused else "resumed"
         _log_change(broker, queue, f"is {state}")
     settings = Settings(before.arguments, before.declared, is_paused, before.history)
     return int(change_settings(broker, queue, settings))
@@ -51,7 +51,7 @@ def change_queue(
     _validate(broker, user, queue, arguments)
     if same_value(arguments, before.arguments):
         return int(change_settings(broker, queue, before))
-    _log_change(broker, queue, f"has other arguments: {arguments}, before {before.arguments}")
+    _log_change(broker, queue, f"has new arguments: {arguments}, previously {before.arguments}")
     return int(change_settings(broker, queue, before.with_arguments(arguments)))
 
 

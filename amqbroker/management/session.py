@@ -43,14 +43,14 @@ def why_down(broker: Broker, queue: Queue, vhost: VirtualHost) -> str:
     if cluster is None or queue.role != ELSEWHERE or cluster.is_up(queue.leader):
         return ""
     resource, node = queue_resource(queue.name, vhost.name), cluster.name_of(queue.leader)
-    return f"{resource} is down: it is on node {node}, which does not run"
+    return f"{resource} is down: it is on node {node}, which is not running"
 
 
 def full_queue(broker: Broker) -> str:
     """Return the error text for a message that a running queue has rejected."""
     what = "a queue is full and rejects the message"
     if broker.others is not None:
-        what = f"{what}, or too few of the nodes that have it run"
+        what = f"{what}, or too few of its replicas are running"
     return what
 
 

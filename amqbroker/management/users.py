@@ -43,7 +43,7 @@ def note(broker: Broker, name: str) -> str:
     if not is_configured_user(broker, name):
         return ""
     return (
-        f"user '{name}' is named in the configuration, which has the last word at the next start: "
+        f"user '{name}' is set in the configuration, which overrides this at the next start: "
         "change it there too"
     )
 
@@ -101,7 +101,7 @@ def change_password(broker: Broker, name: str, password_hash: str) -> int:
     except ValueError as error:
         raise ManagementError(BAD_ARGUMENT, str(error)) from None
     broker.events.emit("user.password.changed", {"name": name})
-    return _record_change(broker, user, "has another password")
+    return _record_change(broker, user, "has a new password")
 
 
 def clear_password(broker: Broker, name: str) -> int:
@@ -109,12 +109,7 @@ def clear_password(broker: Broker, name: str) -> int:
     user = _internal_user(broker, name)
     user.set_password_hash(None)
     broker.events.emit("user.password.cleared", {"name": name})
-    return _record_change(broker, user, "has no password any more")
-
-
-def password_hash(broker: Broker, name: str) -> str | None:
-    """The hash to verify a password against. A user who does not exist takes as long as any."""
-    return broker.users.password_hash(name)
+    return _record_change(broker, user, "no longer has a password")
 
 
 def set_user_tags(broker: Broker, name: str, tags: Sequence[str]) -> int:

@@ -63,7 +63,7 @@ def problem_of(value: object, path: str, depth: int = 0) -> tuple[str, str] | No
     if depth > DEPTH_MAX:
         return path, f"nested deeper than {DEPTH_MAX}"
     if isinstance(value, int) and not isinstance(value, bool) and not INT_MIN <= value <= INT_MAX:
-        return path, "no 64-bit number"
+        return path, "not a 64-bit integer"
     if isinstance(value, dict):
         for name, item in value.items():
             if len(name.encode("utf-8", "surrogateescape")) > FIELD_NAME_BYTES_MAX:

@@ -42,7 +42,7 @@ def note(broker: Broker, name: str) -> str:
     if not is_configured_vhost(broker, name):
         return ""
     return (
-        f"vhost '{name}' is named in the configuration, which has the last word at the next start: "
+        f"vhost '{name}' is set in the configuration, which overrides this at the next start: "
         "change it there too"
     )
 
@@ -88,7 +88,7 @@ def check_description(text: str) -> None:
     """Reject a description that is too long or not valid Unicode."""
     check_text("the description", text)
     if len(text.encode()) > TEXT_BYTES_MAX:
-        raise ManagementError(BAD_ARGUMENT, f"a description has at most {TEXT_BYTES_MAX} bytes")
+        raise ManagementError(BAD_ARGUMENT, f"the description is limited to {TEXT_BYTES_MAX} bytes")
 
 
 def update_vhost(

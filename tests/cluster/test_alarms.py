@@ -115,7 +115,7 @@ def test_the_log_names_the_node_that_is_low(cluster):
     cluster.nodes["b"].measured()
     cluster.advance(0.5)
     assert said(cluster, "a")[1:] == [
-        "the cluster is no longer low on memory: publishers go on (node node-b: see its log)"
+        "the cluster is no longer low on memory: publishers resume (node node-b: see its log)"
     ]
 
 

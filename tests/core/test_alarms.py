@@ -170,7 +170,7 @@ def test_the_log_says_once_what_is_low_and_that_it_is_over(house: House) -> None
         "the broker is low on memory: publishers are blocked (memory in use: 1,100.0 MB of "
         "1,000.0 MB; disk free: 1,000.0 MB, limit 50.0 MB). To end this, consume messages or raise "
         "memory.high_watermark",
-        "the broker is no longer low on memory: publishers go on (memory in use: 100.0 MB of "
+        "the broker is no longer low on memory: publishers resume (memory in use: 100.0 MB of "
         "1,000.0 MB; disk free: 1,000.0 MB, limit 50.0 MB)",
     ]
 

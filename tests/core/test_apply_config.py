@@ -90,7 +90,7 @@ def test_the_first_user_and_virtual_host_may_have_other_names() -> None:
 def test_a_password_that_everybody_knows_is_named() -> None:
     broker = Folder().start(Config(first_start=FirstStart("ann")))
     assert [line.text for line in broker.turn.log_lines] == [
-        "user 'ann' has the password 'guest', which everybody knows: change it (amqbroker ctl "
+        "user 'ann' has the password 'guest', a well-known default: change it (amqbroker ctl "
         "change_password ann)"
     ]
 
@@ -174,7 +174,7 @@ def test_a_named_user_of_the_data_folder_is_the_configurations_from_then_on() ->
     assert verify(found(broker, "guest").password_hash, b"another")
     assert not found(broker, "guest").may_enter("/")
     assert any(
-        "replaces the user 'guest' of the data folder" in x.text for x in broker.turn.log_lines
+        "replaces the user 'guest' in the data directory" in x.text for x in broker.turn.log_lines
     )
     assert not any("replaced" in line.text for line in folder.start(named).turn.log_lines)
     assert folder.start(Config()).users.users == {}
@@ -206,7 +206,7 @@ def test_nobody_at_all_is_worth_a_warning() -> None:
     broker.journal.undefine(definitions.user_key("guest"))
     folder.write(broker.journal)
     assert [line.text for line in folder.start(Config()).turn.log_lines] == [
-        "there is no user: nobody can log in until you add one (amqbroker ctl add_user)"
+        "no users exist: add one to allow logins (amqbroker ctl add_user)"
     ]
 
 

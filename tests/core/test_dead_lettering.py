@@ -194,8 +194,8 @@ def test_a_cycle_is_said_once(house: House, ch: Channel) -> None:
         ch.nack(ch.must_get("b").tag)
         assert house.queue("a").ready_count() == 0
     assert warnings(house) == [
-        "dead letters are dropped in vhost '/', because they go in a cycle and no consumer "
-        "rejected them. Change the dead-letter exchange of one of these queues (the last one "
+        "dead letters are dropped in vhost '/', because they form a cycle and no consumer "
+        "rejected them. Change the dead-letter exchange of one of these queues (most recent "
         "first): a, b, a"
     ]
 

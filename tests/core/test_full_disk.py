@@ -178,7 +178,7 @@ def test_what_the_log_says(house: SmallHouse) -> None:
     assert [line.partition(":")[0] for line in house.log_lines] == [
         "the disk is full",
         "the broker is low on disk",
-        "the disk has room again",
+        "the disk has free space again",
         "the broker is no longer low on disk",
     ]
 

@@ -173,7 +173,9 @@ def test_declaring_it_again_makes_what_was_deleted(house: House, ch: Channel) ->
 def test_a_queue_of_such_a_name_refuses_all(house: House, ch: Channel) -> None:
     ch.declare_queue("orders-1")
     _refused(
-        ch, 406, "queue 'orders-1' in vhost '/' is there and no partition of exchange 'orders'"
+        ch,
+        406,
+        "queue 'orders-1' in vhost '/' exists and is not a partition of exchange 'orders'",
     )
     assert list(house.vhost().queues) == ["orders-1"]
     assert "orders" not in house.vhost().exchanges

@@ -97,7 +97,7 @@ def test_queues_of_a_vhost_without_a_record_bring_it_back() -> None:
 def test_a_definition_that_makes_no_sense_stops_the_start(key: bytes, value: bytes) -> None:
     recovered = Recovered()
     recovered.definitions[key] = value
-    with pytest.raises(DiskError, match=r"^a definition in the data folder cannot be used, b'"):
+    with pytest.raises(DiskError, match=r"^a definition in the data directory is invalid, b'"):
         restore(make_broker(Journal(recovered)), recovered)
 
 

@@ -43,6 +43,6 @@ def policy(name: str, pattern: str, definition: dict[str, object], **more: objec
 
 def losses(work: DefinitionsImport) -> list[str]:
     """Return the import's retention warnings without their common prefix."""
-    start = "other messages are kept or refused: "
+    start = "message retention will differ: "
     assert all(line.startswith(start) for line in work.losses)
     return [line.removeprefix(start) for line in work.losses]

@@ -9,5 +9,5 @@ def test_statistics_are_hidden_and_the_definition_is_shown() -> None:
 
 
 def test_the_reason_names_the_node() -> None:
-    assert reason(1, "b") == "1 queue is down: the messages are on node b, which does not run"
+    assert reason(1, "b") == "1 queue is down: the messages are on node b, which is not running"
     assert reason(2, "b").startswith("2 queues are down")

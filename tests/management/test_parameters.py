@@ -84,7 +84,7 @@ def test_limits_of_virtual_hosts_have_a_function_of_their_own() -> None:
 def test_what_is_no_json() -> None:
     home = Restartable()
     for value in (float("nan"), {1}, b""):
-        with pytest.raises(ManagementError, match="the value is no JSON"):
+        with pytest.raises(ManagementError, match="the value is not valid JSON"):
             parameters.set_global_parameter(home.broker, "g", value)
 
 

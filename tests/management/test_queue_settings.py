@@ -238,8 +238,8 @@ def test_applications_declare_the_queue_with_any_arguments_that_it_has_had(bench
 @pytest.mark.parametrize(
     ("earlier", "problem"),
     [
-        ({}, ": a list of objects is needed"),
-        ([{}, 5], "[1]: an object is needed"),
+        ({}, ": must be a list of objects"),
+        ([{}, 5], "[1]: must be an object"),
         ([{"x-queue-type": "stream"}], '[0]: x-queue-type must be classic or quorum, not "stream"'),
     ],
 )
@@ -328,7 +328,7 @@ def test_only_one_of_the_consumers_goes_on_and_then_all_do(bench):
         ({}, {"x-max-priority": 3}, "x-max-priority of queue 'q' in vhost '/' cannot change"),
         ({}, {"x-max-lenght": 3}, "unknown argument 'x-max-lenght'; did you mean 'x-max-length'?"),
         ({}, {"x-max-length": -3}, "invalid arg 'x-max-length' for queue 'q' in vhost '/'"),
-        ({}, {"x-max-length": 2**70}, "x-max-length: no 64-bit number"),
+        ({}, {"x-max-length": 2**70}, "x-max-length: not a 64-bit integer"),
         ({"auto_delete": True}, {"x-queue-type": "quorum"}, "invalid property 'auto-delete'"),
     ],
 )

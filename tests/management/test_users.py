@@ -125,7 +125,7 @@ def test_a_deleted_guest_stays_deleted(house: Plain) -> None:
     house.crash()
     assert users.list_users(house.broker) == []
     house.run()
-    assert any("there is no user: nobody can log in" in line for line in house.log_lines)
+    assert any("no users exist" in line for line in house.log_lines)
 
 
 # Passwords.
@@ -146,8 +146,8 @@ def test_a_password_changes_at_once(house: Plain) -> None:
 def test_new_passwords_are_argon2id(house: Plain) -> None:
     stored = hash_password(b"secret", bytes(16))
     users.add_user(house.broker, "ann", stored)
-    assert users.password_hash(house.broker, "ann") == stored
-    assert users.password_hash(house.broker, "bob") is None
+    assert house.broker.users.password_hash("ann") == stored
+    assert house.broker.users.password_hash("bob") is None
     house.crash()
     assert may_log_in(house, "ann", "secret")
 
@@ -340,7 +340,7 @@ def state(broker: Broker) -> dict[str, object]:
     """All there is to know about users."""
     return {
         "users": users.list_users(broker),
-        "hashes": {name: users.password_hash(broker, name) for name in broker.users.users},
+        "hashes": {name: broker.users.password_hash(name) for name in broker.users.users},
         "permissions": users.list_permissions(broker, "/"),
         "topics": users.list_topic_permissions(broker, "/"),
         "limits": users.list_user_limits(broker),
@@ -428,7 +428,7 @@ def test_the_configuration_has_the_last_word_on_whom_it_names() -> None:
     users.set_user_tags(broker, "alice", ["t"])
     users.delete_user(broker, "stranger")
     assert may_log_in(house, "alice", "new")
-    assert "configuration, which has the last word at the next start" in users.note(broker, "alice")
+    assert "configuration, which overrides this at the next start" in users.note(broker, "alice")
     assert any(users.note(broker, "alice") in line for line in house.log_lines)
     house.run()
     house.restart(clean=False)

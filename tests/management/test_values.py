@@ -35,7 +35,7 @@ def test_every_value_has_a_form_in_json(value: object, shown: object) -> None:
 
 def test_what_json_can_say_and_amqp_cannot_is_named() -> None:
     assert problem_of({"a": [1, {"b": "c"}], "d": None}, "x") is None
-    assert problem_of({"a": [1, {"b": 2**63}]}, "x") == ("x.a[1].b", "no 64-bit number")
+    assert problem_of({"a": [1, {"b": 2**63}]}, "x") == ("x.a[1].b", "not a 64-bit integer")
     assert problem_of(-(2**63), "x") is None
     long_name = problem_of({"é" * 128: 1}, "x")
     assert long_name is not None

@@ -217,7 +217,7 @@ def test_a_vhost_that_does_not_exist(house: Plain, action: Callable[[Broker], ob
     [
         ({"name": ""}, "a virtual host must have a name"),
         ({"name": "v", "tags": [""]}, "a tag must have a name"),
-        ({"name": "v", "description": "x" * 4097}, "a description has at most 4096 bytes"),
+        ({"name": "v", "description": "x" * 4097}, "the description is limited to 4096 bytes"),
         (
             {"name": "v", "default_queue_type": "stream"},
             "Unsupported default queue type 'stream': classic and quorum are supported",
@@ -238,7 +238,7 @@ def test_the_configuration_has_the_last_word_on_what_it_names() -> None:
     ch.declare_queue("q", durable=True)
     vhosts.set_vhost_limits(broker, "other", {"max-queues": 0})
     vhosts.delete_vhost(broker, "/")
-    assert "configuration, which has the last word at the next start" in vhosts.note(broker, "/")
+    assert "configuration, which overrides this at the next start" in vhosts.note(broker, "/")
     house.run()
     house.restart(clean=False)
     broker = core(house.node)

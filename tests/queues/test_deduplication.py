@@ -527,7 +527,7 @@ def test_the_account_and_the_alarm_name_the_ids(ch: Channel, house: House) -> No
     house.node.memory_measured(2 * 10**6, house.now)
     house.run()
     assert "for deduplication take 1." in house.log_lines[-1]
-    assert "most of all in queue 'q' in vhost '/'" in house.log_lines[-1]
+    assert "most in queue 'q' in vhost '/'" in house.log_lines[-1]
     assert "lower x-cache-size" in house.log_lines[-1]
     assert known(house) == 10_000
 

@@ -87,7 +87,7 @@ def test_a_wrong_name_or_password(house: House, broker: Broker, user: str, passw
 def test_the_hash_is_no_password(house: House, broker: Broker) -> None:
     """Who has read the data folder cannot log in with what is there."""
     for name in ("argon", "rabbit"):
-        stored = users.password_hash(broker, name)
+        stored = broker.users.password_hash(name)
         assert stored is not None
         log_in(house, name, stored).expect_connection_close(403, REFUSED)
 

@@ -159,7 +159,7 @@ def drain(broker: BrokerProcess, first: int, count: int) -> None:
 
 
 FULL = "ERROR .* the disk is full: cannot (write to|create) .*: No space left on device"
-ROOM = "INFO .* the disk has room again"
+ROOM = "INFO .* the disk has free space again"
 SMALL_FILES = {"journal_file_size_bytes": 1024 * 1024}
 
 

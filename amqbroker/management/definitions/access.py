@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final, final
 
-from amqbroker.auth.passwords import RABBIT_PREFIX, hashing_algorithm, rabbit_hash
+from amqbroker.auth.passwords import RABBIT_PREFIX, hashing_algorithm, rabbit_hash, verify
 from amqbroker.config.hashes import check_hash, is_argon2
 from amqbroker.core import policy_changes
 from amqbroker.core.broker import Broker
@@ -66,9 +66,7 @@ class Rules:
         description, tags = reader.text("description", ""), reader.words("tags")
         kind = reader.text("default_queue_type", NO_QUEUE_TYPE)
         if kind not in (*QUEUE_TYPES, NO_QUEUE_TYPE):
-            plan.note(
-                reader, f"default queue type '{kind}' is not known here; classic in its place"
-            )
+            plan.note(reader, f"default queue type '{kind}' is not supported; using classic")
             kind = CLASSIC
         limits = reader.pairs("limits")
         _check(reader, "description", vhosts.check_description, description)
@@ -94,7 +92,7 @@ class Rules:
     def check_user(self, reader: Reader) -> None:
         """Validate a user and plan its import."""
         name = reader.text("name")
-        stored = self._password_hash(reader)
+        stored = self._password_hash(reader, name)
         tags = reader.words("tags")
         limits = reader.pairs("limits")
         _check(reader, "tags", check_tags, tags)
@@ -106,18 +104,23 @@ class Rules:
             self._plan.note(reader, note)
         self._plan.will(reader, partial(_put_user, self._broker, name, stored, tags, limits))
 
-    def _password_hash(self, reader: Reader) -> str | None:
+    def _password_hash(self, reader: Reader, name: str) -> str | None:
         """Return the password hash to store, or None if the user has no password."""
         if OWN_HASH in reader.item:
             stored = reader.text(OWN_HASH)
             if not is_argon2(stored):
-                reader.wrong(OWN_HASH, "no hash that starts with $argon2id$")
+                reader.wrong(OWN_HASH, "must start with $argon2id$")
                 return None
             return self._checked_hash(reader, OWN_HASH, stored)
         password = reader.text("password", "")
         if password and reader.item.get("password_hash"):
-            reader.wrong("password", "there is a password_hash as well")
+            reader.wrong("password", "cannot be combined with password_hash")
         if password:
+            # Reuse a matching hash, since a new salt would look like a password change. Argon2 is
+            # too slow to verify here.
+            current = self._broker.users.password_hash(name)
+            if current and not is_argon2(current) and verify(current, password.encode()):
+                return current
             # The file holds the password in plain text, so a slow hash would protect nothing.
             return rabbit_hash(password.encode(), self._broker.random.randbytes(SALT_SIZE))
         stored = reader.text("password_hash", "")
@@ -135,7 +138,7 @@ class Rules:
         found = hashing_algorithm(stored)
         if key != OWN_HASH and algorithm and algorithm != found:
             known = algorithm.startswith(RABBIT_PREFIX)
-            what = f"the hash is of {found}" if known else "no hashing algorithm that is known here"
+            what = f"the hash uses {found}" if known else "unknown hashing algorithm"
             reader.wrong("hashing_algorithm", f"{what}, not {algorithm}" if known else what)
         return stored
 
@@ -201,11 +204,11 @@ class Rules:
         elif component in parameters.COMPONENTS:
             value = reader.value("value")
             _check(reader, "value", parameters.encoded, value)
-            plan.note(reader, f"{component} '{name}' is kept and has no effect")
+            plan.note(reader, f"{component} '{name}' is kept but has no effect")
             setter = parameters.set_parameter
             plan.will(reader, partial(setter, self._broker, vhost, component, name, value))
         else:
-            plan.note(reader, f"component '{component}' is not known; '{name}' is left out")
+            plan.note(reader, f"component '{component}' is unknown; '{name}' is skipped")
 
     def check_global_parameter(self, reader: Reader) -> None:
         """Validate a global parameter and plan its import."""
@@ -223,10 +226,10 @@ class Rules:
         definition = dict(reader.pairs("definition"))
         priority = reader.number("priority", 0)
         if abs(priority) > INTEGER_MAX:
-            reader.wrong("priority", "a number of 64 bits is needed")
+            reader.wrong("priority", "must be a 64-bit integer")
         apply_to = reader.text("apply-to", ALL)
         if apply_to not in APPLY_TO:
-            reader.wrong("apply-to", f"one of {', '.join(APPLY_TO)} is needed")
+            reader.wrong("apply-to", f"must be one of {', '.join(APPLY_TO)}")
         unsupported = self._check_definition(reader, name, definition, operator)
         try:
             Pattern(pattern)
@@ -266,7 +269,7 @@ class Rules:
                 del definition[key]
             else:
                 hint = did_you_mean(key, POLICY_KEYS)
-                what = f"{key} of policy '{name}' is not known; it has no effect{hint}"
+                what = f"{key} of policy '{name}' is unknown and has no effect{hint}"
                 self._plan.note(reader, what)
             # x-message-deduplication is the key that RabbitMQ's deduplication plugin uses.
             if key in DECIDING or key == "x-message-deduplication":
@@ -296,7 +299,7 @@ class Rules:
                     self._plan.losses.add(queue_resource(queue, vhost), reason)
                 yield None
             for name, unsupported in unmatched.items():
-                resource = f"queues to come that policy '{name}' in vhost '{vhost}' is for"
+                resource = f"future queues that policy '{name}' in vhost '{vhost}' matches"
                 self._plan.losses.add(resource, f"{unsupported} has no effect")
 
 
@@ -314,13 +317,15 @@ def _put_policy(broker: Broker, vhost: str, policy: Policy, operator: bool) -> i
 
 def _put_user(broker: Broker, name: str, stored: str | None, tags: list[str], limits: Item) -> int:
     """Create a user, or update the existing user of that name."""
-    if broker.users.get(name) is None:
+    user = broker.users.get(name)
+    if user is None:
         position = users.add_user(broker, name, stored, tags)
     else:
-        if stored is None:
-            users.clear_password(broker, name)
-        else:
-            users.change_password(broker, name, stored)
+        if stored != user.password_hash:
+            if stored is None:
+                users.clear_password(broker, name)
+            else:
+                users.change_password(broker, name, stored)
         position = users.set_user_tags(broker, name, tags)
     if limits:
         position = users.set_user_limits(broker, name, limits)

@@ -72,7 +72,7 @@ def read_document(data: bytes) -> Item:
     except (ValueError, RecursionError) as error:
         raise ValueError(f"no JSON: {error}") from None
     if not isinstance(document, dict):
-        raise ValueError("definitions are a JSON object with lists such as queues")
+        raise ValueError("definitions must be a JSON object with lists such as queues")
     return document
 
 
@@ -81,7 +81,7 @@ def _table(pairs: list[tuple[str, object]]) -> Item:
     if len(table) < len(pairs):
         names = [name for name, _ in pairs]
         duplicate = next(name for name in names if names.count(name) > 1)
-        raise ValueError(f"the key '{duplicate}' is there twice in one object")
+        raise ValueError(f"the key '{duplicate}' appears twice in one object")
     return table
 
 

@@ -106,17 +106,17 @@ class DefinitionsImport:
         """Validate every entry, filling in `problems`, `notes` and `losses`."""
         document = self._document
         if not isinstance(document, dict):
-            self.problems.append("definitions are a JSON object with lists such as queues")
+            self.problems.append("definitions must be a JSON object with lists such as queues")
             return
         has_version = "rabbit_version" in document or "rabbitmq_version" in document
         self._plan.is_from_rabbitmq = has_version and document.get("product_name") != PRODUCT
         for name in document:
             if name not in SECTIONS and name not in PASSED_OVER:
-                self.notes.append(f"{name}: no such definitions are known; left out")
+                self.notes.append(f"{name}: unknown section; skipped")
         for section in SECTIONS:
             entries = document.get(section, [])
             if not isinstance(entries, list):
-                self.problems.append(f"{section}: a list is needed")
+                self.problems.append(f"{section}: must be a list")
                 continue
             for index, entry in enumerate(entries):
                 reader = Reader(entry, f"{section}[{index}]", self.problems)
@@ -135,7 +135,7 @@ class DefinitionsImport:
         known = NAMED_BY[section] + MORE_KEYS[section]
         for key in reader.item:
             if key not in known:
-                self._plan.note(reader, f"{key} is not known; left out")
+                self._plan.note(reader, f"{key} is unknown; skipped")
 
     def _skips_duplicate(self, section: str, reader: Reader) -> bool:
         """Return whether to skip this entry because an earlier duplicate takes precedence."""
@@ -148,7 +148,7 @@ class DefinitionsImport:
         first_wins = section in STAY
         if first != reader.item:
             which = "the first" if first_wins else "the last"
-            self._plan.note(reader, f"has the name of {path}, and differs; {which} counts")
+            self._plan.note(reader, f"conflicts with {path}; {which} is used")
         return first_wins
 
     def apply(self) -> Iterator[int]:

@@ -39,7 +39,7 @@ class Losses:
     def lines(self) -> list[str]:
         """Return one warning line per resource."""
         return [
-            f"other messages are kept or refused: {resource}: {'; '.join(reasons)}"
+            f"message retention will differ: {resource}: {'; '.join(reasons)}"
             for resource, reasons in self._reasons.items()
         ]
 

@@ -53,7 +53,7 @@ class Plan:
         """Return the name of an entry's virtual host, recording an error if it will not exist."""
         name = reader.text("vhost", self.default_vhost or None)
         if self.vhost(name) is None and (name or reader.item.get("vhost") == ""):
-            reader.wrong("vhost", f"there is no virtual host '{name}': it must be among vhosts")
+            reader.wrong("vhost", f"there is no virtual host '{name}': add it to vhosts")
         return name
 
     def vhost(self, name: str) -> VirtualHost | None:

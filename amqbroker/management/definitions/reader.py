@@ -27,7 +27,7 @@ class Reader:
         self.is_table = isinstance(value, dict)
         self.item: Item = dict(value) if isinstance(value, dict) else {}
         if not self.is_table:
-            problems.append(f"{path}: an object is needed")
+            problems.append(f"{path}: must be an object")
 
     def wrong(self, key: str, what: str) -> None:
         """Record an error for this key, or for the whole entry if `key` is empty."""
@@ -42,7 +42,7 @@ class Reader:
             self.wrong(key, "is missing")
             return ""
         if not isinstance(value, str) or not is_text(value):
-            self.wrong(key, "a text is needed")
+            self.wrong(key, "must be a string")
             return ""
         if key in SHORT and len(value.encode()) > NAME_BYTES_MAX:
             self.wrong(key, f"longer than {NAME_BYTES_MAX} bytes")
@@ -55,7 +55,7 @@ class Reader:
         """Read a boolean."""
         value = self.item.get(key, default)
         if not isinstance(value, bool):
-            self.wrong(key, "true or false is needed")
+            self.wrong(key, "must be true or false")
             return default
         return value
 
@@ -63,7 +63,7 @@ class Reader:
         """Read an integer."""
         value = self.item.get(key, default)
         if not isinstance(value, int) or isinstance(value, bool):
-            self.wrong(key, "a whole number is needed")
+            self.wrong(key, "must be an integer")
             return default
         return value
 
@@ -77,7 +77,7 @@ class Reader:
         """Read a JSON object."""
         value = self.item.get(key, default)
         if not isinstance(value, dict):
-            self.wrong(key, "an object is needed")
+            self.wrong(key, "must be an object")
             return default
         return value
 
@@ -103,7 +103,7 @@ class Reader:
         if not isinstance(value, list) or not all(
             isinstance(word, str) and is_text(word) for word in value
         ):
-            self.wrong(key, "a list of texts is needed")
+            self.wrong(key, "must be a list of strings")
             return []
         return [word for word in value if word]
 
@@ -111,7 +111,7 @@ class Reader:
         """Read an optional list of argument tables."""
         value = self.item.get(key, [])
         if not isinstance(value, list):
-            self.wrong(key, "a list of objects is needed")
+            self.wrong(key, "must be a list of objects")
             return []
         items = {f"{key}[{index}]": each for index, each in enumerate(value)}
         reader = Reader(items, self.path, self.problems)

@@ -61,11 +61,11 @@ class Topology:
             return
         if kind not in EXCHANGE_TYPES:
             plan.left_out[(EXCHANGE, vhost, name)] = True
-            what = f"{resource} has the type '{kind}', which is not known"
-            plan.note(reader, f"{what}; left out, with its bindings")
+            what = f"{resource} has the type '{kind}', which is unknown"
+            plan.note(reader, f"{what}; skipped with its bindings")
             return
         if not isinstance(arguments.get("alternate-exchange", ""), str):
-            reader.wrong("arguments.alternate-exchange", "a text is needed")
+            reader.wrong("arguments.alternate-exchange", "must be a string")
         try:
             made = make_exchange(name, kind, durable, auto_delete, internal, arguments)
             check_queue_arguments(resource, made.partition_arguments)
@@ -82,7 +82,7 @@ class Topology:
             if made.partitions:
                 self._partitioned.append((vhost, made))
         elif _properties(existing) != _properties(made):
-            plan.note(reader, f"{resource} is there already and differs; it stays as it is")
+            plan.note(reader, f"{resource} already exists with different settings; left unchanged")
             for difference in differences(_properties(existing), _properties(made)):
                 plan.losses.add(resource, difference)
 
@@ -91,7 +91,7 @@ class Topology:
         if not name.startswith(RESERVED):
             return False
         self._plan.left_out[(kind, vhost, name)] = True
-        self._plan.note(reader, f"names that begin with {RESERVED} are the broker's own; left out")
+        self._plan.note(reader, f"names that begin with {RESERVED} are reserved; skipped")
         return True
 
     def check_queue(self, reader: Reader) -> None:
@@ -112,8 +112,8 @@ class Topology:
         kind = queue_type(arguments)
         if not is_registered(kind):
             plan.left_out[(QUEUE, vhost, name)] = True
-            what = f"{resource} has the type '{kind}', which is not known"
-            plan.note(reader, f"{what}; left out, with its bindings")
+            what = f"{resource} has the type '{kind}', which is unknown"
+            plan.note(reader, f"{what}; skipped with its bindings")
             plan.losses.add(resource, f"it is left out, as the type '{kind}' is not known")
             return
         self._check_arguments(reader, resource, durable, auto_delete, arguments)
@@ -131,7 +131,7 @@ class Topology:
         elif (existing.durable, existing.auto_delete) != (durable, auto_delete) or not same_value(
             existing.arguments, arguments
         ):
-            plan.note(reader, f"{resource} is there already and differs; it stays as it is")
+            plan.note(reader, f"{resource} already exists with different settings; left unchanged")
             old = {**existing.arguments, "type": existing.type.name, "durable": existing.durable}
             for difference in differences(old, {**arguments, "type": kind, "durable": durable}):
                 plan.losses.add(resource, difference)
@@ -158,12 +158,12 @@ class Topology:
                 reader.wrong("arguments", invalid[1])
             elif key == LEADER_LOCATOR and key not in accepted:
                 # RabbitMQ 4 also accepts this argument for classic queues.
-                self._plan.note(reader, f"argument {key} of {resource} is kept and has no effect")
+                self._plan.note(reader, f"argument {key} of {resource} is kept but has no effect")
             elif key in ARGUMENTS and key not in accepted:
                 reader.wrong(f"arguments.{key}", f"not for queues of type {kind.name}")
             elif key.startswith("x-") and key not in (PARTITION_OF, *ARGUMENTS):
                 hint = did_you_mean(key, ARGUMENTS, MISSPELLING_SIMILARITY)
-                what = f"argument {key} of {resource} is kept and has no effect{hint}"
+                what = f"argument {key} of {resource} is kept but has no effect{hint}"
                 self._plan.note(reader, what)
                 if key.removeprefix("x-") in DECIDING:
                     self._plan.losses.add(resource, f"{key} has no effect")
@@ -172,9 +172,9 @@ class Topology:
         except AmqpError as error:
             reader.wrong("arguments", error.plain)
         if not isinstance(arguments.get("x-dead-letter-exchange", ""), str):
-            reader.wrong("arguments.x-dead-letter-exchange", "a text is needed")
+            reader.wrong("arguments.x-dead-letter-exchange", "must be a string")
         if kind.invalid_property(durable, False, auto_delete):
-            reader.wrong("", f"a {kind.name} queue is durable and not auto_delete")
+            reader.wrong("", f"a {kind.name} queue must be durable and not auto_delete")
 
     def check_binding(self, reader: Reader) -> None:
         """Validate a binding and plan its import."""
@@ -185,7 +185,7 @@ class Topology:
         arguments = reader.field_table("arguments")
         planned = plan.vhost(vhost)
         if kind is None:
-            reader.wrong("destination_type", "queue or exchange is needed")
+            reader.wrong("destination_type", "must be queue or exchange")
             return
         if source == DEFAULT_EXCHANGE or planned is None:
             return
@@ -199,7 +199,7 @@ class Topology:
             return
         if exchange is None or not exists:
             missing = exchange_resource(source, vhost) if exchange is None else resource
-            plan.note(reader, f"there is no {missing}; left out")
+            plan.note(reader, f"there is no {missing}; skipped")
             return
         try:
             exchange.check_binding(key, arguments)

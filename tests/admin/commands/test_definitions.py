@@ -47,7 +47,7 @@ def exported(process: BrokerProcess) -> dict[str, list[object]]:
 def test_what_was_imported_outlives_a_crash_and_can_be_exported(tmp_path: Path) -> None:
     with broker_process(tmp_path / "data") as process:
         answer = ask(process, "import_definitions", definitions=DOCUMENT)
-        note = "queues[0]: argument x-what of queue 'q' in vhost 'v' is kept and has no effect"
+        note = "queues[0]: argument x-what of queue 'q' in vhost 'v' is kept but has no effect"
         assert answer["result"] == {
             "imported": {"vhosts": 1, "users": 1, "permissions": 1, "queues": 1},
             "notes": [note],
@@ -86,7 +86,7 @@ def test_a_strict_import_loses_nothing(tmp_path: Path) -> None:
     policy = {"vhost": "/", "component": "operator_policy", "name": "limits", "value": value}
     document = {"queues": [{"name": "once", "vhost": "/"}], "parameters": [policy]}
     loss = (
-        "other messages are kept or refused: queue 'once' in vhost '/': dead-letter-exchange "
+        "message retention will differ: queue 'once' in vhost '/': dead-letter-exchange "
         "of policy 'limits' has no effect"
     )
     with broker_process(tmp_path / "data") as process:
@@ -124,11 +124,11 @@ def test_definitions_that_are_configured_say_who_may_come(tmp_path: Path) -> Non
     with broker_process(data, definitions={"file": str(file)}) as process:
         assert rows(process, "list_users", columns=["user"]) == [["ann"]]
         assert rows(process, "list_vhosts") == [["v"]]
-        assert not process.find_log("nobody can log in")
+        assert not process.find_log("no users exist")
         process.stop()
     file.write_text('{"vhosts": [{"name": "v"}]}')
     with broker_process(tmp_path / "other", definitions={"file": str(file)}) as process:
-        process.expect_log("WARNING .* nobody can log in until")
+        process.expect_log("WARNING .* no users exist")
 
 
 def test_a_start_that_failed_does_not_count_as_the_first(tmp_path: Path) -> None:

@@ -103,7 +103,7 @@ def test_a_move_waits_for_room(process: BrokerProcess) -> None:
         ({"destination": "nowhere"}, "not-found", "no queue 'nowhere'"),
         ({"rate": -1}, "bad-argument", "rate must be 0 or greater"),
         ({"where": {"key": "x"}}, "bad-argument", "cannot be selected by 'key'"),
-        ({"where": {"headers": {"a": 2**70}}}, "bad-argument", "no 64-bit number"),
+        ({"where": {"headers": {"a": 2**70}}}, "bad-argument", "not a 64-bit integer"),
         ({"user": "nobody"}, "no-such-user", "nobody"),
     ],
 )

@@ -43,9 +43,9 @@ def test_what_is_not_honoured_is_on_standard_error(running: Broker) -> None:
     result = invoke(running, "import_definitions", "-p", "/", stdin=json.dumps(document))
     assert (result.exit_code, result.stdout) == (0, "imported: nothing new\n")
     assert result.stderr == (
-        "amqbroker: queues[0]: queue 's' in vhost '/' has the type 'stream', which is not known; "
-        "left out, with its bindings\n"
-        "amqbroker: other messages are kept or refused: queue 's' in vhost '/': it is left out, as "
+        "amqbroker: queues[0]: queue 's' in vhost '/' has the type 'stream', which is unknown; "
+        "skipped with its bindings\n"
+        "amqbroker: message retention will differ: queue 's' in vhost '/': it is left out, as "
         "the type 'stream' is not known\n"
     )
     strict = invoke(
@@ -71,7 +71,7 @@ def test_mistakes_are_lines_and_65(running: Broker, tmp_path: Path) -> None:
     result = invoke(running, "import_definitions", stdin=json.dumps(document))
     assert (result.exit_code, result.stderr) == (
         65,
-        "amqbroker: queues[0].vhost: is missing\namqbroker: queues[1]: an object is needed\n",
+        "amqbroker: queues[0].vhost: is missing\namqbroker: queues[1]: must be an object\n",
     )
     assert invoke(running, "import_definitions", stdin="{").exit_code == 65
     assert invoke(running, "import_definitions", stdin="[]").exit_code == 65

@@ -72,4 +72,4 @@ def test_a_message_that_nobody_gets_is_an_error(running: Broker) -> None:
 def test_a_number_of_very_many_digits_is_refused(running: Broker) -> None:
     result = invoke(running, "publish", "q", "m", "--property", "timestamp=" + "9" * 5000)
     assert result.exit_code == 64
-    assert "the property timestamp is a whole number from 0 to" in result.stderr
+    assert "the property timestamp must be an integer from 0 to" in result.stderr

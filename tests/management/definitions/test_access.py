@@ -8,6 +8,7 @@ from amqbroker.auth.permissions import CONFIGURE, QUEUE, READ, WRITE
 from amqbroker.config import Cluster
 from amqbroker.management import vhosts
 from tests.core.house import House, core
+from tests.management.conftest import hash_of
 from tests.management.imports import check, done, losses, policy
 
 
@@ -83,3 +84,18 @@ def test_settings_of_mirrored_queues_have_an_effect_in_a_cluster() -> None:
     assert len(check(house, document).notes) == 2
     broker.config = msgspec.structs.replace(broker.config, cluster=Cluster(name="east"))
     assert check(house, document).notes == ["policies[0]: ha-sync-mode of policy 'p' has no effect"]
+
+
+def test_an_import_logs_a_password_only_if_it_changes() -> None:
+    house = House()
+    users = [
+        {"name": "plain", "password": "one"},
+        {"name": "hashed", "password_hash": hash_of("one")},
+        {"name": "without"},
+    ]
+    done(house, {"users": users})
+    done(house, {"users": users})
+    assert not [line for line in house.log_lines if "password" in line]
+    done(house, {"users": [{"name": "plain", "password": "two"}, {"name": "hashed"}]})
+    assert any("'plain' has a new password" in line for line in house.log_lines)
+    assert any("'hashed' no longer has a password" in line for line in house.log_lines)

@@ -159,8 +159,8 @@ def test_a_file_as_people_save_it(encoding: str) -> None:
         (b'{\n"users": "J\xfcrgen"}', "line 2 is not UTF-8 text"),
         (b"{", "no JSON: "),
         (b"[" * 100_000, "no JSON: "),
-        (b"[]", "definitions are a JSON object"),
-        (b'{"queues": [], "users": [], "queues": []}', "the key 'queues' is there twice"),
+        (b"[]", "definitions must be a JSON object"),
+        (b'{"queues": [], "users": [], "queues": []}', "the key 'queues' appears twice"),
     ],
 )
 def test_a_file_that_is_no_definitions(octets: bytes, reason: str) -> None:

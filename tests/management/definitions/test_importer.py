@@ -131,10 +131,10 @@ DEEP: list[object] = []
 for _ in range(200):
     DEEP = [DEEP]
 WRONG: list[tuple[dict[str, object], str]] = [
-    ({"queues": {}}, "queues: a list is needed"),
-    ({"queues": [7]}, "queues[0]: an object is needed"),
+    ({"queues": {}}, "queues: must be a list"),
+    ({"queues": [7]}, "queues[0]: must be an object"),
     ({"vhosts": [{}]}, "vhosts[0].name: is missing"),
-    ({"vhosts": [{"name": "v", "description": "x" * 5000}]}, "vhosts[0].description: a descr"),
+    ({"vhosts": [{"name": "v", "description": "x" * 5000}]}, "vhosts[0].description: the descr"),
     ({"vhosts": [{"name": "v", "tags": ["x" * 300]}]}, "vhosts[0].tags: the name of a tag has"),
     ({"users": [{"name": "u", "tags": ["x" * 300]}]}, "users[0].tags: the name of a tag has"),
     ({"queues": [{"name": "q", "vhost": ""}]}, "queues[0].vhost: there is no virtual host ''"),
@@ -157,7 +157,7 @@ WRONG: list[tuple[dict[str, object], str]] = [
                 }
             ]
         },
-        "users[0].hashing_algorithm: the hash is of rabbit_password_hashing_sha256, not "
+        "users[0].hashing_algorithm: the hash uses rabbit_password_hashing_sha256, not "
         "rabbit_password_hashing_md5",
     ),
     (
@@ -186,7 +186,7 @@ WRONG: list[tuple[dict[str, object], str]] = [
                 {"vhost": "/", "name": "p", "pattern": "", "apply-to": "x", "definition": {"a": 1}}
             ]
         },
-        "policies[0].apply-to: one of queues, ",
+        "policies[0].apply-to: must be one of queues, ",
     ),
     (
         {
@@ -222,7 +222,7 @@ WRONG: list[tuple[dict[str, object], str]] = [
     ),
     (
         {"users": [{"name": "u", "password": "p", "password_hash": "h"}]},
-        "users[0].password: there is a password_hash as well",
+        "users[0].password: cannot be combined with password_hash",
     ),
     ({"exchanges": [{"name": "x", "vhost": "/"}]}, "exchanges[0].type: is missing"),
     (
@@ -236,7 +236,7 @@ WRONG: list[tuple[dict[str, object], str]] = [
                 }
             ]
         },
-        "exchanges[0].arguments.alternate-exchange: a text is needed",
+        "exchanges[0].arguments.alternate-exchange: must be a string",
     ),
     (
         {"queues": [{"name": "q", "vhost": "/", "arguments": {"x-max-length": -1}}]},
@@ -244,11 +244,11 @@ WRONG: list[tuple[dict[str, object], str]] = [
     ),
     (
         {"queues": [{"name": "q", "vhost": "/", "arguments": {"x-dead-letter-exchange": 1}}]},
-        "queues[0].arguments.x-dead-letter-exchange: a text is needed",
+        "queues[0].arguments.x-dead-letter-exchange: must be a string",
     ),
     (
         {"queues": [{"name": "q", "vhost": "/", "durable": False, "type": "quorum"}]},
-        "queues[0]: a quorum queue is durable and not auto_delete",
+        "queues[0]: a quorum queue must be durable and not auto_delete",
     ),
     (
         {
@@ -281,7 +281,7 @@ def test_a_mistake_is_named_with_its_path_and_nothing_is_changed(
 
 def test_no_definitions_at_all() -> None:
     assert check(House(), []).problems == [
-        "definitions are a JSON object with lists such as queues"
+        "definitions must be a JSON object with lists such as queues"
     ]
 
 
@@ -323,28 +323,28 @@ def test_what_cannot_be_honoured_is_named() -> None:
         },
     )
     assert work.notes == [
-        "moons: no such definitions are known; left out",
-        "vhosts[0]: default queue type 'stream' is not known here; classic in its place",
-        "parameters[0]: shovel 's' is kept and has no effect",
-        "parameters[1]: component 'mqtt' is not known; 'm' is left out",
+        "moons: unknown section; skipped",
+        "vhosts[0]: default queue type 'stream' is not supported; using classic",
+        "parameters[0]: shovel 's' is kept but has no effect",
+        "parameters[1]: component 'mqtt' is unknown; 'm' is skipped",
         "policies[0]: ha-mode of policy 'ha' has no effect",
-        "policies[0]: federation-upstream-set of policy 'ha' is not known; it has no effect",
-        "policies[1]: shards-per-node of policy 'fed' is not known; it has no effect",
+        "policies[0]: federation-upstream-set of policy 'ha' is unknown and has no effect",
+        "policies[1]: shards-per-node of policy 'fed' is unknown and has no effect",
         "exchanges[0]: exchange 'late' in vhost '/' has the type 'x-recent-history', which is "
-        "not known; left out, with its bindings",
-        "queues[0]: queue 's' in vhost '/' has the type 'stream', which is not known; left out, "
+        "unknown; skipped with its bindings",
+        "queues[0]: queue 's' in vhost '/' has the type 'stream', which is unknown; skipped "
         "with its bindings",
-        "queues[1]: argument x-color of queue 'q' in vhost '/' is kept and has no effect",
-        "bindings[5]: there is no exchange 'hidden' in vhost '/'; left out",
-        "bindings[6]: there is no queue 'hidden' in vhost '/'; left out",
-        "bindings[7]: there is no exchange 'hidden' in vhost '/'; left out",
+        "queues[1]: argument x-color of queue 'q' in vhost '/' is kept but has no effect",
+        "bindings[5]: there is no exchange 'hidden' in vhost '/'; skipped",
+        "bindings[6]: there is no queue 'hidden' in vhost '/'; skipped",
+        "bindings[7]: there is no exchange 'hidden' in vhost '/'; skipped",
     ]
     assert work.counts["bindings"] == 1
     assert list(house.vhost().policies.by_name) == ["ha", "fed"]
     assert work.losses == [
-        "other messages are kept or refused: queue 's' in vhost '/': it is left out, as the type "
+        "message retention will differ: queue 's' in vhost '/': it is left out, as the type "
         "'stream' is not known",
-        "other messages are kept or refused: queue 'q' in vhost '/': there is no exchange 'late' "
+        "message retention will differ: queue 'q' in vhost '/': there is no exchange 'late' "
         "to send to it; there is no exchange 'hidden' to send to it",
     ]
 
@@ -362,11 +362,12 @@ def test_what_is_there_stays_or_is_brought_up_to_date() -> None:
             "exchanges": [{"name": "x", "vhost": "/", "type": "topic"}],
         },
     )
-    assert "queues[0]: queue 'q' in vhost '/' is there already and differs; it stays as it is" in (
-        work.notes
+    assert (
+        "queues[0]: queue 'q' in vhost '/' already exists with different settings; left unchanged"
+        in (work.notes)
     )
     assert any(note.startswith("exchanges[0]: exchange 'x'") for note in work.notes)
-    assert any("named in the configuration" in note for note in work.notes)
+    assert any("set in the configuration" in note for note in work.notes)
     alice = core(house.node).users.get("alice")
     assert alice is not None
     assert verify(alice.password_hash, b"new")
@@ -384,8 +385,8 @@ def test_a_key_that_is_not_known_is_named() -> None:
         },
     )
     assert work.notes == [
-        "users[0]: permissions is not known; left out",
-        "queues[0]: autodelete is not known; left out",
+        "users[0]: permissions is unknown; skipped",
+        "queues[0]: autodelete is unknown; skipped",
     ]
 
 
@@ -410,9 +411,9 @@ def test_of_two_with_one_name_which_counts_is_named() -> None:
         },
     )
     assert work.notes == [
-        "users[1]: has the name of users[0], and differs; the last counts",
-        "exchanges[1]: has the name of exchanges[0], and differs; the first counts",
-        "queues[2]: has the name of queues[0], and differs; the first counts",
+        "users[1]: conflicts with users[0]; the last is used",
+        "exchanges[1]: conflicts with exchanges[0]; the first is used",
+        "queues[2]: conflicts with queues[0]; the first is used",
     ]
     assert house.queue("q").arguments == {"x-max-length": 1}
     assert house.vhost().exchanges["x"].type_name == "headers"

@@ -45,8 +45,8 @@ def test_queues_that_keep_other_messages_are_named() -> None:
         "queue 'there' in vhost '/': x-expires stays 9000 and is not unset; x-max-length stays 5 "
         "and is not 3",
         "queue 'p' in vhost '/': dead-letter-exchange of policy 'losing' has no effect",
-        "queues to come that policy 'later' in vhost '/' is for: dead-letter-exchange has no "
-        "effect",
+        "future queues that policy 'later' in vhost '/' matches: "
+        "dead-letter-exchange has no effect",
     ]
     assert house.queue("o").rules.max_length == 9
 
@@ -58,8 +58,8 @@ def test_an_existing_policy_decides_before_an_imported_one() -> None:
     done(house, {"parameters": [own]})
     work = done(house, {"parameters": [operator_policy("losing", "^q", LOSING)]})
     assert losses(work) == [
-        "queues to come that policy 'losing' in vhost '/' is for: dead-letter-exchange has no "
-        "effect"
+        "future queues that policy 'losing' in vhost '/' matches: "
+        "dead-letter-exchange has no effect"
     ]
 
 

@@ -40,7 +40,7 @@ def test_values_of_each_kind() -> None:
 
 
 def test_mistakes_have_a_path() -> None:
-    assert problems_of([]) == ["queues[3]: an object is needed"]
+    assert problems_of([]) == ["queues[3]: must be an object"]
     assert problems_of({}, ("text", ("name",)), ("value", ("v",))) == [
         "queues[3].name: is missing",
         "queues[3].v: is missing",
@@ -69,11 +69,11 @@ def test_mistakes_have_a_path() -> None:
     ) == [
         "queues[3].name: is empty",
         "queues[3].vhost: longer than 255 bytes",
-        "queues[3].user: a text is needed",
-        "queues[3].durable: true or false is needed",
-        "queues[3].priority: a whole number is needed",
-        "queues[3].arguments.x-a[0]: no 64-bit number",
-        "queues[3].limits: an object is needed",
-        "queues[3].tags: a list of texts is needed",
+        "queues[3].user: must be a string",
+        "queues[3].durable: must be true or false",
+        "queues[3].priority: must be an integer",
+        "queues[3].arguments.x-a[0]: not a 64-bit integer",
+        "queues[3].limits: must be an object",
+        "queues[3].tags: must be a list of strings",
         "queues[3]: all wrong",
     ]

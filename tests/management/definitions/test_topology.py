@@ -61,7 +61,7 @@ def test_a_broker_without_virtual_hosts_gets_bindings_of_their_first_exchanges()
     )
     assert work.counts["bindings"] == 1
     assert work.notes == [
-        "bindings[1]: there is no exchange 'amq.rabbitmq.event' in vhost 'v'; left out"
+        "bindings[1]: there is no exchange 'amq.rabbitmq.event' in vhost 'v'; skipped"
     ]
 
 
@@ -80,8 +80,8 @@ def test_reserved_names_are_left_out_as_by_rabbitmq() -> None:
         },
     )
     assert work.notes == [
-        "exchanges[0]: names that begin with amq. are the broker's own; left out",
-        "queues[0]: names that begin with amq. are the broker's own; left out",
+        "exchanges[0]: names that begin with amq. are reserved; skipped",
+        "queues[0]: names that begin with amq. are reserved; skipped",
     ]
     assert "amq.new" not in house.vhost().exchanges
     assert house.vhost().queues == {}

@@ -187,7 +187,7 @@ def test_a_queue_whose_node_is_down_has_no_figures(cluster):
     for found in (api.get(path), *api.get("queues")):
         assert found["node"] == "b"
         assert not {"messages", "messages_ready", "consumers", "memory"} & set(found)
-    where = "1 queue is down: the messages are on node b, which does not run\n"
+    where = "1 queue is down: the messages are on node b, which is not running\n"
     listed = CliRunner().invoke(ctl, ["list_queues", "--data-dir", str(first.data_dir), "--json"])
     assert json.loads(listed.stdout) == [{"name": "orders", "messages": None}]
     assert listed.stderr == where
@@ -197,7 +197,7 @@ def test_a_queue_whose_node_is_down_has_no_figures(cluster):
     status, refusal = api.ask(
         "POST", "exchanges/%2F/amq.default/publish", {**message, "routing_key": "orders"}
     )
-    reason = "queue 'orders' in vhost '/' is down: it is on node b, which does not run"
+    reason = "queue 'orders' in vhost '/' is down: it is on node b, which is not running"
     assert (status, refusal["reason"]) == (400, reason)
 
 
