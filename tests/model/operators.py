@@ -215,7 +215,9 @@ def _follow_move(queue, plan, answer, expected, view):
         if "refused" in expected and view.find(queue, message.state, message):
             continue
         assert message in queue.having(WAITING, DELAYED), f"{message} left before it was moved"
-        if not home.has_room_for(message.content):
+        # An expired message that was paged out takes space until the queue has read it.
+        is_unread = queue.broker.pages and queue.broker.order.deviates()
+        if home.refuses(message.content) if is_unread else not home.has_room_for(message.content):
             expected = {"refused": True}
             continue
         home.append(message.content)
