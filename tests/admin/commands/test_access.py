@@ -109,4 +109,4 @@ def test_a_change_that_the_configuration_will_undo_says_so(tmp_path: Path) -> No
         ):
             result = done(process, command, **arguments)
             assert isinstance(result, dict)
-            assert "is named in the configuration" in result["note"]
+            assert "is set in the configuration" in result["note"]

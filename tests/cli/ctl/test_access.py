@@ -163,7 +163,7 @@ def test_a_change_that_does_not_last_is_said_on_standard_error(tmp_path: Path) -
     with broker(data_dir=str(tmp_path / "data"), users=users) as running:
         result = invoke(running, "set_user_tags", "ann", "x")
     assert result.stdout == "tags of user 'ann' set to ['x']\n"
-    assert result.stderr.startswith("amqbroker: user 'ann' is named in the configuration")
+    assert result.stderr.startswith("amqbroker: user 'ann' is set in the configuration")
 
 
 def test_a_shell_completes_the_names_of_users(running: Broker) -> None:
