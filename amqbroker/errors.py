@@ -172,7 +172,7 @@ CONTROLLER_CHANGED: Final = (
 )
 
 
-class GivenUpError(Exception):
+class ChangeAbandonedError(Exception):
     """A definition change may have been lost, because this node is no longer the controller."""
 
 

@@ -26,7 +26,7 @@ REPLACED: Final = 4  # settled, but kept on disk until its replacement messages 
 # The Entry.file of an entry that is stored in a queue segment instead of a journal file.
 IN_SEGMENT: Final = -1
 # The Entry.file of a delivery from a queue that another node leads.
-HELD_ELSEWHERE: Final = -3
+ON_REMOTE_NODE: Final = -3
 
 # In a cluster, the low 40 bits of an index count the messages within a leader's term, and the
 # higher bits hold the term (queues/replica.py).
@@ -66,7 +66,7 @@ class Message:
         self.cost: i64 = MESSAGE_OVERHEAD_BYTES + i64(len(header)) + i64(len(body))
         self.holders: i64 = 0
 
-    def is_absent(self) -> bool:
+    def is_evicted(self) -> bool:
         """Return whether this is a placeholder for a paged-out message, which has no header."""
         return not self.header
 
@@ -75,13 +75,13 @@ class Message:
         return self.channel if not self.header else i64(len(self.body))
 
 
-def absent_message(body_bytes: i64) -> Message:
+def evicted_message(body_bytes: i64) -> Message:
     """Return a placeholder for a paged-out message. Its `channel` field holds the body size."""
     return Message(body_bytes, b"", 0, b"", b"", False)
 
 
 # Replaces the message of a settled entry that is still referenced, so that the body can be freed.
-LET_GO: Final = absent_message(0)
+RELEASED_MESSAGE: Final = evicted_message(0)
 
 
 @mypyc_attr(acyclic=True)

@@ -19,7 +19,7 @@ from mypy_extensions import i64
 from amqbroker import log
 from amqbroker.auth.certificates import TlsPeer
 from amqbroker.auth.logins import PasswordCheck
-from amqbroker.auth.sasl import MECHANISMS, offered_to
+from amqbroker.auth.sasl import MECHANISMS, offered_mechanisms
 from amqbroker.auth.users import UserStore
 from amqbroker.cluster.cluster import Cluster
 from amqbroker.cluster.gateway import ClusterGateway
@@ -28,28 +28,28 @@ from amqbroker.config import Config
 from amqbroker.core import full_disk
 from amqbroker.core.apply_config import apply_changes, apply_config
 from amqbroker.core.broker import Broker
-from amqbroker.core.compaction import empty_file, empty_sparse_file
-from amqbroker.core.memory_usage import MemoryUsage, take_account
-from amqbroker.core.page_out import relieve, store_some
+from amqbroker.core.compaction import compact_file, compact_sparse_file
+from amqbroker.core.memory_usage import MemoryUsage, measure_usage
+from amqbroker.core.page_out import page_out_unacked, reduce_memory
 from amqbroker.core.recovery import restore
 from amqbroker.errors import INTERNAL_ERROR, ConnectionException, broken_journal
 from amqbroker.message import Entry
-from amqbroker.queues.expiry import clock_was_set
+from amqbroker.queues.expiry import handle_clock_jump
 from amqbroker.queues.memory import ReadRequest
 from amqbroker.queues.paging import messages_read
 from amqbroker.queues.queue import last_served
-from amqbroker.queues.waiting import Waiting
+from amqbroker.queues.waiting import WaitingMessages
 from amqbroker.queues.watermark import advance_watermarks
 from amqbroker.sessions import connection_methods, read_ahead
-from amqbroker.sessions.blocking import Watch
+from amqbroker.sessions.blocking import AlarmNotifier
 from amqbroker.sessions.client import CLOSING, DONE, Client
-from amqbroker.store.journal import RELIEF, Batch, Journal
+from amqbroker.store.journal import RELIEF_POSITION, Batch, Journal
 from amqbroker.store.recovery import Recovered
 from amqbroker.wire.handshake import Offer, server_properties
 from amqbroker.wire.outbox import Piece
 
 # How long publishers yield after outrunning the consumers, whose acks may still be in transit.
-OUTRUN_S: Final = 0.001
+PUBLISHER_YIELD_S: Final = 0.001
 
 # If the wall clock moves this far relative to the monotonic clock, it was set or the machine slept.
 CLOCK_STEP_S: Final = 0.1
@@ -123,9 +123,9 @@ class Node:
         journal.settle_delay_s = config.store.settle_delay_ms / 1000
         self._base_bytes = 0
         # Whether clients can connect. False while the node is joining a cluster.
-        self.serves = False
+        self.is_serving = False
         self._batch_bytes: i64 = 0
-        self._alarm_watch = Watch(self._broker)
+        self._alarm_watch = AlarmNotifier(self._broker)
         if recovered is not None:
             restore(self._broker, recovered)
         self.cluster: Cluster | None = None
@@ -143,8 +143,10 @@ class Node:
         self._broker.now = now
         client = Client(self._broker, connection_id, str(peer), peer.host, now, peer.tls)
         if peer.mechanisms:
-            client.offer(
-                offered_to(peer.mechanisms, peer.tls is not None and peer.tls.has_certificate)
+            client.set_mechanisms(
+                offered_mechanisms(
+                    peer.mechanisms, peer.tls is not None and peer.tls.has_certificate
+                )
             )
         self._broker.clients[connection_id] = client
 
@@ -163,27 +165,27 @@ class Node:
         client = self._broker.clients[connection_id]
         if client.state == CLOSING:
             client.finish()
-        return client.state == DONE or read_ahead.depart(client, has_socket=True)
+        return client.state == DONE or read_ahead.on_input_closed(client, has_socket=True)
 
     def client_last_heard(self, connection_id: int, seconds: float, now: float) -> None:
         """Report how many seconds ago a paused connection last sent data, for the heartbeat
         check.
         """
         self._broker.now = now
-        self._broker.clients[connection_id].last_heard(seconds)
+        self._broker.clients[connection_id].report_idle_time(seconds)
 
     def client_stalled(self, connection_id: int, seconds: float, now: float) -> None:
         """Drop a client whose socket has accepted none of its pending output for `seconds`."""
         self._broker.now = now
         client = self._broker.clients[connection_id]
         if client.state != DONE:
-            client.give_up(
+            client.abort(
                 f"accepted no bytes for {seconds:.0f} s",
                 "The client is not reading its pending messages or replies: it has hung, or "
                 "its network is down",
             )
 
-    def client_broke(self, connection_id: int, now: float) -> None:
+    def client_failed(self, connection_id: int, now: float) -> None:
         """Close a connection with 541 after an internal error in the broker."""
         self._broker.now = now
         client = self._broker.clients[connection_id]
@@ -202,11 +204,11 @@ class Node:
         broker = self._broker
         broker.now = now
         client = broker.clients[connection_id]
-        has_buffered_input = read_ahead.depart(client, has_socket=False)
-        client.log_loss(reason)
+        has_buffered_input = read_ahead.on_input_closed(client, has_socket=False)
+        client.log_disconnect(reason)
         if not has_buffered_input:
             del broker.clients[connection_id]
-            client.lost()
+            client.on_socket_closed()
 
     def password_checked(self, check: PasswordCheck, right: bool, now: float) -> None:
         """Continue a login with the result of its password check."""
@@ -219,7 +221,7 @@ class Node:
         """Record that all batches up to this position are durable."""
         self._journal.synced(position)
         self._broker.alarms.disk_written(self._batch_bytes)
-        if position != RELIEF:
+        if position != RELIEF_POSITION:
             self._after_sync()
 
     def messages_read(
@@ -236,7 +238,7 @@ class Node:
         consumers.
         """
         self._broker.now = now
-        full_disk.refused(self._broker, reason)
+        full_disk.on_disk_full(self._broker, reason)
         if self._journal.broken:
             self.journal_failed(reason)
 
@@ -244,7 +246,7 @@ class Node:
         """Handle a disk failure: stop confirming messages and block publishers."""
         broker = self._broker
         self._journal.failed(reason)
-        broker.memory.stored_ended(False)
+        broker.memory.batch_finished(False)
         broker.alarms.disk_full = True
         broker.alarms_changed()
         broker.log(
@@ -258,8 +260,8 @@ class Node:
             channel.confirms_changed()
         broker.unconfirmed = []
         self._retry_closes()
-        waiting = broker.waiting
-        broker.waiting = []
+        waiting = broker.awaiting_journal
+        broker.awaiting_journal = []
         for channel in waiting:
             client = channel.client
             if channel.waiting_position > 0 and not client.is_closing():
@@ -300,22 +302,22 @@ class Node:
             return 0
         return apply_changes(broker, before)
 
-    def serving(self, resident_bytes: int) -> None:
+    def start_serving(self, resident_bytes: int) -> None:
         """Mark the node as serving, and record its resident memory as the baseline for
         accounting.
         """
-        self.serves = True
-        self._base_bytes = max(0, resident_bytes - take_account(self._broker, 0).total())
+        self.is_serving = True
+        self._base_bytes = max(0, resident_bytes - measure_usage(self._broker, 0).total())
 
     def memory_measured(self, resident_bytes: int, now: float) -> None:
         """Update the memory alarm from the resident memory of the process."""
         self._broker.now = now
-        account, alarms = self.memory_account(), self._broker.alarms
-        alarms.id_bytes, alarms.most_ids = account.ids, account.most_ids
+        account, alarms = self.memory_usage(), self._broker.alarms
+        alarms.id_bytes, alarms.top_id_queue = account.ids, account.top_id_queue
         alarms.measure_memory(resident_bytes, account.used())
         self._broker.alarms_changed()
 
-    def look_at_clock(self, now: float) -> None:
+    def check_clock(self, now: float) -> None:
         """Detect a wall-clock step or a suspended machine. Called once per second.
 
         After a step, the queues' expiry timers no longer match the messages' wall-clock deadlines
@@ -327,23 +329,23 @@ class Node:
         if abs(step) < CLOCK_STEP_S:
             return
         self._clock_offset += step
-        if self._broker.others is not None:
+        if self._broker.cluster is not None:
             # Cluster time must not follow a step of a single node's clock.
-            turn.clock_behind -= step
+            turn.clock_offset -= step
             return
         for queue in self._broker.all_queues():
-            clock_was_set(queue, step)
+            handle_clock_jump(queue, step)
 
     def disk_measured(self, free_bytes: int, now: float) -> None:
         """Update the disk alarm from the measured free space."""
         self._broker.now = now
-        self._broker.alarms.measure_disk(free_bytes, self._broker.bytes_for_disk())
-        self._broker.memory.disk_measured(free_bytes)
+        self._broker.alarms.measure_disk(free_bytes, self._broker.unwritten_bytes())
+        self._broker.memory.set_free_space(free_bytes)
         self._broker.alarms_changed()
 
-    def is_disk_filling(self) -> bool:
+    def needs_disk_check(self) -> bool:
         """Return whether enough has been written that free space must be measured again now."""
-        return self._broker.alarms.is_disk_filling(self._broker.bytes_for_disk())
+        return self._broker.alarms.needs_disk_check(self._broker.unwritten_bytes())
 
     def end_turn(self, now: float) -> None:
         """Finish the turn: run deferred work, deliver messages and send confirms."""
@@ -353,12 +355,12 @@ class Node:
             self._wake_waiters()
         elif broker.turn.uncommitted:
             advance_watermarks(broker.turn)
-        if broker.alarms.are_new:
+        if broker.alarms.changed:
             self._alarm_watch.alarms_changed()
-        if broker.halted and not broker.must_publishers_wait():
-            broker.works.extend(broker.halted)
-            broker.halted = []
-        if broker.works:
+        if broker.deferred_publishers and not broker.must_publishers_wait():
+            broker.deferred.extend(broker.deferred_publishers)
+            broker.deferred_publishers = []
+        if broker.deferred:
             self._run_deferred()
         if broker.dead_letters.has_work():
             broker.dead_letters.work()
@@ -366,8 +368,8 @@ class Node:
         if broker.turn.queues and not broker.turn.is_cut_off:
             self._serve_queues()
         broker.turn.work = 0
-        if broker.memory.is_short():
-            relieve(broker)
+        if broker.memory.needs_paging():
+            reduce_memory(broker)
         if broker.confirming:
             self._confirm()
         if self._gateway is not None:
@@ -378,7 +380,7 @@ class Node:
         broker = self._broker
         channels = broker.confirming
         broker.confirming = []
-        reached = broker.reached()
+        reached = broker.durable_position()
         for channel in channels:
             channel.confirms_due = False
             confirms = channel.confirms
@@ -386,10 +388,10 @@ class Node:
                 continue
             if confirms.flush(channel.client.output, channel.number, reached):
                 channel.client.mark_output()
-            if self._journal.broken and confirms.pending():
-                confirms.refuse_pending(channel.client.output, channel.number)
+            if self._journal.broken and confirms.has_pending():
+                confirms.nack_pending(channel.client.output, channel.number)
                 channel.client.mark_output()
-            elif confirms.pending() and not channel.confirms_waiting:
+            elif confirms.has_pending() and not channel.confirms_waiting:
                 channel.confirms_waiting = True
                 broker.unconfirmed.append(channel)
 
@@ -397,16 +399,16 @@ class Node:
         """Run deferred tasks in order until the turn's work budget is used up."""
         broker = self._broker
         turn = broker.turn
-        works = broker.works
-        broker.works = []
+        works = broker.deferred
+        broker.deferred = []
         turn.work = 0
         done = 0
         for work in works:
-            work.go_on()
+            work.resume()
             done += 1
             if turn.work >= turn.work_max:
                 break
-        broker.works = works[done:] + broker.works
+        broker.deferred = works[done:] + broker.deferred
 
     def _serve_queues(self) -> None:
         """Deliver messages and enforce queue rules, until the turn's work budget is used up.
@@ -426,28 +428,28 @@ class Node:
         done = 0
         for queue in queues:
             if queue.consumers.waiting_gets:
-                queue.answer_gets()
+                queue.complete_gets()
             if queue.deliver() and not queue.deleted:
                 queue.wake()
             if broker.dead_letters.blocked:
-                broker.dead_letters.look_at(queue)
-            if queue.levels is None:
-                memory.look_at(queue.line)
+                broker.dead_letters.check_capacity(queue)
+            if queue.priority_lines is None:
+                memory.check_tail(queue.line)
             else:
-                for line in queue.levels:
-                    memory.look_at(line)
+                for line in queue.priority_lines:
+                    memory.check_tail(line)
             done += 1
             if turn.work >= turn.work_max:
                 break
         if done < len(queues):
             turn.queues.extend(queues[done:])
-        if memory.behind:
-            memory.write_behind(self._can_write())
+        if memory.backlogged_lines:
+            memory.write_backlogged_tails(self._can_write())
 
     def _after_sync(self) -> None:
         """Update state and wake waiters after a batch has become durable."""
-        full_disk.look_again(self._broker)
-        self._broker.memory.stored_ended(True)
+        full_disk.check_recovered(self._broker)
+        self._broker.memory.batch_finished(True)
         self._wake_waiters()
 
     def _wake_waiters(self) -> None:
@@ -455,9 +457,9 @@ class Node:
         broker = self._broker
         if broker.turn.uncommitted:
             advance_watermarks(broker.turn)
-        reached = broker.reached()
-        if self._journal.changed:
-            self._journal.forget(reached)
+        reached = broker.durable_position()
+        if self._journal.change_positions:
+            self._journal.forget_committed_changes(reached)
         broker.dead_letters.synced(reached)
         if broker.unconfirmed:
             channels = broker.unconfirmed
@@ -466,21 +468,21 @@ class Node:
                 channel.confirms_waiting = False
                 channel.confirms_changed()
         self._retry_closes()
-        if broker.waiting:
-            waiting = broker.waiting
-            broker.waiting = []
+        if broker.awaiting_journal:
+            waiting = broker.awaiting_journal
+            broker.awaiting_journal = []
             for channel in waiting:
                 if channel.waiting_position == 0:
                     continue
                 if broker.is_durable(channel.waiting_position):
                     channel.client.resume(channel)
                 else:
-                    broker.waiting.append(channel)
+                    broker.awaiting_journal.append(channel)
 
     def _retry_closes(self) -> None:
         """Retry the connection closes that were waiting for exclusive queues to be deleted."""
-        parting = self._broker.parting
-        self._broker.parting = []
+        parting = self._broker.closing_clients
+        self._broker.closing_clients = []
         for client in parting:
             if client.state != DONE:
                 client.closed_by_peer(0, "")
@@ -488,7 +490,7 @@ class Node:
     def has_work(self) -> bool:
         """Return whether another `end_turn` would make progress without new input."""
         broker = self._broker
-        if broker.confirming or broker.works or (broker.turn.queues and not self._is_cut_off()):
+        if broker.confirming or broker.deferred or (broker.turn.queues and not self._is_cut_off()):
             return True
         return broker.dead_letters.has_work() or any(client.proxy_for for client in broker.outputs)
 
@@ -500,7 +502,7 @@ class Node:
             return batch if timer is None else timer
         return min(timer, batch)
 
-    def on_time(self, now: float) -> None:
+    def fire_timers(self, now: float) -> None:
         """Fire the timers that are due."""
         self._broker.now = now
         self._broker.timers.fire(now)
@@ -509,7 +511,7 @@ class Node:
         """Close every connection with 320 (CONNECTION_FORCED)."""
         self._broker.now = now
         read_ahead.flush_all(self._broker)
-        for client in self._broker.own_clients():
+        for client in self._broker.local_clients():
             client.force_close(f"broker forced connection closure with reason '{reason}'")
 
     def stop(self, now: float) -> bool:
@@ -521,14 +523,14 @@ class Node:
         if self._journal.broken:
             return False
         self._broker.now = now
-        while self._broker.works:
+        while self._broker.deferred:
             self._run_deferred()
         redelivered: list[Entry] = []
         for line in self._broker.all_lines():
             if line.log is not None:
                 redelivered.extend([entry for entry in line.ready.entries() if entry.redelivered])
         for holder in self._broker.holders():
-            if isinstance(holder, Waiting):
+            if isinstance(holder, WaitingMessages):
                 redelivered.extend([entry for entry in holder.held() if entry.redelivered])
         redelivered.extend(self._broker.dead_letters.entries())
         for queue in self._broker.all_queues():
@@ -550,13 +552,13 @@ class Node:
         client = self._broker.clients.get(connection_id)
         return [] if client is None else client.take_output()
 
-    def take_unheard(self) -> list[int]:
+    def take_silent_connections(self) -> list[int]:
         """Take the paused connections whose heartbeats are overdue.
 
         The I/O layer must report when each of them last sent data.
         """
-        unheard = self._broker.unheard
-        self._broker.unheard = []
+        unheard = self._broker.silent_connections
+        self._broker.silent_connections = []
         return unheard
 
     def awaits_large_frame(self, connection_id: int) -> bool:
@@ -591,10 +593,10 @@ class Node:
         """
         broker = self._broker
         client = broker.clients.get(connection_id)
-        if client is None or not client.publishes:
+        if client is None or not client.has_published:
             return False
-        slow_consumers = broker.awaiting_room - (1 if client.awaits_room else 0)
-        return slow_consumers > 0 or broker.now - broker.turn.outrun_at < OUTRUN_S
+        slow_consumers = broker.clients_awaiting_space - (1 if client.awaits_buffer_space else 0)
+        return slow_consumers > 0 or broker.now - broker.turn.outpaced_at < PUBLISHER_YIELD_S
 
     def take_batch(self, now: float) -> Batch | None:
         """Take the journal batch that is due for writing, if any.
@@ -603,9 +605,9 @@ class Node:
         """
         journal = self._journal
         if self._gateway is not None:
-            self._gateway.numbers.write_down()
+            self._gateway.numbers.flush()
         if journal.is_idle():
-            remembering, self._broker.turn.remembering = self._broker.turn.remembering, []
+            remembering, self._broker.turn.dirty_caches = self._broker.turn.dirty_caches, []
             for seen in remembering:
                 seen.write()
             self._prepare_batch()
@@ -619,37 +621,37 @@ class Node:
                 self._broker.memory.batch_taken()
                 self._after_sync()
             return None
-        if batch.position != RELIEF:
+        if batch.position != RELIEF_POSITION:
             self._broker.memory.batch_taken()
         self._batch_bytes = batch.size()
         return batch
 
     def _can_write(self) -> bool:
-        return not self._journal.broken and not self._broker.alarms.disk_is_short()
+        return not self._journal.broken and not self._broker.alarms.is_disk_low_or_full()
 
     def _prepare_batch(self) -> None:
         """Add page-outs and journal compaction to the next batch."""
-        if self._broker.alarms.disk_is_short():
+        if self._broker.alarms.is_disk_low_or_full():
             # Both need extra disk space before they free any.
             self._broker.memory.unloading = False
             return
         memory = self._broker.memory
-        number = self._journal.crowded_file(self._broker.memory_bytes)
+        number = self._journal.excess_file(self._broker.memory_bytes)
         if number:
-            empty_file(self._broker, number)
+            compact_file(self._broker, number)
         number = self._journal.sparse_file()
         if number:
-            empty_sparse_file(self._broker, number)
-        if memory.spilling or memory.leaving:
-            memory.write_some()
+            compact_sparse_file(self._broker, number)
+        if memory.spilling or memory.next_batch_lines:
+            memory.write_spills()
         if memory.unloading:
-            store_some(self._broker)
+            page_out_unacked(self._broker)
 
     def take_reads(self) -> list[ReadRequest]:
         """Take the pending segment reads. Report each result with `messages_read`."""
         memory = self._broker.memory
         if memory.outbox.refused:
-            return full_disk.read_refused(self._broker)
+            return full_disk.serve_unwritten_reads(self._broker)
         reads = memory.reads
         memory.reads = []
         return reads
@@ -673,7 +675,7 @@ class Node:
         self._broker.turn.log_lines = []
         return lines
 
-    def let_go(self) -> None:
+    def release(self) -> None:
         """Break reference cycles so that this node can be freed. It must not be used afterwards.
 
         Entries refer to their queues but are not tracked by the garbage collector, so a node with
@@ -681,11 +683,11 @@ class Node:
         """
         broker = self._broker
         for line in broker.all_lines():
-            line.forget()
+            line.release_entries()
         for holder in broker.holders():
-            holder.let_go()
-        broker.dead_letters.forget()
-        self._journal.let_go()
+            holder.release_entries()
+        broker.dead_letters.release()
+        self._journal.discard_pending()
 
     # Access for the management package. Its changes are processed by the next `end_turn`.
 
@@ -702,7 +704,7 @@ class Node:
         counts.connections = broker.open_connections
         counts.vhosts = len(broker.vhosts)
         for queue in broker.all_queues():
-            if queue.delays:
+            if queue.is_delay_queue:
                 # Delay queues are hidden here, as in queue listings; exchange listings cover them.
                 continue
             counts.queues += 1
@@ -711,9 +713,9 @@ class Node:
         counts.alarm = broker.alarm
         return counts
 
-    def memory_account(self) -> MemoryUsage:
+    def memory_usage(self) -> MemoryUsage:
         """Return the broker's memory usage by category."""
-        return take_account(self._broker, self._base_bytes)
+        return measure_usage(self._broker, self._base_bytes)
 
     def journal_failure(self) -> str:
         """Return the reason why the journal failed, or "" if it is healthy."""
@@ -724,7 +726,7 @@ class Node:
         names: list[str] = []
         for line in self._broker.all_lines():
             if line.log is not None:
-                names.extend(line.log.backlog.growing())
+                names.extend(line.log.backlog.growing_segments())
         return names
 
     def transient_queues(self) -> list[int]:

@@ -52,7 +52,7 @@ class Pattern:
             re.compile(text).search if _PLAIN.fullmatch(text) else _pcre_search(text)
         )
 
-    def is_in(self, name: str) -> bool:
+    def matches(self, name: str) -> bool:
         """Return whether the pattern matches anywhere in the name."""
         return self._search(name) is not None
 

@@ -11,7 +11,7 @@ from typing import Final, final
 
 COMPACT_MIN: Final = 64
 # The maximum number of timers fired per call, since each may delete a queue.
-FIRED_AT_ONCE: Final = 2048
+TIMERS_PER_CALL: Final = 2048
 
 
 class TimerTarget:
@@ -77,7 +77,7 @@ class Timers:
 
     def fire(self, now: float) -> None:
         """Fire the timers that are due, up to a limit. Any others remain due for the next call."""
-        left = FIRED_AT_ONCE
+        left = TIMERS_PER_CALL
         while left > 0 and self._heap and self._heap[0].deadline <= now:
             left -= 1
             timer = heapq.heappop(self._heap)

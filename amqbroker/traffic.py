@@ -15,7 +15,7 @@ SAMPLE_S: Final = 5
 # Samples kept per object: an hour's worth with few objects, ten minutes with more, and one minute
 # with very many.
 SAMPLES_MAX: Final = 721
-SAMPLES_USUAL: Final = 121
+SAMPLES_DEFAULT: Final = 121
 SAMPLES_MIN: Final = 13
 
 NO_MOMENTS: Final[list[int]] = []
@@ -98,13 +98,13 @@ class Traffic:
     __slots__ = (
         "acknowledged",
         "confirmed",
+        "dead_lettered",
         "delivered",
         "delivered_no_ack",
-        "died",
         "dropped",
-        "got",
-        "got_no_ack",
-        "got_nothing",
+        "gets",
+        "gets_empty",
+        "gets_no_ack",
         "history",
         "published",
         "published_confirm",
@@ -123,18 +123,18 @@ class Traffic:
         self.routed: i64 = 0
         self.delivered: i64 = 0
         self.delivered_no_ack: i64 = 0
-        self.got: i64 = 0
-        self.got_no_ack: i64 = 0
-        self.got_nothing: i64 = 0
+        self.gets: i64 = 0
+        self.gets_no_ack: i64 = 0
+        self.gets_empty: i64 = 0
         self.redelivered: i64 = 0
         self.acknowledged: i64 = 0
         # Messages published in confirm mode.
         self.published_confirm: i64 = 0
         # Messages that were dead-lettered.
-        self.died: i64 = 0
+        self.dead_lettered: i64 = 0
         self.history = History()
 
-    def figures(self) -> list[int]:
+    def counters(self) -> list[int]:
         """Return all counters, in the order of the name tuple below this class."""
         return [
             int(self.published),
@@ -144,13 +144,13 @@ class Traffic:
             int(self.routed),
             int(self.delivered),
             int(self.delivered_no_ack),
-            int(self.got),
-            int(self.got_no_ack),
-            int(self.got_nothing),
+            int(self.gets),
+            int(self.gets_no_ack),
+            int(self.gets_empty),
             int(self.redelivered),
             int(self.acknowledged),
             int(self.published_confirm),
-            int(self.died),
+            int(self.dead_lettered),
         ]
 
     def add(self, other: Traffic) -> None:
@@ -162,17 +162,17 @@ class Traffic:
         self.routed += other.routed
         self.delivered += other.delivered
         self.delivered_no_ack += other.delivered_no_ack
-        self.got += other.got
-        self.got_no_ack += other.got_no_ack
-        self.got_nothing += other.got_nothing
+        self.gets += other.gets
+        self.gets_no_ack += other.gets_no_ack
+        self.gets_empty += other.gets_empty
         self.redelivered += other.redelivered
         self.acknowledged += other.acknowledged
         self.published_confirm += other.published_confirm
-        self.died += other.died
+        self.dead_lettered += other.dead_lettered
 
 
 # The names of the `Traffic` counters, as in RabbitMQ's management API where it has them.
-FIGURES: Final = (
+TRAFFIC_COUNTERS: Final = (
     "publish",
     "confirm",
     "return_unroutable",
@@ -191,7 +191,7 @@ FIGURES: Final = (
 
 
 @final
-class Octets:
+class SocketCounters:
     """The byte, read and write counts of one connection. `since_ms` is its opening time."""
 
     __slots__ = ("history", "reads", "received", "sent", "since_ms", "writes")
@@ -224,7 +224,7 @@ class Churn:
         """Count one login attempt."""
         self.logins[protocol][int(is_refused)] += 1
 
-    def figures(self) -> list[int]:
+    def counters(self) -> list[int]:
         """Return all counters, in the order of the name tuple below this class."""
         return [
             self.connections_opened,
@@ -238,7 +238,7 @@ class Churn:
 
 
 # The names of the `Churn` counters in RabbitMQ's management API.
-CHURN: Final = (
+CHURN_COUNTERS: Final = (
     "connection_created",
     "connection_closed",
     "channel_created",
@@ -250,7 +250,7 @@ CHURN: Final = (
 
 
 @final
-class Waits:
+class WaitHistogram:
     """A histogram of the time that messages spend in queues, sampled once per queue per second.
 
     `counts` has one bucket for each of BOUNDS_S, and a final one for longer waits.

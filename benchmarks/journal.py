@@ -17,7 +17,7 @@ from amqbroker.store import journal as journal_module
 from amqbroker.store.journal import Journal
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.records import JOURNAL_MAGIC, file_header
-from amqbroker.store.recovery import fold
+from amqbroker.store.recovery import recover_from_bytes
 
 HEADER = bytes(14)
 ADDRESS = b"\x00\x05queue"
@@ -67,7 +67,7 @@ class Case:
         total = max(1, count // self.batch) * self.batch
         data = b"".join(chunks)
         start = time.perf_counter()
-        recovered = fold(None, [(1, data)])
+        recovered = recover_from_bytes(None, [(1, data)])
         recover = time.perf_counter() - start
         found = sum(map(len, recovered.messages.values()))
         return {

@@ -20,7 +20,7 @@ from amqbroker.message import Message
 from amqbroker.node import Node, PeerInfo
 from amqbroker.store.journal import Journal
 from amqbroker.store.records import JOURNAL_MAGIC, file_header
-from amqbroker.store.recovery import fold
+from amqbroker.store.recovery import recover_from_bytes
 from amqbroker.wire import properties
 from amqbroker.wire.commands import Ack, Method
 from amqbroker.wire.methods import encode_method
@@ -53,7 +53,7 @@ def fuzz_parser(stream: Stream) -> None:
             pieces.extend(found)
     expect_equal("commands", [read(each) for each in commands], [read(each) for each in pieces])
     expect_equal("error", reason(whole), reason(cut))
-    expect_equal("lost", whole.lost, cut.lost)
+    expect_equal("lost", whole.framing_lost, cut.framing_lost)
     expect_equal(
         "commands after the error",
         [read(each) for each in whole.after_error],
@@ -112,7 +112,7 @@ def fuzz_node(stream: Stream) -> None:
 
 def restart(octets: bytes) -> None:
     """Start a new node from this journal content."""
-    recovered = fold(None, [(1, file_header(JOURNAL_MAGIC, 1, bytes(8)) + octets)])
+    recovered = recover_from_bytes(None, [(1, file_header(JOURNAL_MAGIC, 1, bytes(8)) + octets)])
     if recovered.problems or recovered.torn_tail is not None:
         raise Failure(f"unreadable: {recovered.problems} {recovered.torn_tail} in {octets.hex()}")
     node = Node(CONFIG, Journal(recovered, 2), recovered, Random(0), 0.0)
@@ -159,7 +159,7 @@ class Session:
             if deadline is None:
                 break
             self.now = max(self.now, deadline)
-            self.node.on_time(self.now)
+            self.node.fire_timers(self.now)
             self.turn()
         self.node.client_lost(CLIENT, "", self.now)
         self.turn()

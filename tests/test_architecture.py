@@ -142,7 +142,7 @@ TESTED_BY = {
     "api/api.py": "api/test_server.py",
     "api/connections.py": "api/test_nodes.py",
     "api/metric_table.py": "api/test_metrics.py",
-    "api/pages.py": "api/test_server.py",
+    "api/static_files.py": "api/test_server.py",
     "api/routes.py": "api/test_access.py",
     "api/samples.py": "api/test_nodes.py",
     "api/http.py": "api/test_server.py",

@@ -71,7 +71,7 @@ def test_the_probes_tell_a_live_node_from_a_ready_one():
 
 
 def test_a_pod_has_time_for_its_drain():
-    longest_s = maintenance.CATCH_UP_S + maintenance.HAND_OVER_S
+    longest_s = maintenance.CATCH_UP_TIMEOUT_S + maintenance.HANDOVER_TIMEOUT_S
     assert pod("amqbroker")["terminationGracePeriodSeconds"] > longest_s
 
 

@@ -28,11 +28,11 @@ def test_a_new_entry_was_never_journaled_nor_delivered() -> None:
 
 
 def test_one_that_is_only_on_disk_has_a_size() -> None:
-    absent = message.absent_message(70_000)
-    assert absent.is_absent()
+    absent = message.evicted_message(70_000)
+    assert absent.is_evicted()
     assert absent.body_bytes() == 70_000
     assert absent.body == b""
-    assert not _message().is_absent()
+    assert not _message().is_evicted()
     assert _message().body_bytes() == 4
 
 

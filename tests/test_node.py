@@ -12,7 +12,7 @@ from pamqp import base, body, commands, frame, header
 from amqbroker.auth.passwords import rabbit_hash, verify
 from amqbroker.config import Config, Store
 from amqbroker.node import Node, PeerInfo
-from amqbroker.queues.queue import OUTRUN_MIN, Queue
+from amqbroker.queues.queue import OUTPACED_BACKLOG_MIN, Queue
 from amqbroker.store.journal import Journal
 from tests.core.house import PERSISTENT, House, core, items
 from tests.semantics.peer import PROTOCOL_HEADER, Channel
@@ -203,7 +203,7 @@ def test_the_last_words_of_a_stop_are_said_once_all_are_gone(house: House, ch: C
 
 def test_a_bug_of_the_brokers_ends_the_connection_with_541(house: House, ch: Channel) -> None:
     client = house.core_client(ch.peer)
-    house.node.client_broke(client.id, house.now)
+    house.node.client_failed(client.id, house.now)
     house.run()
     ch.peer.expect_connection_close(
         541, "INTERNAL_ERROR - an internal error occurred, see the broker's log"
@@ -255,7 +255,7 @@ def test_a_node_that_was_let_go_can_be_freed_with_its_messages() -> None:
     for name in ("is being written", "waits for the disk"):
         channel.publish(b"x", key=name, properties=PERSISTENT)
         house.run()
-    house.node.let_go()
+    house.node.release()
     del house, channel
     gc.collect()
     names = [found.name for found in gc.get_objects() if isinstance(found, Queue)]
@@ -297,7 +297,7 @@ def test_a_publisher_yields_to_no_consumer_of_its_own(house: House) -> None:
 def outrun(house: House, publisher: Channel) -> None:
     """More messages than a queue of consumers that keep up ever has, in one turn."""
     house.paused = True
-    for _ in range(OUTRUN_MIN + 20):
+    for _ in range(OUTPACED_BACKLOG_MIN + 20):
         publisher.publish(key="q")
     house.paused = False
     house.run()

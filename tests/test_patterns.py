@@ -55,13 +55,13 @@ from amqbroker.patterns import _PLAIN, Pattern, PatternError
 )
 def test_a_pattern_is_read_as_rabbitmq_reads_it(pattern: str, found: str, not_found: str) -> None:
     compiled = Pattern(pattern)
-    assert compiled.is_in(found)
-    assert not compiled.is_in(not_found)
+    assert compiled.matches(found)
+    assert not compiled.matches(not_found)
 
 
 def test_a_character_is_one_of_unicode() -> None:
-    assert Pattern("^.$").is_in("ü")
-    assert Pattern("^\\p{L}{3}$").is_in("für")
+    assert Pattern("^.$").matches("ü")
+    assert Pattern("^\\p{L}{3}$").matches("für")
 
 
 @pytest.mark.parametrize(
@@ -86,15 +86,15 @@ def test_what_is_no_pattern(pattern: str, reason: str, position: int) -> None:
 )
 def test_a_search_that_would_take_for_ever_finds_nothing(pattern: str) -> None:
     for letter in "ax":
-        assert not Pattern(pattern).is_in(letter * 254 + "!")
+        assert not Pattern(pattern).matches(letter * 254 + "!")
 
 
 def test_a_name_that_is_no_unicode_is_searched_too() -> None:
-    assert Pattern("^a.(b|c)$").is_in("a\udcffb")
-    assert not Pattern("^a.(b|c)$").is_in("a\udcffd")
+    assert Pattern("^a.(b|c)$").matches("a\udcffb")
+    assert not Pattern("^a.(b|c)$").matches("a\udcffd")
 
 
 @given(st.text("aB0_/: -.*^$\\\n", max_size=8), st.text("aB0_/: -.*^$\\\n", max_size=8))
 def test_plain_patterns_mean_the_same_to_both_engines(pattern: str, name: str) -> None:
     if _PLAIN.fullmatch(pattern):
-        assert Pattern(pattern).is_in(name) == Pattern(f"(?:{pattern})").is_in(name)
+        assert Pattern(pattern).matches(name) == Pattern(f"(?:{pattern})").matches(name)

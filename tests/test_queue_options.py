@@ -41,6 +41,6 @@ def test_backoff_follows_the_merge_rules_of_the_table(declared, from_policy):
     definition = retries("returned", from_policy)
     backoff = read_backoff(arguments, definition)
     kind = "failed" if backoff.delays_failed else "returned"
-    assert [kind, backoff.min_ms, backoff.longest_ms, backoff.multiplier] == [
+    assert [kind, backoff.min_ms, backoff.max_ms, backoff.multiplier] == [
         effective_value(name, arguments, definition, CLASSIC_TYPE) for name in definition
     ]

@@ -1,6 +1,6 @@
 """Sampled traffic statistics and message wait times."""
 
-from amqbroker.traffic import BOUNDS_S, History, Waits
+from amqbroker.traffic import BOUNDS_S, History, WaitHistogram
 
 
 def test_a_history_knows_what_was_at_each_moment():
@@ -39,7 +39,7 @@ def test_a_history_forgets_what_is_too_old_and_no_figure_that_still_holds():
 
 
 def test_waits_are_counted_by_their_length():
-    waits = Waits()
+    waits = WaitHistogram()
     for seconds in (0.0, 0.001, 0.002, 7200.0):
         waits.add(seconds)
     assert waits.counts[:2] == [2, 1]

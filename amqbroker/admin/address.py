@@ -16,7 +16,7 @@ from amqbroker.store.disk import SOCKET_NAME
 CONTROL_VERSION: Final = 1
 # The maximum length of a Unix socket path on macOS; Linux allows 107 bytes.
 ADDRESS_BYTES_MAX: Final = 103
-DESCRIPTORS: Final = Path("/proc/self/fd")
+PROC_FD_DIRECTORY: Final = Path("/proc/self/fd")
 
 
 @contextmanager
@@ -29,7 +29,7 @@ def socket_address(directory: Path) -> Iterator[str]:
     if len(os.fsencode(path)) <= ADDRESS_BYTES_MAX:
         yield path
         return
-    if not DESCRIPTORS.is_dir():
+    if not PROC_FD_DIRECTORY.is_dir():
         from tempfile import TemporaryDirectory
 
         with TemporaryDirectory() as private:
@@ -39,6 +39,6 @@ def socket_address(directory: Path) -> Iterator[str]:
         return
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        yield f"{DESCRIPTORS}/{descriptor}/{SOCKET_NAME}"
+        yield f"{PROC_FD_DIRECTORY}/{descriptor}/{SOCKET_NAME}"
     finally:
         os.close(descriptor)

@@ -8,20 +8,20 @@ from amqbroker.errors import DiskError
 from amqbroker.management.session import Session
 from amqbroker.server.runner import Runner
 
-TURNED_DOWN: Final = (
+NACKED_TEXT: Final = (
     "a queue did not confirm the message: it is full, or its nodes are unreachable. If a node "
     "returns, the message may still appear, marked as redelivered"
 )
 
 
-async def wait_answered(runner: Runner, session: Session) -> int:
+async def wait_for_confirms(runner: Runner, session: Session) -> int:
     """Wait for the session's confirms, and return the number of messages before the first nack.
 
     Raises DiskError if the journal has failed.
     """
-    while session.awaits_answers():
+    while session.has_unconfirmed():
         await runner.wait_turn()
     failure = runner.node.journal_failure()
     if failure:
         raise DiskError(f"the change was made, but will not survive a restart: {failure}")
-    return session.taken_count()
+    return session.accepted_count()

@@ -31,10 +31,10 @@ from amqbroker.admin.registry import (
     Rows,
     next_rows,
 )
-from amqbroker.cluster.gateway import Call, ClusterGateway
+from amqbroker.cluster.gateway import ClusterGateway, ControlMessage
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packing import Packer, Unpacker
-from amqbroker.cluster.replication.publish_numbers import LIFE_MASK
+from amqbroker.cluster.replication.publish_numbers import INCARNATION_MASK
 from amqbroker.management.errors import TRY_AGAIN
 from amqbroker.management.listing import QUEUES
 from amqbroker.releases import release_of
@@ -44,19 +44,19 @@ from amqbroker.server.runner import Runner
 LEADER_CHECK_SINCE: Final = 4
 # The timeout for a forwarded command. It is long enough for a large import; if the node dies, the
 # call fails immediately.
-ANSWER_S: Final = 600.0
+CALL_TIMEOUT_S: Final = 600.0
 # A call id consists of the caller's incarnation and a counter of this many bits.
 ID_BITS: Final = 32
 # The optional flags that follow the JSON in a CALL and in an ANSWER.
-TAKES_PARTS: Final = 1
+ACCEPTS_PARTS: Final = 1
 MORE_FOLLOWS: Final = 1
 # Rows are held back while more than this is in flight to the caller. The limit for publishers on
 # the same link is several times higher.
-UNDER_WAY_BYTES_MAX: Final = 128 * 1024
+IN_FLIGHT_BYTES_MAX: Final = 128 * 1024
 
 
 @final
-class NodeAwayError(CommandError):
+class NodeUnreachableError(CommandError):
     """The node that must execute a command is unreachable. A retry may succeed after failover."""
 
     def __init__(self, text: str) -> None:
@@ -64,12 +64,12 @@ class NodeAwayError(CommandError):
 
 
 @final
-class Asked:
+class PendingCall:
     """A command forwarded to another node, with the parts of its response received so far."""
 
     def __init__(self, node: str, answer: asyncio.Future[Result | Rows]) -> None:
         self.node = node
-        self.answer = answer
+        self.response = answer
         self.parts: list[bytes] = []
 
 
@@ -81,11 +81,11 @@ class CommandDispatcher:
         self._runner = runner
         self._commands = commands
         self._others = others
-        self._pending: dict[int, Asked] = {}
+        self._pending: dict[int, PendingCall] = {}
         # Lets only one list produce rows per event-loop iteration, however many are requested.
         self._listing_lock = asyncio.Lock()
         # The incarnation keeps late responses from before a restart from matching new calls.
-        self._next_id = ((others.life & LIFE_MASK) << ID_BITS) + 1
+        self._next_id = ((others.life & INCARNATION_MASK) << ID_BITS) + 1
         self._tasks: set[asyncio.Task[None]] = set()
         commands.forwarder = self.forward
 
@@ -98,14 +98,14 @@ class CommandDispatcher:
             if spec.is_node:
                 arguments[name] = self._resolve_node(arguments[name])
         if command.since and command.on is not On.LEADER:
-            refusal = others.lacks_release(command.since)
+            refusal = others.why_unsupported(command.since)
             if refusal:
                 raise CommandError(REFUSED, f"{command.name}: {refusal}")
         if command.listing is QUEUES:
             queues = QueueList(self._runner.node.broker, arguments)
             answer = await self._call_all(command, queues.arguments)
             assert isinstance(answer, Rows), answer
-            return queues.completed(answer)
+            return queues.merge(answer)
         if command.on is On.ALL_NODES:
             return await self._call_all(command, arguments)
         executor = self._executor(command, arguments, node)
@@ -125,12 +125,12 @@ class CommandDispatcher:
             return controller
         if command.on is On.LEADER:
             leader = self._leader(arguments["vhost"], arguments["name"])
-            if leader in ("", others.home):
+            if leader in ("", others.node_id):
                 return ""
             self._check_leader_version(leader, command, arguments)
             return leader
         named = self._member_id(node) if node else ""
-        if named in ("", others.home):
+        if named in ("", others.node_id):
             return ""
         if command.on is On.LOCAL_NODE:
             text = f"node '{node}' is not the local node: run {command.name} on that node's machine"
@@ -160,7 +160,7 @@ class CommandDispatcher:
         Raises CommandError unless the node is running.
         """
         others = self._others
-        found = self._member_id(name) if name else others.home
+        found = self._member_id(name) if name else others.node_id
         if not found or not others.is_up(found):
             raise CommandError(BAD_ARGUMENT, f"node '{name}' is not running in this cluster")
         return found
@@ -200,44 +200,46 @@ class CommandDispatcher:
         call_id = self._next_id
         self._next_id += 1
         future: asyncio.Future[Result | Rows] = self._runner.loop.create_future()
-        self._pending[call_id] = Asked(node, future)
+        self._pending[call_id] = PendingCall(node, future)
         packer = Packer()
         packer.number(call_id)
         packer.text(command.name)
         oldest, *additions = split_by_release(command, arguments)
         packer.blob(json.dumps(oldest).encode())
-        packer.number(TAKES_PARTS)
+        packer.number(ACCEPTS_PARTS)
         for added in additions:
             packer.blob(json.dumps(added).encode())
         try:
-            if not self._others.call(node, protocol.CALL, packer.take()):
-                raise NodeAwayError(f"node {self._others.name_of(node)} is unreachable")
+            if not self._others.send_control(node, protocol.CONTROL_REQUEST, packer.take()):
+                raise NodeUnreachableError(f"node {self._others.name_of(node)} is unreachable")
             self._runner.end_turn()
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(CALL_TIMEOUT_S):
                 return await future
         except TimeoutError:
-            text = f"node {self._others.name_of(node)} did not respond within {ANSWER_S:.0f} s"
+            text = (
+                f"node {self._others.name_of(node)} did not respond within {CALL_TIMEOUT_S:.0f} s"
+            )
             raise CommandError(FAILED, text) from None
         finally:
             del self._pending[call_id]
 
     def flush(self) -> None:
         """Process the calls, responses and lost links of the turn that has just ended."""
-        for call in self._others.take_calls():
-            if call.kind == protocol.CALL:
+        for call in self._others.take_control_messages():
+            if call.kind == protocol.CONTROL_REQUEST:
                 task = self._runner.loop.create_task(self._execute(call))
                 self._tasks.add(task)
                 task.add_done_callback(self._tasks.discard)
-            elif call.kind == protocol.ANSWER:
+            elif call.kind == protocol.CONTROL_RESPONSE:
                 self._handle_response(Unpacker(call.body))
             else:
                 self._fail_calls_to(call.node)
 
-    async def _execute(self, call: Call) -> None:
+    async def _execute(self, call: ControlMessage) -> None:
         unpacker = Unpacker(call.body)
         call_id, name = unpacker.number(), unpacker.text()
         arguments = json.loads(unpacker.blob())
-        accepts_parts = unpacker.has_more() and unpacker.number() == TAKES_PARTS
+        accepts_parts = unpacker.has_more() and unpacker.number() == ACCEPTS_PARTS
         while unpacker.has_more():
             arguments |= json.loads(unpacker.blob())
         try:
@@ -266,7 +268,7 @@ class CommandDispatcher:
                 if accepts_parts:
                     self._send_response(node, call_id, f"[{unsent.pop()}]", MORE_FOLLOWS)
                 await asyncio.sleep(0)
-            while accepts_parts and self._others.under_way(node) > UNDER_WAY_BYTES_MAX:
+            while accepts_parts and self._others.bytes_in_flight(node) > IN_FLIGHT_BYTES_MAX:
                 await self._runner.wait_turn()
 
     def _send_response(self, node: str, call_id: int, payload: str, *flags: int) -> None:
@@ -275,12 +277,12 @@ class CommandDispatcher:
         packer.blob(payload.encode())
         for number in flags:
             packer.number(number)
-        self._others.call(node, protocol.ANSWER, packer.take())
+        self._others.send_control(node, protocol.CONTROL_RESPONSE, packer.take())
         self._runner.end_turn()
 
     def _handle_response(self, unpacker: Unpacker) -> None:
         found = self._pending.get(unpacker.number())
-        if found is None or found.answer.done():
+        if found is None or found.response.done():
             return
         part = unpacker.blob()
         if unpacker.has_more():
@@ -290,19 +292,19 @@ class CommandDispatcher:
         if "error" in payload:
             code, text = payload["error"]
             # 0.2 nodes do not send "plain".
-            found.answer.set_exception(CommandError(code, text, payload.get("plain", "")))
+            found.response.set_exception(CommandError(code, text, payload.get("plain", "")))
         elif "rows" in payload:
             rows = chain(_rows_in(found.parts), payload["rows"])
-            found.answer.set_result(Rows(payload["columns"], rows))
+            found.response.set_result(Rows(payload["columns"], rows))
         else:
-            found.answer.set_result(payload["result"])
+            found.response.set_result(payload["result"])
 
     def _fail_calls_to(self, node: str) -> None:
         """Fail all pending calls to a node whose link has been lost."""
         for calls in list(self._pending.values()):
-            if calls.node == node and not calls.answer.done():
+            if calls.node == node and not calls.response.done():
                 text = f"node {self._others.name_of(node)} disconnected before it responded"
-                calls.answer.set_exception(NodeAwayError(text))
+                calls.response.set_exception(NodeUnreachableError(text))
 
 
 def _rows_in(parts: list[bytes]) -> Iterator[list[object]]:

@@ -17,7 +17,7 @@ from amqbroker.management.down_queues import DOWN
 from amqbroker.management.listing import QUEUES, QueueItem
 from amqbroker.queues.queue import Queue
 
-NEEDED: Final = ("vhost", "name", "state")
+REQUIRED_COLUMNS: Final = ("vhost", "name", "state")
 
 
 @final
@@ -27,7 +27,7 @@ class QueueList:
     def __init__(self, broker: Broker, arguments: Arguments) -> None:
         self._broker = broker
         self._columns = arguments["columns"] or list(QUEUES.defaults)
-        extra_columns = [name for name in NEEDED if name not in self._columns]
+        extra_columns = [name for name in REQUIRED_COLUMNS if name not in self._columns]
         self.arguments = {**arguments, "columns": [*self._columns, *extra_columns]}
         wanted, names = arguments["vhost"], name_filter(arguments["name"], arguments["names"])
         # The queues that no node has listed yet, by virtual host and name.
@@ -41,12 +41,12 @@ class QueueList:
                     if name in queues
                 }
 
-    def completed(self, answer: Rows) -> Rows:
+    def merge(self, answer: Rows) -> Rows:
         """Return one row per queue. A queue that currently has no leader has the state `down`."""
         return Rows(self._columns, self._rows(answer))
 
     def _rows(self, answer: Rows) -> Iterator[list[object]]:
-        vhost, name, state = (answer.columns.index(column) for column in NEEDED)
+        vhost, name, state = (answer.columns.index(column) for column in REQUIRED_COLUMNS)
         for row in answer.rows:
             unlisted = self._unlisted.get(row[vhost], {})
             if row[state] != DOWN and unlisted.pop(row[name], None) is not None:

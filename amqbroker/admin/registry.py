@@ -22,7 +22,7 @@ from enum import Enum
 from functools import cached_property
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, final, get_args, get_origin
 
-from amqbroker.errors import DiskError, GivenUpError
+from amqbroker.errors import ChangeAbandonedError, DiskError
 from amqbroker.management.errors import ManagementError
 
 if TYPE_CHECKING:
@@ -267,7 +267,7 @@ def _as_command_errors() -> Iterator[None]:
         yield
     except ManagementError as error:
         raise CommandError(error.code, error.text, error.plain) from None
-    except (DiskError, GivenUpError) as error:
+    except (DiskError, ChangeAbandonedError) as error:
         raise CommandError(FAILED, str(error)) from None
     except RecursionError:
         raise CommandError(BAD_ARGUMENT, "the arguments are nested too deeply") from None

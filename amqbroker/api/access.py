@@ -28,17 +28,17 @@ MONITORING: Final = "monitoring"
 TAGS: Final = (MANAGEMENT, POLICYMAKER, MONITORING, ADMINISTRATOR)
 
 # The maximum number of pending password checks.
-CHECKS_MAX: Final = 100
+PENDING_CHECKS_MAX: Final = 100
 REALM: Final = 'Basic realm="amqbroker"'
 # The web UI sends this header. It has its own login form, so its 401 responses omit
 # WWW-Authenticate, which would open the browser's password dialog.
-FROM_PAGE: Final = "x-requested-with"
+WEB_UI_HEADER: Final = "x-requested-with"
 
 logger = logging.getLogger("amqbroker")
 
 
 @final
-class Logins:
+class HttpAuthenticator:
     """Authenticates HTTP requests and limits the number of pending password checks."""
 
     def __init__(self, broker: Broker) -> None:
@@ -46,7 +46,7 @@ class Logins:
         self._limiter = anyio.CapacityLimiter(1)
         self._checks_in_flight = 0
 
-    async def user(self, header: str, host: str, *, is_page: bool) -> User:
+    async def authenticate(self, header: str, host: str, *, is_page: bool) -> User:
         """Authenticate an Authorization header and return the user.
 
         Raises 401 on failure, or 503 if too many checks are pending.
@@ -63,7 +63,7 @@ class Logins:
         user_name = name.decode("utf-8", "surrogateescape")
         users = self._broker.users
         churn = self._broker.churn
-        if not users.may_come_from(user_name, host):
+        if not users.may_connect_from(user_name, host):
             churn.count_login("http", True)
             raise ApiError(401, "not_authorised", "User can only log in via localhost", **challenge)
         user = await self._authenticate(Credentials(user_name, password))
@@ -77,7 +77,10 @@ class Logins:
 
     async def _authenticate(self, credentials: Credentials) -> User | None:
         authenticators = self._broker.authenticators
-        if self._checks_in_flight > CHECKS_MAX and authenticators.cached_user(credentials) is None:
+        if (
+            self._checks_in_flight > PENDING_CHECKS_MAX
+            and authenticators.cached_user(credentials) is None
+        ):
             raise ApiError(503, "busy", "too many concurrent logins: try again")
         self._checks_in_flight += 1
         try:
@@ -86,30 +89,30 @@ class Logins:
             self._checks_in_flight -= 1
 
 
-def has(user: User, *tags: str) -> bool:
+def has_tag(user: User, *tags: str) -> bool:
     """Return whether the user is an administrator or has one of these tags."""
     return ADMINISTRATOR in user.tags or any(tag in user.tags for tag in tags)
 
 
 def may_see(user: User, vhost: str) -> bool:
     """Return whether the user may see the virtual host's name and totals."""
-    return has(user, MONITORING) or user.may_enter(vhost)
+    return has_tag(user, MONITORING) or user.may_access_vhost(vhost)
 
 
-def may_look_into(user: User, vhost: str) -> bool:
+def may_view_contents(user: User, vhost: str) -> bool:
     """Return whether the user may see the objects in a virtual host."""
-    return has(user) or user.may_enter(vhost)
+    return has_tag(user) or user.may_access_vhost(vhost)
 
 
 def check_vhost(user: User, vhost: str, *, changes: bool) -> None:
     """Raise 401 unless the user may view the virtual host's objects or, with `changes`, modify
     them.
     """
-    if not (user.may_enter(vhost) if changes else may_look_into(user, vhost)):
+    if not (user.may_access_vhost(vhost) if changes else may_view_contents(user, vhost)):
         raise not_authorised("User not authorised to access virtual host")
 
 
-def check_name(user: User, permission: str, kind: str, name: str, vhost: str) -> None:
+def check_permission(user: User, permission: str, kind: str, name: str, vhost: str) -> None:
     """Raise 401 unless the user has this permission on a queue or an exchange."""
     if not user.may(permission, kind, name, vhost):
         raise not_authorised(

@@ -11,17 +11,17 @@ from contextlib import suppress
 from itertools import chain
 from typing import Final, final
 
-from amqbroker.admin.dispatch import NodeAwayError
+from amqbroker.admin.dispatch import NodeUnreachableError
 from amqbroker.admin.registry import FAILED, CommandError, Commands, Result, Rows
-from amqbroker.api.access import may_look_into
+from amqbroker.api.access import may_view_contents
 from amqbroker.api.http import ApiError, Item, Request, bad_request, not_authorised, not_found
-from amqbroker.api.pacing import Pace
+from amqbroker.api.pacing import Pacer
 from amqbroker.core.broker import Broker
 from amqbroker.management.errors import ACCESS_REFUSED, NO_SUCH_USER, NOT_FOUND, is_temporary
 from amqbroker.server.runner import Runner
 
 # The command error codes that map to 404.
-MISSING: Final = (NOT_FOUND, NO_SUCH_USER)
+NOT_FOUND_CODES: Final = (NOT_FOUND, NO_SUCH_USER)
 UNAVAILABLE: Final = 503
 
 
@@ -34,7 +34,7 @@ class Api:
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self.runner = runner
-        self.pace = Pace()
+        self.pace = Pacer()
         self._commands = commands
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -47,11 +47,11 @@ class Api:
         try:
             result = await self._commands.run(command, arguments)
         except CommandError as error:
-            raise refusal(error) from None
+            raise to_api_error(error) from None
         assert not isinstance(result, Rows), command
         return result
 
-    def run_later(self, command: str, **arguments: object) -> None:
+    def run_in_background(self, command: str, **arguments: object) -> None:
         """Run a command in the background, ignoring its result and any CommandError."""
 
         async def run() -> None:
@@ -62,40 +62,42 @@ class Api:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def made(self, command: str, **arguments: object) -> Iterator[Item]:
+    async def iter_rows(self, command: str, **arguments: object) -> Iterator[Item]:
         """Run a listing command and return its rows as a lazy iterator of dicts. Raises ApiError.
 
         Consume a potentially long result through `pace`, to avoid blocking the event loop.
         """
         return await self._iter_rows(self._commands.run, command, arguments)
 
-    async def made_here(self, command: str, **arguments: object) -> Iterator[Item]:
+    async def iter_local_rows(self, command: str, **arguments: object) -> Iterator[Item]:
         """Run a listing command on this node only, and return a lazy iterator of its rows."""
         return await self._iter_rows(self._commands.run_here, command, arguments)
 
     async def rows(self, command: str, **arguments: object) -> list[Item]:
         """Run a listing command and return all rows as a list. Use this only for short results."""
-        return await self.pace.all(await self.made(command, **arguments))
+        return await self.pace.collect(await self.iter_rows(command, **arguments))
 
     async def _iter_rows(self, run: Run, command: str, arguments: Item) -> Iterator[Item]:
         try:
             result = await run(command, arguments)
         except CommandError as error:
-            raise refusal(error) from None
+            raise to_api_error(error) from None
         assert isinstance(result, Rows), command
         return _items(result)
 
-    async def visible(self, command: str, request: Request, **arguments: object) -> Iterator[Item]:
+    async def iter_visible_rows(
+        self, command: str, request: Request, **arguments: object
+    ) -> Iterator[Item]:
         """Run a listing command and return a lazy iterator of the rows that the user may view.
 
         The rows are limited to the virtual host in the path, if there is one.
         """
-        vhosts = [request.name("vhost")]
+        vhosts = [request.path_param("vhost")]
         if vhosts == [""]:
-            vhosts = [name for name in self.broker.vhosts if may_look_into(request.user, name)]
+            vhosts = [name for name in self.broker.vhosts if may_view_contents(request.user, name)]
             if len(vhosts) == len(self.broker.vhosts):
                 vhosts = [""]
-        found = [await self.made(command, vhost=vhost, **arguments) for vhost in vhosts]
+        found = [await self.iter_rows(command, vhost=vhost, **arguments) for vhost in vhosts]
         return chain.from_iterable(found)
 
 
@@ -104,16 +106,16 @@ def _items(result: Rows) -> Iterator[Item]:
         for row in result.rows:
             yield dict(zip(result.columns, row, strict=True))
     except CommandError as error:
-        raise refusal(error) from None
+        raise to_api_error(error) from None
 
 
-def refusal(error: CommandError) -> ApiError:
+def to_api_error(error: CommandError) -> ApiError:
     """Convert a command error into an HTTP error."""
-    if error.code in MISSING:
+    if error.code in NOT_FOUND_CODES:
         return not_found(plain=error.plain)
     if error.code == ACCESS_REFUSED:
         return not_authorised(error.text)
-    if isinstance(error, NodeAwayError) or is_temporary(error.code, error.text):
+    if isinstance(error, NodeUnreachableError) or is_temporary(error.code, error.text):
         return ApiError(UNAVAILABLE, "unavailable", error.text, Retry_After="1")
     if error.code == FAILED:
         return ApiError(500, "internal_error", error.text)

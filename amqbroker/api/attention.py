@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from amqbroker.api.api import Api
-from amqbroker.api.http import Answer, Item, Request
+from amqbroker.api.http import Item, Request, Response
 from amqbroker.management.findings import LISTED_MAX, rank, severity
 from amqbroker.management.idle import PAUSED
 
 
-async def attention(api: Api, request: Request) -> Answer:
+async def attention(api: Api, request: Request) -> Response:
     """List the findings in the user's virtual hosts, and the total of each kind."""
-    rows = await api.pace.all(await api.visible("list_findings", request))
+    rows = await api.pace.collect(await api.iter_visible_rows("list_findings", request))
     counts: dict[str, int] = {}
     behind: dict[str, Item] = {}
     queues: list[Item] = []
@@ -30,7 +30,7 @@ async def attention(api: Api, request: Request) -> Answer:
     for row in found:
         row["severity"] = severity(row["kind"], row["reason"])
         row["paused"] = row["reason"] == PAUSED
-    return Answer({"findings": sorted(found, key=_rank_of), "counts": counts})
+    return Response({"findings": sorted(found, key=_rank_of), "counts": counts})
 
 
 def _rank_of(row: Item) -> tuple[int, int]:

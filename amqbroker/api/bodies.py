@@ -12,14 +12,14 @@ from aiohttp import web
 from amqbroker.api.http import ApiError, bad_request
 
 BODY_BYTES_MAX: Final = 32 * 1024 * 1024
-READ_S: Final = 300.0
+READ_TIMEOUT_S: Final = 300.0
 # Stricter limits for login requests, whose bodies are read before authentication.
 LOGIN_BYTES_MAX: Final = 4096
-LOGIN_S: Final = 10.0
+LOGIN_TIMEOUT_S: Final = 10.0
 # The number of bytes to decompress before yielding to the event loop.
-UNPACKED_BYTES: Final = 256 * 1024
+DECOMPRESS_CHUNK_BYTES: Final = 256 * 1024
 # zlib's `wbits` argument for each supported Content-Encoding.
-PACKED: Final = {"gzip": 16 + zlib.MAX_WBITS, "deflate": zlib.MAX_WBITS}
+WBITS_BY_ENCODING: Final = {"gzip": 16 + zlib.MAX_WBITS, "deflate": zlib.MAX_WBITS}
 
 
 async def read_body(request: web.BaseRequest, *, is_login: bool = False) -> bytes:
@@ -27,19 +27,23 @@ async def read_body(request: web.BaseRequest, *, is_login: bool = False) -> byte
 
     Raises 408 on timeout, 413 if the body is too large, and 400 or 415 if it cannot be decoded.
     """
-    bytes_max, wait_s = (LOGIN_BYTES_MAX, LOGIN_S) if is_login else (BODY_BYTES_MAX, READ_S)
+    bytes_max, wait_s = (
+        (LOGIN_BYTES_MAX, LOGIN_TIMEOUT_S) if is_login else (BODY_BYTES_MAX, READ_TIMEOUT_S)
+    )
     too_long = ApiError(
         413, "payload_too_large", f"the body exceeds {bytes_max} bytes", Connection="close"
     )
     encoding = request.headers.get("Content-Encoding", "identity").strip().lower()
-    if encoding != "identity" and encoding not in PACKED:
+    if encoding != "identity" and encoding not in WBITS_BY_ENCODING:
         raise ApiError(415, "unsupported_media_type", "Content-Encoding must be gzip or deflate")
     if (request.content_length or 0) > bytes_max:
         raise too_long
     if request.headers.get("Expect", "").lower() == "100-continue":
         await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         request.writer.output_size = 0
-    decompressor = zlib.decompressobj(PACKED[encoding]) if encoding in PACKED else None
+    decompressor = (
+        zlib.decompressobj(WBITS_BY_ENCODING[encoding]) if encoding in WBITS_BY_ENCODING else None
+    )
     chunks: list[bytes] = []
     size = 0
     try:
@@ -65,5 +69,5 @@ async def read_body(request: web.BaseRequest, *, is_login: bool = False) -> byte
 
 def _decompress(decompressor: zlib._Decompress, compressed: bytes) -> Iterator[bytes]:
     while compressed:
-        yield decompressor.decompress(compressed, UNPACKED_BYTES)
+        yield decompressor.decompress(compressed, DECOMPRESS_CHUNK_BYTES)
         compressed = decompressor.unconsumed_tail

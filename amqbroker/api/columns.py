@@ -8,14 +8,14 @@ from typing import Final
 from amqbroker.api.http import Item, Request
 
 # A tree of selected fields. None selects the whole value.
-Parts = dict[str, "Parts | None"]
+FieldTree = dict[str, "FieldTree | None"]
 
-REMEMBERED: Final = 100
+CACHE_SIZE: Final = 100
 
 
-@lru_cache(REMEMBERED)
-def _parse_columns(text: str) -> Parts:
-    found: Parts = {}
+@lru_cache(CACHE_SIZE)
+def _parse_columns(text: str) -> FieldTree:
+    found: FieldTree = {}
     for path in text.split(","):
         inner = found
         *outer, last = path.split(".")
@@ -29,7 +29,7 @@ def _parse_columns(text: str) -> Parts:
     return found
 
 
-def _select(value: object, parts: Parts) -> object:
+def _select(value: object, parts: FieldTree) -> object:
     """Return the selected fields of a value, or of each item in a list. Missing fields are
     omitted.
     """
@@ -47,7 +47,7 @@ def _select(value: object, parts: Parts) -> object:
     return found
 
 
-def with_columns(item: Item, request: Request) -> Item:
+def select_columns(item: Item, request: Request) -> Item:
     """Return the item reduced to the requested columns, or unchanged if none were requested."""
     text = request.query.get("columns", "")
     if not text:

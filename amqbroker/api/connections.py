@@ -12,30 +12,30 @@ from typing import Final
 
 from amqbroker.api import access
 from amqbroker.api.api import Api
-from amqbroker.api.columns import with_columns
-from amqbroker.api.http import Answer, Item, Request, done, not_authorised, not_found
-from amqbroker.api.lists import listed
-from amqbroker.api.topology import channel_details, consumer_details, shown
+from amqbroker.api.columns import select_columns
+from amqbroker.api.http import Item, Request, Response, no_content, not_authorised, not_found
+from amqbroker.api.lists import render_list
+from amqbroker.api.topology import channel_details, consumer_details, normalize_row
 
-CONNECTION: Final = (
+CONNECTION_FIELDS: Final = (
     *("name", "vhost", "user", "user_provided_name", "host", "port", "peer_host", "peer_port"),
     *("ssl", "ssl_protocol", "ssl_cipher", "state", "channels", "protocol", "auth_mechanism"),
     *("timeout", "frame_max", "channel_max", "client_properties", "send_pend", "connected_at"),
     *("recv_oct", "recv_cnt", "send_oct", "send_cnt", "recv_oct_details", "send_oct_details"),
     "node",
 )
-CHANNEL: Final = (
+CHANNEL_FIELDS: Final = (
     *("name", "number", "vhost", "user", "state", "transactional", "confirm", "consumer_count"),
     *("messages_unacknowledged", "messages_unconfirmed", "messages_uncommitted"),
     *("acks_uncommitted", "prefetch_count", "global_prefetch_count", "message_stats", "node"),
 )
 # The close reason for requests without an X-Reason header.
-REASON: Final = "Closed via management plugin"
+DEFAULT_CLOSE_REASON: Final = "Closed via management plugin"
 
 
 def _is_visible(request: Request, row: Item) -> bool:
     user = request.user
-    return row["user"] == user.name or access.has(user, access.MONITORING)
+    return row["user"] == user.name or access.has_tag(user, access.MONITORING)
 
 
 async def _connections(
@@ -55,53 +55,55 @@ async def _connections(
         return row
 
     # Do not filter by visible virtual hosts: a connection has none until its handshake ends.
-    vhost = request.name("vhost")
-    rows = await api.made("list_connections", columns=list(CONNECTION), vhost=vhost, name=name)
+    vhost = request.path_param("vhost")
+    rows = await api.iter_rows(
+        "list_connections", columns=list(CONNECTION_FIELDS), vhost=vhost, name=name
+    )
     return map(shown_row, rows)
 
 
-async def connections(api: Api, request: Request) -> Answer:
+async def connections(api: Api, request: Request) -> Response:
     """List all connections, or those of one virtual host or user."""
-    user = request.name("user")
+    user = request.path_param("user")
     found = (
         row if row is not None and (not user or row["user"] == user) else None
         for row in await _connections(api, request)
     )
-    return Answer(await listed(api.pace, found, request))
+    return Response(await render_list(api.pace, found, request))
 
 
 async def _find_connection(api: Api, request: Request) -> Item:
-    found = await api.pace.all(await _connections(api, request, request.name("name")))
+    found = await api.pace.collect(await _connections(api, request, request.path_param("name")))
     if not found:
         raise not_found()
     return found[0]
 
 
-async def connection(api: Api, request: Request) -> Answer:
+async def connection(api: Api, request: Request) -> Response:
     """Return one connection."""
-    return Answer(with_columns(await _find_connection(api, request), request))
+    return Response(select_columns(await _find_connection(api, request), request))
 
 
-async def close_connection(api: Api, request: Request) -> Answer:
+async def close_connection(api: Api, request: Request) -> Response:
     """Close a connection, sending the X-Reason header's value to the client as the reason."""
     found = await _find_connection(api, request)
-    if found["user"] != request.user.name and not access.has(request.user):
+    if found["user"] != request.user.name and not access.has_tag(request.user):
         raise not_authorised("Not administrator user")
-    reason = request.headers.get("x-reason", REASON)
+    reason = request.headers.get("x-reason", DEFAULT_CLOSE_REASON)
     await api.run("close_connection", connection=found["name"], reason=reason)
-    return done()
+    return no_content()
 
 
-async def close_connections(api: Api, request: Request) -> Answer:
+async def close_connections(api: Api, request: Request) -> Response:
     """Close all connections of a user."""
-    user = request.name("user")
-    if user != request.user.name and not access.has(request.user):
+    user = request.path_param("user")
+    if user != request.user.name and not access.has_tag(request.user):
         raise not_authorised("Not administrator user")
-    reason = request.headers.get("x-reason", REASON)
+    reason = request.headers.get("x-reason", DEFAULT_CLOSE_REASON)
     # A deleted user has no connections.
     if api.broker.users.get(user) is not None:
         await api.run("close_all_connections", reason=reason, user=user)
-    return done()
+    return no_content()
 
 
 async def _channels(api: Api, request: Request, name: str | None = None) -> Iterator[Item | None]:
@@ -117,37 +119,39 @@ async def _channels(api: Api, request: Request, name: str | None = None) -> Iter
             "peer_port": details["peer_port"],
         }
         row["user_who_performed_action"] = row["user"]
-        return shown(row)
+        return normalize_row(row)
 
-    vhost = request.name("vhost")
-    rows = await api.made("list_channels", columns=list(CHANNEL), vhost=vhost, name=name)
+    vhost = request.path_param("vhost")
+    rows = await api.iter_rows(
+        "list_channels", columns=list(CHANNEL_FIELDS), vhost=vhost, name=name
+    )
     return map(shown_row, rows)
 
 
-async def channels(api: Api, request: Request) -> Answer:
+async def channels(api: Api, request: Request) -> Response:
     """List all channels, or those of one virtual host."""
-    return Answer(await listed(api.pace, await _channels(api, request), request))
+    return Response(await render_list(api.pace, await _channels(api, request), request))
 
 
-async def channel(api: Api, request: Request) -> Answer:
+async def channel(api: Api, request: Request) -> Response:
     """Return one channel with its consumers."""
-    found = await api.pace.all(await _channels(api, request, request.name("name")))
+    found = await api.pace.collect(await _channels(api, request, request.path_param("name")))
     if not found:
         raise not_found()
     name = found[0]["name"]
-    found[0]["consumer_details"] = await api.pace.all(
+    found[0]["consumer_details"] = await api.pace.collect(
         each if each.get("channel_details", {}).get("name") == name else None
         for each in await consumer_details(api, request)
     )
     found[0]["publishes"] = found[0]["deliveries"] = []
-    return Answer(with_columns(found[0], request))
+    return Response(select_columns(found[0], request))
 
 
-async def channels_of_connection(api: Api, request: Request) -> Answer:
+async def channels_of_connection(api: Api, request: Request) -> Response:
     """List the channels of one connection."""
     name = (await _find_connection(api, request))["name"]
     found = (
         row if row is not None and row["connection_details"]["name"] == name else None
         for row in await _channels(api, request)
     )
-    return Answer(await listed(api.pace, found, request))
+    return Response(await render_list(api.pace, found, request))

@@ -9,26 +9,26 @@ from urllib.parse import parse_qsl
 
 from amqbroker.api.http import bad_request
 
-LINE: Final = b"\r\n"
+CRLF: Final = b"\r\n"
 # Separates a part's headers from its content.
-HEADERS_END: Final = LINE + LINE
+HEADERS_END: Final = CRLF + CRLF
 
 
-def file_in(body: bytes, content_type: str) -> bytes:
+def extract_file(body: bytes, content_type: str) -> bytes:
     """Return the content of the form field `file`. Raises 400 if it is missing."""
     form = Message()
     form["Content-Type"] = content_type
     boundary = form.get_boundary("")
     if boundary:
-        delimiter = LINE + b"--" + boundary.encode("utf-8", "surrogateescape")
-        for part in (LINE + body).split(delimiter)[1:-1]:
+        delimiter = CRLF + b"--" + boundary.encode("utf-8", "surrogateescape")
+        for part in (CRLF + body).split(delimiter)[1:-1]:
             headers, _, content = part.partition(HEADERS_END)
             if b'name="file"' in headers.replace(b"filename=", b""):
                 return content
     raise bad_request("the form has no field 'file'")
 
 
-def login_in(body: bytes) -> str:
+def authorization_from_form(body: bytes) -> str:
     """Convert a login form's `username` and `password` fields into an Authorization header."""
     fields = dict(parse_qsl(body))
     pair = b"%b:%b" % (fields.get(b"username", b""), fields.get(b"password", b""))

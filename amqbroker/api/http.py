@@ -66,7 +66,7 @@ def not_authorised(reason: str) -> ApiError:
 
 
 @final
-class Answer:
+class Response:
     """An HTTP response, whose body is either a document to encode as JSON or raw bytes."""
 
     def __init__(
@@ -80,26 +80,26 @@ class Answer:
         self.document = document
         self.status = status
         self.headers = dict(headers or {})
-        self.octets = body
-        self.kind = content_type
+        self.body = body
+        self.content_type = content_type
 
 
 @final
-class Later:
+class DeferredResponse:
     """A deferred response for long polling. `wait` is cancelled if the client disconnects."""
 
-    def __init__(self, wait: Callable[[], Awaitable[Answer]]) -> None:
+    def __init__(self, wait: Callable[[], Awaitable[Response]]) -> None:
         self.wait = wait
 
 
-def done() -> Answer:
+def no_content() -> Response:
     """Return a 204 No Content response."""
-    return Answer(status=204)
+    return Response(status=204)
 
 
-def created(location: str = "") -> Answer:
+def created(location: str = "") -> Response:
     """Return a 201 Created response."""
-    return Answer(status=201, headers={"Location": location} if location else None)
+    return Response(status=201, headers={"Location": location} if location else None)
 
 
 @final
@@ -117,14 +117,14 @@ class Request:
     ) -> None:
         self.method = method
         self.user = user
-        self.names = names
+        self.path_params = names
         self.query = query
         self.body = body
         self.headers = headers or {}
 
-    def name(self, parameter: str) -> str:
+    def path_param(self, parameter: str) -> str:
         """Return a path parameter, or "" if the route does not have it."""
-        return self.names.get(parameter, "")
+        return self.path_params.get(parameter, "")
 
     def flag(self, name: str) -> bool:
         """Return whether a query parameter is `true`."""
@@ -159,21 +159,21 @@ class Fields:
     """Typed access to the fields of a JSON object. A value of the wrong type raises 400."""
 
     def __init__(self, found: Item) -> None:
-        self.found = found
+        self.data = found
 
     def has(self, name: str) -> bool:
         """Return whether the field is present and not null."""
-        return self.found.get(name) is not None
+        return self.data.get(name) is not None
 
-    def must_have(self, *names: str) -> None:
+    def require(self, *names: str) -> None:
         """Raise 400 if any of these fields is missing."""
         for name in names:
-            if name not in self.found:
+            if name not in self.data:
                 raise bad_request(f"key_missing: {name}")
 
     def text(self, name: str, default: str = "") -> str:
         """Return a string field."""
-        value = self.found.get(name)
+        value = self.data.get(name)
         if value is None:
             return default
         if not isinstance(value, str):
@@ -182,7 +182,7 @@ class Fields:
 
     def flag(self, name: str, default: bool = False) -> bool:
         """Return a boolean field. The strings "true" and "false" are also accepted."""
-        value = self.found.get(name)
+        value = self.data.get(name)
         if value is None:
             return default
         if value in (True, "true"):
@@ -193,7 +193,7 @@ class Fields:
 
     def number(self, name: str, default: int) -> int:
         """Return an integer field. A string of digits is also accepted."""
-        value = self.found.get(name)
+        value = self.data.get(name)
         if value is None:
             return default
         if isinstance(value, str):
@@ -208,16 +208,16 @@ class Fields:
         """Return an object field. `[]` is accepted, as some languages encode an empty map that
         way.
         """
-        value = self.found.get(name)
+        value = self.data.get(name)
         if value is None or value == []:
             return {}
         if not isinstance(value, dict):
             raise bad_request(f"{name} must be an object")
         return value
 
-    def words(self, name: str) -> list[str]:
+    def strings(self, name: str) -> list[str]:
         """Return a field that is a list of strings or a comma-separated string, as a list."""
-        value = self.found.get(name)
+        value = self.data.get(name)
         if value is None:
             return []
         if isinstance(value, str):
@@ -227,7 +227,7 @@ class Fields:
         return [word.strip() for word in value if word.strip()]
 
 
-def encoded(document: object) -> bytes:
+def encode_json(document: object) -> bytes:
     """Encode a document as JSON."""
     try:
         return _encode(document)

@@ -18,7 +18,7 @@ import anyio.to_thread
 from amqbroker.admin.registry import Commands
 from amqbroker.config import Config, Listener
 from amqbroker.server.connection import address_of
-from amqbroker.server.listeners import reason_of
+from amqbroker.server.listeners import describe_socket_error
 from amqbroker.server.runner import Runner
 from amqbroker.server.tls import TlsError, make_context
 
@@ -34,7 +34,7 @@ logger = logging.getLogger("amqbroker")
 
 
 @final
-class Place:
+class HttpEndpoint:
     """A listening socket and the protocol served on it."""
 
     def __init__(self, bound: socket.socket, protocol: str, tls: ssl.SSLContext | None) -> None:
@@ -61,7 +61,7 @@ class HttpListeners:
         self._commands = commands
         self._tasks: set[asyncio.Task[None]] = set()
         self._http: HttpServer | None = None
-        self.places: list[Place] = []
+        self.endpoints: list[HttpEndpoint] = []
 
     async def open(self, config: Config) -> list[dict[str, object]]:
         """Listen on every configured address that can be bound, and return those listeners."""
@@ -80,7 +80,7 @@ class HttpListeners:
             await self._listen(metrics, METRICS, None)
         return [
             {"host": each.host, "port": each.port, "protocol": each.protocol}
-            for each in self.places
+            for each in self.endpoints
         ]
 
     async def _listen(self, listener: Listener, protocol: str, tls: ssl.SSLContext | None) -> None:
@@ -92,21 +92,21 @@ class HttpListeners:
             for family, _, _, _, address in dict.fromkeys(found):
                 bound = socket.create_server(address, family=family, backlog=BACKLOG)
                 bound.setblocking(False)
-                endpoint = Place(bound, protocol, tls)
-                self.places.append(endpoint)
+                endpoint = HttpEndpoint(bound, protocol, tls)
+                self.endpoints.append(endpoint)
                 loop.add_reader(bound.fileno(), self._on_first_client, endpoint)
         except OSError as error:
             subject = "metrics are" if protocol == METRICS else "HTTP API is"
-            reason = reason_of(error).partition(": is another broker")[0]
+            reason = describe_socket_error(error).partition(": is another broker")[0]
             logger.warning("%s not available on %s: %s", subject, listener, reason)
 
     def report(self) -> None:
         """Log the URLs of the web UI."""
-        urls = [endpoint.url for endpoint in self.places if endpoint.protocol != METRICS]
+        urls = [endpoint.url for endpoint in self.endpoints if endpoint.protocol != METRICS]
         if urls:
             logger.info("web UI and HTTP API on %s", ", ".join(urls))
 
-    def _on_first_client(self, endpoint: Place) -> None:
+    def _on_first_client(self, endpoint: HttpEndpoint) -> None:
         """Start serving this socket, now that its first client is waiting."""
         loop = asyncio.get_running_loop()
         loop.remove_reader(endpoint.socket.fileno())
@@ -114,7 +114,7 @@ class HttpListeners:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _serve(self, endpoint: Place) -> None:
+    async def _serve(self, endpoint: HttpEndpoint) -> None:
         if self._http is None:
             module = await anyio.to_thread.run_sync(import_module, "amqbroker.api.server")
         # Another listener's task may have created the server during the import.
@@ -122,7 +122,7 @@ class HttpListeners:
             self._http = module.HttpServer(self._runner, self._commands)
         assert self._http is not None
         endpoint.server = await asyncio.get_running_loop().create_server(
-            self._http.protocol_for(endpoint.protocol == METRICS),
+            self._http.protocol_factory(endpoint.protocol == METRICS),
             sock=endpoint.socket,
             ssl=endpoint.tls,
             backlog=BACKLOG,
@@ -130,7 +130,7 @@ class HttpListeners:
 
     async def close(self) -> None:
         """Close all listeners and their connections."""
-        endpoints, self.places = self.places, []
+        endpoints, self.endpoints = self.endpoints, []
         for task in list(self._tasks):
             task.cancel()
         for endpoint in endpoints:

@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterable
 from heapq import merge
 from typing import Final, Generic, TypeVar, final
 
-from amqbroker.api.columns import with_columns
-from amqbroker.api.http import Item, Raw, Request, bad_request, encoded
-from amqbroker.api.pacing import Pace
+from amqbroker.api.columns import select_columns
+from amqbroker.api.http import Item, Raw, Request, bad_request, encode_json
+from amqbroker.api.pacing import Pacer
 from amqbroker.patterns import Pattern, PatternError
 
 T = TypeVar("T")
@@ -21,33 +21,33 @@ PAGE_SIZE: Final = 100
 PAGE_SIZE_MAX: Final = 500
 PAGE_MAX: Final = 1_000_000_000
 # Lists are sorted in chunks of this size, as sorting 10,000 items at once would stall AMQP clients.
-SORTED_AT_ONCE: Final = 500
+SORT_CHUNK_SIZE: Final = 500
 
 # A page within the first quarter of a list is found by a partial sort.
-SHARE_SORTED: Final = 4
+PARTIAL_SORT_DIVISOR: Final = 4
 
 # The fields of the default sort order. Each kind of object has some of them.
-ORDER: Final = ("vhost", "name", "user", "source", "destination", "properties_key")
+DEFAULT_SORT_FIELDS: Final = ("vhost", "name", "user", "source", "destination", "properties_key")
 # The paths of the fields that the `name` filter searches.
-NAMES: Final = (["name"], ["user_provided_name"], ["consumer_tag"], ["queue", "name"])
+SEARCHED_FIELDS: Final = (["name"], ["user_provided_name"], ["consumer_tag"], ["queue", "name"])
 # The primary sort key, which orders both numbers and strings.
 Rank = tuple[int, float, str]
 NUMBER: Final = (int, float)
 NO_RANK: Final[Rank] = (0, 0.0, "")
-Place = tuple[Rank, tuple[str, ...]]
+SortKey = tuple[Rank, tuple[str, ...]]
 # The sort key that marks an item as excluded by the name filter.
-NOWHERE: Final[Place] = (NO_RANK, ())
+FILTERED_OUT: Final[SortKey] = (NO_RANK, ())
 
 
 @final
 class Entry(Generic[T]):
     """A list item and its sort key."""
 
-    __slots__ = ("place", "thing")
+    __slots__ = ("sort_key", "value")
 
-    def __init__(self, place: Place, thing: T) -> None:
-        self.place = place
-        self.thing = thing
+    def __init__(self, place: SortKey, thing: T) -> None:
+        self.sort_key = place
+        self.value = thing
 
 
 def value_at(item: object, names: list[str]) -> object:
@@ -66,44 +66,44 @@ def rank(value: object) -> Rank:
     return 1, 0.0, str(value)
 
 
-async def listed(pace: Pace, items: Iterable[Item | None], request: Request) -> object:
+async def render_list(pace: Pacer, items: Iterable[Item | None], request: Request) -> object:
     """Filter, sort and paginate items as the request specifies. None items are skipped.
 
     Each item is encoded as soon as it is produced, so that few dicts exist at a time. Freeing
     10,000 of them at once would stall AMQP clients.
     """
-    matches = name_test(request)
+    matches = name_predicate(request)
     sort = request.query.get("sort", "").split(".")
 
     def entry(item: Item | None) -> Entry[Raw] | None:
         if item is None:
             return None
-        names = [value_at(item, path) for path in NAMES] if matches else []
+        names = [value_at(item, path) for path in SEARCHED_FIELDS] if matches else []
         if matches and not any(matches(str(name)) for name in names if name is not None):
-            return Entry(NOWHERE, Raw())
-        order = tuple([str(item.get(name, "")) for name in ORDER])
+            return Entry(FILTERED_OUT, Raw())
+        order = tuple([str(item.get(name, "")) for name in DEFAULT_SORT_FIELDS])
         place = (rank(value_at(item, sort)), order)
-        return Entry(place, Raw(encoded(with_columns(item, request))))
+        return Entry(place, Raw(encode_json(select_columns(item, request))))
 
-    return await arranged(pace, map(entry, items), request)
+    return await sort_and_paginate(pace, map(entry, items), request)
 
 
-async def arranged(
-    pace: Pace, entries: Iterable[Entry[T] | None], request: Request
+async def sort_and_paginate(
+    pace: Pacer, entries: Iterable[Entry[T] | None], request: Request
 ) -> list[T] | Item:
     """Return the sorted items, or the requested page of them with the pagination counts."""
     page = request.number("page", 1, PAGE_MAX) if is_paged(request) else 1
     size = request.number("page_size", PAGE_SIZE, PAGE_SIZE_MAX)
-    all_entries = await pace.all(entries)
-    found = [each for each in all_entries if each.place is not NOWHERE]
+    all_entries = await pace.collect(entries)
+    found = [each for each in all_entries if each.sort_key is not FILTERED_OUT]
     reverse = request.flag("sort_reverse")
-    if is_paged(request) and page * size < len(found) // SHARE_SORTED:
+    if is_paged(request) and page * size < len(found) // PARTIAL_SORT_DIVISOR:
         ordered = await _first_entries(pace, found, page * size, reverse)
     else:
         ordered = await _sorted(pace, found, reverse)
     if not is_paged(request):
-        return [each.thing for each in ordered]
-    page_items = [each.thing for each in ordered[(page - 1) * size : page * size]]
+        return [each.value for each in ordered]
+    page_items = [each.value for each in ordered[(page - 1) * size : page * size]]
     return {
         "filtered_count": len(found),
         "item_count": len(page_items),
@@ -122,7 +122,7 @@ def is_paged(request: Request) -> bool:
     return request.query.get("page", ALL_PAGES) != ALL_PAGES
 
 
-def name_test(request: Request) -> Callable[[str], bool] | None:
+def name_predicate(request: Request) -> Callable[[str], bool] | None:
     """Return a predicate for the `name` query parameter, or None if there is no filter.
 
     The filter applies only if the query also has `page`. Raises 400 for an invalid pattern.
@@ -134,39 +134,39 @@ def name_test(request: Request) -> Callable[[str], bool] | None:
         low = text.lower()
         return lambda name: low in name.lower()
     try:
-        return Pattern(f"(?i){text}").is_in
+        return Pattern(f"(?i){text}").matches
     except PatternError as error:
         raise bad_request(f"name is not a valid regular expression: {error}") from None
 
 
-def _sort_key(entry: Entry[T]) -> Place:
-    return entry.place
+def _sort_key(entry: Entry[T]) -> SortKey:
+    return entry.sort_key
 
 
 async def _first_entries(
-    pace: Pace, entries: list[Entry[T]], count: int, reverse: bool
+    pace: Pacer, entries: list[Entry[T]], count: int, reverse: bool
 ) -> list[Entry[T]]:
     """Return the first `count` entries in sort order, without sorting the whole list."""
     best: list[Entry[T]] = []
 
     def add_chunk(start: int) -> None:
-        chunk = entries[start : start + SORTED_AT_ONCE]
+        chunk = entries[start : start + SORT_CHUNK_SIZE]
         if len(best) == count:
             # Discard entries that sort after the last one kept so far, as most do.
-            worst = best[-1].place
-            chunk = [each for each in chunk if (each.place < worst) is not reverse]
+            worst = best[-1].sort_key
+            chunk = [each for each in chunk if (each.sort_key < worst) is not reverse]
         best.extend(chunk)
         best.sort(key=_sort_key, reverse=reverse)
         del best[count:]
 
-    await pace.all(map(add_chunk, range(0, len(entries), SORTED_AT_ONCE)))
+    await pace.collect(map(add_chunk, range(0, len(entries), SORT_CHUNK_SIZE)))
     return best
 
 
-async def _sorted(pace: Pace, entries: list[Entry[T]], reverse: bool) -> list[Entry[T]]:
+async def _sorted(pace: Pacer, entries: list[Entry[T]], reverse: bool) -> list[Entry[T]]:
     """Sort the entries in chunks and merge them, yielding to the event loop in between."""
-    parts = await pace.all(
-        sorted(entries[start : start + SORTED_AT_ONCE], key=_sort_key, reverse=reverse)
-        for start in range(0, len(entries), SORTED_AT_ONCE)
+    parts = await pace.collect(
+        sorted(entries[start : start + SORT_CHUNK_SIZE], key=_sort_key, reverse=reverse)
+        for start in range(0, len(entries), SORT_CHUNK_SIZE)
     )
-    return await pace.all(merge(*parts, key=_sort_key, reverse=reverse))
+    return await pace.collect(merge(*parts, key=_sort_key, reverse=reverse))

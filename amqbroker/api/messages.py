@@ -14,9 +14,17 @@ from typing import Final
 from amqbroker.admin.commands.leases import WAIT_S_MAX
 from amqbroker.api import access
 from amqbroker.api.api import Api
-from amqbroker.api.http import Answer, ApiError, Item, Later, Request, bad_request, not_found
-from amqbroker.api.lists import listed
-from amqbroker.api.queues import check_shared
+from amqbroker.api.http import (
+    ApiError,
+    DeferredResponse,
+    Item,
+    Request,
+    Response,
+    bad_request,
+    not_found,
+)
+from amqbroker.api.lists import render_list
+from amqbroker.api.queues import check_not_exclusive
 from amqbroker.api.topology import exchange_name
 from amqbroker.auth.users import User
 from amqbroker.core.broker import Broker
@@ -32,23 +40,23 @@ ACK_MODES: Final = {
     "reject_requeue_true": "requeue",
 }
 MANUAL: Final = "manual"
-LOOK: Final = "ack_requeue_true"
+PEEK_MODE: Final = "ack_requeue_true"
 # The poll interval of a request that waits to peek at messages.
-LOOK_EVERY_S: Final = 0.5
+PEEK_POLL_S: Final = 0.5
 # The lease duration for a waiting request whose messages are settled automatically.
-KEPT_S: Final = 60
+DEFAULT_LEASE_S: Final = 60
 # Integer properties that clients may send as strings.
-NUMBERS: Final = ("delivery_mode", "priority", "timestamp")
+INTEGER_PROPERTIES: Final = ("delivery_mode", "priority", "timestamp")
 
 
-async def publish(api: Api, request: Request) -> Answer:
+async def publish(api: Api, request: Request) -> Response:
     """Publish a message and report whether it was routed, once it has been confirmed."""
-    fields, vhost = request.document(), request.name("vhost")
-    fields.must_have("payload", "payload_encoding", "properties", "routing_key")
+    fields, vhost = request.document(), request.path_param("vhost")
+    fields.require("payload", "payload_encoding", "properties", "routing_key")
     exchange = exchange_name(request)
     if exchange not in api.broker.vhosts[vhost].exchanges:
         raise not_found()
-    access.check_name(request.user, "write", "exchange", exchange, vhost)
+    access.check_permission(request.user, "write", "exchange", exchange, vhost)
     encoding, payload = fields.text("payload_encoding"), fields.text("payload")
     if encoding == "string":
         body = payload.encode("utf-8", "surrogateescape")
@@ -60,7 +68,7 @@ async def publish(api: Api, request: Request) -> Answer:
     else:
         raise bad_request(f"unsupported encoding: {encoding}")
     properties = fields.table("properties")
-    for name in NUMBERS:
+    for name in INTEGER_PROPERTIES:
         text = properties.get(name)
         if isinstance(text, str) and text.isascii() and text.isdigit():
             properties[name] = int(text[:20])
@@ -79,7 +87,7 @@ async def publish(api: Api, request: Request) -> Answer:
         body_base64=b64encode(body).decode(),
         confirm=True,
     )
-    return Answer({"routed": result["routed"]})
+    return Response({"routed": result["routed"]})
 
 
 def _check_rate(api: Api, user: User, vhost: str, size: int) -> None:
@@ -93,62 +101,68 @@ def _check_rate(api: Api, user: User, vhost: str, size: int) -> None:
         raise ApiError(429, "too_many_requests", reason)
 
 
-async def get(api: Api, request: Request) -> Answer | Later:
+async def get(api: Api, request: Request) -> Response | DeferredResponse:
     """Fetch or peek at a queue's messages, optionally waiting for some to arrive."""
-    fields, vhost, name = request.document(), request.name("vhost"), request.name("name")
-    fields.must_have("count", "ackmode", "encoding")
+    fields, vhost, name = (
+        request.document(),
+        request.path_param("vhost"),
+        request.path_param("name"),
+    )
+    fields.require("count", "ackmode", "encoding")
     ack_mode = fields.text("ackmode")
     if ack_mode != MANUAL and ack_mode not in ACK_MODES:
         raise bad_request(f"ackmode must be one of {', '.join([*ACK_MODES, MANUAL])}")
     encoding = fields.text("encoding")
     if encoding not in ("auto", "base64"):
         raise bad_request(f"Unsupported encoding: {encoding}. Please use one of: auto, base64")
-    access.check_name(request.user, "read", "queue", name, vhost)
-    check_shared(api, vhost, name)
+    access.check_permission(request.user, "read", "queue", name, vhost)
+    check_not_exclusive(api, vhost, name)
     arguments: Item = {"vhost": vhost, "name": name, "count": fields.number("count", 1)}
     if fields.has("truncate"):
         arguments["body_bytes_max"] = fields.number("truncate", 0)
     if ack_mode == MANUAL:
-        fields.must_have("return_after_s")
+        fields.require("return_after_s")
     elif fields.has("return_after_s"):
         raise bad_request(f"return_after_s requires ackmode {MANUAL}")
     if fields.text("state"):
-        if ack_mode != LOOK:
-            raise bad_request(f"state requires ackmode {LOOK}")
+        if ack_mode != PEEK_MODE:
+            raise bad_request(f"state requires ackmode {PEEK_MODE}")
         arguments["state"] = fields.text("state")
     wait_s = fields.number("wait_s", 0)
-    if ack_mode == LOOK:
+    if ack_mode == PEEK_MODE:
         if not 0 <= wait_s <= WAIT_S_MAX:
             raise bad_request(f"wait_s must be a number from 0 to {WAIT_S_MAX}, not {wait_s}")
         if wait_s == 0:
             return await _peek(api, arguments, encoding)
-        return Later(lambda: _poll_peek(api, arguments, encoding, wait_s))
+        return DeferredResponse(lambda: _poll_peek(api, arguments, encoding, wait_s))
     if ack_mode == MANUAL or wait_s != 0:
-        arguments.update(wait_s=wait_s, return_after_s=fields.number("return_after_s", KEPT_S))
-        return Later(lambda: _lease(api, arguments, ACK_MODES.get(ack_mode), encoding))
+        arguments.update(
+            wait_s=wait_s, return_after_s=fields.number("return_after_s", DEFAULT_LEASE_S)
+        )
+        return DeferredResponse(lambda: _lease(api, arguments, ACK_MODES.get(ack_mode), encoding))
     outcome = ACK_MODES[ack_mode]
     rows = await api.rows("get", ack=outcome != "requeue", reject=outcome == "reject", **arguments)
     return await _messages_response(api, arguments, rows, outcome, encoding)
 
 
-async def _peek(api: Api, arguments: Item, encoding: str) -> Answer:
+async def _peek(api: Api, arguments: Item, encoding: str) -> Response:
     """Return the first messages without removing them or counting a delivery."""
     return await _messages_response(
         api, arguments, await api.rows("peek", **arguments), "requeue", encoding
     )
 
 
-async def _poll_peek(api: Api, arguments: Item, encoding: str, wait_s: int) -> Answer:
+async def _poll_peek(api: Api, arguments: Item, encoding: str, wait_s: int) -> Response:
     """Poll for up to `wait_s` until the queue has messages to peek at."""
     deadline = api.runner.loop.time() + wait_s
     result = await _peek(api, arguments, encoding)
     while not result.document and api.runner.loop.time() < deadline:
-        await asyncio.sleep(LOOK_EVERY_S)
+        await asyncio.sleep(PEEK_POLL_S)
         result = await _peek(api, arguments, encoding)
     return result
 
 
-async def _lease(api: Api, arguments: Item, outcome: str | None, encoding: str) -> Answer:
+async def _lease(api: Api, arguments: Item, outcome: str | None, encoding: str) -> Response:
     """Wait for messages and lease them. If `outcome` is None, the client settles them by token."""
     lease = token_urlsafe(16)
     place = {"vhost": arguments["vhost"], "name": arguments["name"], "tokens": [lease]}
@@ -162,13 +176,13 @@ async def _lease(api: Api, arguments: Item, outcome: str | None, encoding: str) 
     except asyncio.CancelledError:
         # The client has disconnected. The queue's leader may be another node, so tell it to
         # requeue.
-        api.run_later("settle_messages", outcome="requeue", **place)
+        api.run_in_background("settle_messages", outcome="requeue", **place)
         raise
 
 
 async def _messages_response(
     api: Api, arguments: Item, rows: list[Item], outcome: str | None, encoding: str
-) -> Answer:
+) -> Response:
     """Build the response, giving each message the number of messages that remain after it."""
     state = arguments.get("state", "")
     column = COUNTS.get(state, "messages_ready")
@@ -181,37 +195,45 @@ async def _messages_response(
         count -= sum(row[COUNTS[BLOCKED]] for row in remaining)
     if outcome != "requeue":
         count += len(rows)
-    return Answer(
+    return Response(
         [_format_message(row, count - place, encoding) for place, row in enumerate(rows, 1)]
     )
 
 
-async def settle(api: Api, request: Request) -> Answer:
+async def settle(api: Api, request: Request) -> Response:
     """Acknowledge, requeue or reject leased messages by token."""
-    fields, vhost, name = request.document(), request.name("vhost"), request.name("name")
-    fields.must_have("tokens", "outcome")
-    access.check_name(request.user, "read", "queue", name, vhost)
+    fields, vhost, name = (
+        request.document(),
+        request.path_param("vhost"),
+        request.path_param("name"),
+    )
+    fields.require("tokens", "outcome")
+    access.check_permission(request.user, "read", "queue", name, vhost)
     found = await api.run(
         "settle_messages",
         vhost=vhost,
         name=name,
-        tokens=fields.words("tokens"),
+        tokens=fields.strings("tokens"),
         outcome=fields.text("outcome"),
     )
     if not found["settled"]:
         raise not_found("these messages were already settled or requeued")
-    return Answer(found)
+    return Response(found)
 
 
-async def move(api: Api, request: Request) -> Answer:
+async def move(api: Api, request: Request) -> Response:
     """Move messages to another queue, or return dead letters to their original queues."""
-    fields, vhost, name = request.document(), request.name("vhost"), request.name("name")
-    fields.must_have("destination")
+    fields, vhost, name = (
+        request.document(),
+        request.path_param("vhost"),
+        request.path_param("name"),
+    )
+    fields.require("destination")
     destination = fields.text("destination")
-    access.check_name(request.user, "read", "queue", name, vhost)
+    access.check_permission(request.user, "read", "queue", name, vhost)
     if destination:
-        access.check_name(request.user, "write", "exchange", "", vhost)
-    return Answer(
+        access.check_permission(request.user, "write", "exchange", "", vhost)
+    return Response(
         await api.run(
             "move_messages",
             vhost=vhost,
@@ -226,21 +248,21 @@ async def move(api: Api, request: Request) -> Answer:
     )
 
 
-async def moves(api: Api, request: Request) -> Answer:
+async def moves(api: Api, request: Request) -> Response:
     """List the running and the recently finished moves."""
     found = [
         each
-        for each in await api.rows("list_moves", vhost=request.names.get("vhost", ""))
-        if access.may_look_into(request.user, str(each["vhost"]))
+        for each in await api.rows("list_moves", vhost=request.path_params.get("vhost", ""))
+        if access.may_view_contents(request.user, str(each["vhost"]))
     ]
-    return Answer(await listed(api.pace, found, request))
+    return Response(await render_list(api.pace, found, request))
 
 
-async def cancel_move(api: Api, request: Request) -> Answer:
+async def cancel_move(api: Api, request: Request) -> Response:
     """Cancel a move and report how many messages it has moved."""
-    vhost, name = request.name("vhost"), request.name("name")
-    access.check_name(request.user, "read", "queue", name, vhost)
-    return Answer(await api.run("cancel_move", vhost=vhost, name=name))
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    access.check_permission(request.user, "read", "queue", name, vhost)
+    return Response(await api.run("cancel_move", vhost=vhost, name=name))
 
 
 def _format_message(row: Item, remaining: int, encoding: str) -> Item:

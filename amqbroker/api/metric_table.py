@@ -18,7 +18,7 @@ from amqbroker.queues.discard import REASONS
 GAUGE: Final = "gauge"
 COUNTER: Final = "counter"
 # Metrics with this prefix are ages, so they are aggregated by maximum instead of by sum.
-OLDEST: Final = "queue_oldest_"
+AGE_METRIC_PREFIX: Final = "queue_oldest_"
 
 
 class Source(NamedTuple):
@@ -38,7 +38,7 @@ def _stat(name: str) -> Source:
 
 
 @final
-class Measure:
+class MetricSpec:
     """The definition of a metric. `family` selects it in /metrics/detailed; None omits it there."""
 
     def __init__(
@@ -47,12 +47,12 @@ class Measure:
         self.family = family
         self.name = name
         self.kind = kind
-        self.what = help_text
+        self.help_text = help_text
         self.value = source.read
         self.columns = source.columns
 
 
-def columns_for(measures: Iterable[Measure], labels: Mapping[str, str]) -> list[str]:
+def columns_for(measures: Iterable[MetricSpec], labels: Mapping[str, str]) -> list[str]:
     """Return the columns to list for these metrics, their labels and the virtual host filter."""
     values = [column for measure in measures for column in measure.columns]
     return list(dict.fromkeys(["vhost", *labels.values(), *values]))
@@ -67,11 +67,11 @@ _CONNECTION: Final = "connection_coarse_metrics"
 
 QUEUES: Final = (
     *(
-        Measure(gauge.family, gauge.name, GAUGE, gauge.help, _column(column.name))
+        MetricSpec(gauge.family, gauge.name, GAUGE, gauge.help, _column(column.name))
         for column in QUEUE_COLUMNS
         for gauge in column.gauges
     ),
-    Measure(
+    MetricSpec(
         QUEUE_COARSE_METRICS,
         "queue_messages_without_consumer",
         GAUGE,
@@ -81,130 +81,130 @@ QUEUES: Final = (
             ("consumers", "messages_ready"),
         ),
     ),
-    Measure(
+    MetricSpec(
         QUEUE_METRICS,
         "queue_messages_published",
         COUNTER,
         "Messages published to a queue",
         _stat("publish"),
     ),
-    Measure(
+    MetricSpec(
         _DELIVERED,
         "queue_messages_delivered_ack",
         COUNTER,
         "Messages delivered with acknowledgements",
         _stat("deliver"),
     ),
-    Measure(
+    MetricSpec(
         _DELIVERED,
         "queue_messages_delivered",
         COUNTER,
         "Messages delivered without acknowledgements",
         _stat("deliver_no_ack"),
     ),
-    Measure(
+    MetricSpec(
         _DELIVERED,
         "queue_messages_redelivered",
         COUNTER,
         "Redelivered messages",
         _stat("redeliver"),
     ),
-    Measure(_DELIVERED, "queue_messages_acked", COUNTER, "Acknowledged messages", _stat("ack")),
+    MetricSpec(_DELIVERED, "queue_messages_acked", COUNTER, "Acknowledged messages", _stat("ack")),
 )
 CHANNELS: Final = (
-    Measure(_CHANNEL, "channel_consumers", GAUGE, "Consumers", _column("consumer_count")),
-    Measure(
+    MetricSpec(_CHANNEL, "channel_consumers", GAUGE, "Consumers", _column("consumer_count")),
+    MetricSpec(
         _CHANNEL,
         "channel_messages_unacked",
         GAUGE,
         "Messages delivered and not yet acknowledged",
         _column("messages_unacknowledged"),
     ),
-    Measure(
+    MetricSpec(
         _CHANNEL,
         "channel_messages_unconfirmed",
         GAUGE,
         "Messages published and not yet confirmed",
         _column("messages_unconfirmed"),
     ),
-    Measure(
+    MetricSpec(
         _CHANNEL,
         "channel_messages_uncommitted",
         GAUGE,
         "Messages published in open transactions",
         _column("messages_uncommitted"),
     ),
-    Measure(
+    MetricSpec(
         _CHANNEL,
         "channel_acks_uncommitted",
         GAUGE,
         "Acknowledgements in open transactions",
         _column("acks_uncommitted"),
     ),
-    Measure(
+    MetricSpec(
         _CHANNEL,
         "channel_prefetch",
         GAUGE,
         "Channel prefetch limit",
         _column("global_prefetch_count"),
     ),
-    Measure(
+    MetricSpec(
         _CHANNEL, "channel_messages_published", COUNTER, "Messages published", _stat("publish")
     ),
-    Measure(
+    MetricSpec(
         _CHANNEL, "channel_messages_confirmed", COUNTER, "Messages confirmed", _stat("confirm")
     ),
-    Measure(
+    MetricSpec(
         _CHANNEL,
         "channel_messages_unroutable_returned",
         COUNTER,
         "Messages returned as unroutable",
         _stat("return_unroutable"),
     ),
-    Measure(
+    MetricSpec(
         _CHANNEL,
         "channel_messages_unroutable_dropped",
         COUNTER,
         "Messages dropped as unroutable",
         _stat("drop_unroutable"),
     ),
-    Measure(
+    MetricSpec(
         _CHANNEL,
         "channel_messages_delivered_ack",
         COUNTER,
         "Messages delivered with acknowledgements",
         _stat("deliver"),
     ),
-    Measure(
+    MetricSpec(
         _CHANNEL,
         "channel_messages_delivered",
         COUNTER,
         "Messages delivered without acknowledgements",
         _stat("deliver_no_ack"),
     ),
-    Measure(
+    MetricSpec(
         _CHANNEL,
         "channel_messages_redelivered",
         COUNTER,
         "Redelivered messages",
         _stat("redeliver"),
     ),
-    Measure(_CHANNEL, "channel_messages_acked", COUNTER, "Acknowledged messages", _stat("ack")),
-    Measure(
+    MetricSpec(_CHANNEL, "channel_messages_acked", COUNTER, "Acknowledged messages", _stat("ack")),
+    MetricSpec(
         _CHANNEL,
         "channel_get_ack",
         COUNTER,
         "Messages fetched by basic.get with acknowledgements",
         _stat("get"),
     ),
-    Measure(
+    MetricSpec(
         _CHANNEL,
         "channel_get",
         COUNTER,
         "Messages fetched by basic.get without acknowledgements",
         _stat("get_no_ack"),
     ),
-    Measure(
+    MetricSpec(
         _CHANNEL,
         "channel_get_empty",
         COUNTER,
@@ -213,36 +213,38 @@ CHANNELS: Final = (
     ),
 )
 CONNECTIONS: Final = (
-    Measure(
+    MetricSpec(
         _CONNECTION, "connection_incoming_bytes", COUNTER, "Bytes received", _column("recv_oct")
     ),
-    Measure(_CONNECTION, "connection_outgoing_bytes", COUNTER, "Bytes sent", _column("send_oct")),
-    Measure(
+    MetricSpec(
+        _CONNECTION, "connection_outgoing_bytes", COUNTER, "Bytes sent", _column("send_oct")
+    ),
+    MetricSpec(
         _CONNECTION, "connection_incoming_packets", COUNTER, "Socket reads", _column("recv_cnt")
     ),
-    Measure(
+    MetricSpec(
         _CONNECTION,
         "connection_outgoing_packets",
         COUNTER,
         "Socket writes",
         _column("send_cnt"),
     ),
-    Measure(
+    MetricSpec(
         _CONNECTION,
         "connection_pending_packets",
         GAUGE,
         "Bytes waiting to be sent",
         _column("send_pend"),
     ),
-    Measure(_CONNECTION, "connection_channels", GAUGE, "Open channels", _column("channels")),
+    MetricSpec(_CONNECTION, "connection_channels", GAUGE, "Open channels", _column("channels")),
 )
-KINDS: Final = (
+OBJECT_METRICS: Final = (
     ("list_queues", QUEUES, {"vhost": "vhost", "queue": "name"}),
     ("list_channels", CHANNELS, {"channel": "name"}),
     ("list_connections", CONNECTIONS, {"connection": "name"}),
 )
 # Family names that /metrics/detailed accepts as aliases for other families.
-ALSO: Final = {
+FAMILY_ALIASES: Final = {
     "connection_metrics": _CONNECTION,
     "channel_exchange_metrics": _CHANNEL,
     "channel_queue_metrics": _CHANNEL,
@@ -250,7 +252,7 @@ ALSO: Final = {
 CHURN_FAMILY: Final = "connection_churn_metrics"
 # Cluster-wide metrics.
 VHOSTS: Final = (
-    Measure(
+    MetricSpec(
         "vhost_status",
         "vhost_status",
         GAUGE,
@@ -259,8 +261,10 @@ VHOSTS: Final = (
     ),
 )
 EXCHANGES: Final = (
-    Measure("exchange_names", "exchange_name", GAUGE, "1 for each exchange", Source(lambda _: 1)),
-    Measure(
+    MetricSpec(
+        "exchange_names", "exchange_name", GAUGE, "1 for each exchange", Source(lambda _: 1)
+    ),
+    MetricSpec(
         "exchange_bindings",
         "exchange_bindings",
         GAUGE,
@@ -270,92 +274,96 @@ EXCHANGES: Final = (
 )
 # Node metrics, computed from the result of `list_nodes`.
 NODE: Final = (
-    Measure(
+    MetricSpec(
         _NODE_COARSE, "process_resident_memory_bytes", GAUGE, "Memory used", _column("memory_bytes")
     ),
-    Measure(
+    MetricSpec(
         _NODE,
         "resident_memory_limit_bytes",
         GAUGE,
         "Memory high watermark",
         _column("memory_limit_bytes"),
     ),
-    Measure(
+    MetricSpec(
         _NODE_COARSE,
         "disk_space_available_bytes",
         GAUGE,
         "Disk space available",
         _column("disk_free_bytes"),
     ),
-    Measure(
+    MetricSpec(
         _NODE,
         "disk_space_available_limit_bytes",
         GAUGE,
         "Free disk space low watermark",
         _column("disk_free_limit_bytes"),
     ),
-    Measure(
+    MetricSpec(
         _NODE_COARSE, "process_open_fds", GAUGE, "Open file descriptors", _column("files_open")
     ),
-    Measure(_NODE, "process_max_fds", GAUGE, "Open file descriptors limit", _column("files_max")),
-    Measure(
+    MetricSpec(
+        _NODE, "process_max_fds", GAUGE, "Open file descriptors limit", _column("files_max")
+    ),
+    MetricSpec(
         _NODE_COARSE, "process_open_tcp_sockets", GAUGE, "Open TCP sockets", _column("connections")
     ),
-    Measure(
+    MetricSpec(
         _NODE, "process_max_tcp_sockets", GAUGE, "Open TCP sockets limit", _column("files_max")
     ),
-    Measure(_NODE, "erlang_uptime_seconds", GAUGE, "Node uptime", _column("uptime_s")),
-    Measure(None, "connections", GAUGE, "Connections currently open", _column("connections")),
-    Measure(None, "channels", GAUGE, "Channels currently open", _column("channels")),
-    Measure(None, "consumers", GAUGE, "Consumers currently connected", _column("consumers")),
-    Measure(None, "queues", GAUGE, "Queues that this node leads", _column("queues_led")),
-    Measure(
+    MetricSpec(_NODE, "erlang_uptime_seconds", GAUGE, "Node uptime", _column("uptime_s")),
+    MetricSpec(None, "connections", GAUGE, "Connections currently open", _column("connections")),
+    MetricSpec(None, "channels", GAUGE, "Channels currently open", _column("channels")),
+    MetricSpec(None, "consumers", GAUGE, "Consumers currently connected", _column("consumers")),
+    MetricSpec(None, "queues", GAUGE, "Queues that this node leads", _column("queues_led")),
+    MetricSpec(
         None,
         "queue_copies_behind",
         GAUGE,
         "Replicas that are not in sync",
         _column("copies_behind"),
     ),
-    Measure(
+    MetricSpec(
         None,
         "journal_failed",
         GAUGE,
         "1 if the node needs a restart",
         Source(lambda facts: bool(facts["fault"])),
     ),
-    Measure(
+    MetricSpec(
         None,
         "unreachable_cluster_peers_count",
         GAUGE,
         "Unreachable cluster nodes",
         _column("nodes_unreachable"),
     ),
-    Measure(
+    MetricSpec(
         None,
         "zookeeper_unreachable",
         GAUGE,
         "1 if the node is in a cluster and cannot use ZooKeeper",
         _column("zookeeper_unreachable"),
     ),
-    Measure(
+    MetricSpec(
         None, "global_publishers", GAUGE, "Channels that have published", _column("publishers")
     ),
-    Measure(None, "global_consumers", GAUGE, "Consumers currently connected", _column("consumers")),
-    Measure(
+    MetricSpec(
+        None, "global_consumers", GAUGE, "Consumers currently connected", _column("consumers")
+    ),
+    MetricSpec(
         None,
         "alarms_memory_used_watermark",
         GAUGE,
         "1 if there is a memory alarm",
         _column("memory_alarm"),
     ),
-    Measure(
+    MetricSpec(
         None,
         "alarms_free_disk_space_watermark",
         GAUGE,
         "1 if there is a free disk space alarm",
         _column("disk_alarm"),
     ),
-    Measure(
+    MetricSpec(
         None,
         "alarms_file_descriptor_limit",
         GAUGE,

@@ -21,18 +21,18 @@ from amqbroker import __version__
 from amqbroker.api.api import Api
 from amqbroker.api.http import ApiError, Item
 from amqbroker.api.metric_table import (
-    ALSO,
+    AGE_METRIC_PREFIX,
     CHURN,
     CHURN_FAMILY,
     COUNTER,
     EXCHANGES,
+    FAMILY_ALIASES,
     GAUGE,
     GLOBAL,
-    KINDS,
     NODE,
-    OLDEST,
+    OBJECT_METRICS,
     VHOSTS,
-    Measure,
+    MetricSpec,
     columns_for,
 )
 from amqbroker.api.nodes import cluster_label
@@ -40,7 +40,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.traffic import BOUNDS_S
 
 # The number of objects whose samples are rendered in one step.
-ROWS_A_STEP: Final = 20
+ROWS_PER_STEP: Final = 20
 HEADER_LINES: Final = 2
 PREFIX: Final = "rabbitmq_"
 DETAILED: Final = "rabbitmq_detailed_"
@@ -48,7 +48,7 @@ CLUSTER: Final = "rabbitmq_cluster_"
 
 # Labels and a value.
 Sample = tuple[dict[str, str], float]
-Measures = Sequence[Measure]
+MetricSpecs = Sequence[MetricSpec]
 
 
 @final
@@ -62,7 +62,7 @@ class _SingleMetricCollector(Collector):
         yield self._metric
 
 
-def written(metric: Metric) -> bytes:
+def render_metric(metric: Metric) -> bytes:
     """Render a metric in the Prometheus text format."""
     return generate_latest(_SingleMetricCollector(metric))
 
@@ -71,35 +71,35 @@ def written(metric: Metric) -> bytes:
 class Metrics:
     """Renders the metrics endpoints of one node."""
 
-    kind = CONTENT_TYPE_LATEST
+    content_type = CONTENT_TYPE_LATEST
 
     def __init__(self, api: Api) -> None:
         self._api = api
 
-    async def text(self, path: str, query: list[tuple[str, str]]) -> list[bytes]:
+    async def render(self, path: str, query: list[tuple[str, str]]) -> list[bytes]:
         """Return the chunks of the response body for this path. Raises 404."""
         path = path.rstrip("/")
         if path == "/metrics":
             return [
-                written(each)
+                render_metric(each)
                 for each in [*await self._node("aggregated"), *await self._aggregated()]
             ]
         if path == "/metrics/per-object":
-            node = [written(each) for each in await self._node("per-object")]
+            node = [render_metric(each) for each in await self._node("per-object")]
             return node + await self._per_object(PREFIX, [], [])
         if path == "/metrics/detailed":
             families = [value for name, value in query if name == "family"]
             vhosts = [value for name, value in query if name == "vhost"]
             return [
-                *map(written, self._info_metrics("detailed")),
-                *map(written, await self._node_families(families)),
+                *map(render_metric, self._info_metrics("detailed")),
+                *map(render_metric, await self._node_families(families)),
                 *await self._per_object(DETAILED, families, vhosts),
                 *await self._cluster(families, vhosts),
             ]
         raise ApiError(404, "Object Not Found", "the metrics are at /metrics")
 
     async def _node(self, endpoint: str) -> list[Metric]:
-        (row,) = await self._api.made_here("list_nodes")
+        (row,) = await self._api.iter_local_rows("list_nodes")
         facts = row["facts"]
         found = [*_node_metrics(facts), *_churn(facts)]
         labels = {"protocol": "amqp091"}
@@ -129,7 +129,7 @@ class Metrics:
         chosen = [each for each in NODE if each.family in families]
         if not chosen and CHURN_FAMILY not in families:
             return []
-        (row,) = await self._api.made_here("list_nodes")
+        (row,) = await self._api.iter_local_rows("list_nodes")
         churn = _churn(row["facts"], DETAILED) if CHURN_FAMILY in families else []
         return [*_node_metrics(row["facts"], DETAILED, chosen), *churn]
 
@@ -167,20 +167,22 @@ class Metrics:
     async def _aggregated(self) -> list[Metric]:
         """Return the metrics aggregated over all queues, channels and connections."""
         found = []
-        for command, measures, labels in KINDS:
-            rows = await self._api.made_here(command, columns=columns_for(measures, labels))
+        for command, measures, labels in OBJECT_METRICS:
+            rows = await self._api.iter_local_rows(command, columns=columns_for(measures, labels))
             totals = [0.0] * len(measures)
 
-            def add(row: Item, measures: Measures = measures, totals: list[float] = totals) -> None:
+            def add(
+                row: Item, measures: MetricSpecs = measures, totals: list[float] = totals
+            ) -> None:
                 for index, each in enumerate(measures):
                     value = each.value(row)
                     total = totals[index]
-                    is_age = each.name.startswith(OLDEST)
+                    is_age = each.name.startswith(AGE_METRIC_PREFIX)
                     totals[index] = max(total, value) if is_age else total + value
 
-            await self._api.pace.all(map(add, rows))
+            await self._api.pace.collect(map(add, rows))
             for each, total in zip(measures, totals, strict=True):
-                found.append(_metric(each.name, each.kind, each.what, [({}, total)]))
+                found.append(_metric(each.name, each.kind, each.help_text, [({}, total)]))
         return found
 
     async def _per_object(self, prefix: str, families: list[str], vhosts: list[str]) -> list[bytes]:
@@ -188,27 +190,29 @@ class Metrics:
         ones.
         """
         pieces: list[bytes] = []
-        wanted = {ALSO.get(each, each) for each in families}
-        for command, measures, labels in KINDS:
+        wanted = {FAMILY_ALIASES.get(each, each) for each in families}
+        for command, measures, labels in OBJECT_METRICS:
             chosen = [each for each in measures if prefix == PREFIX or each.family in wanted]
             if not chosen:
                 continue
-            rows = await self._api.made_here(command, columns=columns_for(chosen, labels))
+            rows = await self._api.iter_local_rows(command, columns=columns_for(chosen, labels))
             pieces += await self._group_by_metric(
                 _samples(rows, chosen, labels, vhosts, prefix), chosen
             )
         return pieces
 
-    async def _group_by_metric(self, samples: Iterator[bytes], measures: Measures) -> list[bytes]:
+    async def _group_by_metric(
+        self, samples: Iterator[bytes], measures: MetricSpecs
+    ) -> list[bytes]:
         """Collect rendered chunks and group them by metric, as the text format requires."""
-        texts = await self._api.pace.all(samples)
+        texts = await self._api.pace.collect(samples)
         count = len(measures)
         return [text for index in range(count) for text in texts[index::count]]
 
 
-def _node_metrics(facts: Item, prefix: str = PREFIX, measures: Measures = NODE) -> list[Metric]:
+def _node_metrics(facts: Item, prefix: str = PREFIX, measures: MetricSpecs = NODE) -> list[Metric]:
     return [
-        _metric(each.name, each.kind, each.what, [({}, each.value(facts))], prefix)
+        _metric(each.name, each.kind, each.help_text, [({}, each.value(facts))], prefix)
         for each in measures
     ]
 
@@ -252,20 +256,24 @@ def _exchanges(broker: Broker) -> Iterator[Item]:
 
 
 def _samples(
-    rows: Iterator[Item], measures: Measures, labels: dict[str, str], vhosts: list[str], prefix: str
+    rows: Iterator[Item],
+    measures: MetricSpecs,
+    labels: dict[str, str],
+    vhosts: list[str],
+    prefix: str,
 ) -> Iterator[bytes]:
     """Yield one rendered chunk per metric for each small batch of rows.
 
     Only one batch is alive at a time, because freeing 10,000 rows at once would stall AMQP clients.
     """
     is_first = True
-    while (batch := list(islice(rows, ROWS_A_STEP))) or is_first:
+    while (batch := list(islice(rows, ROWS_PER_STEP))) or is_first:
         if vhosts:
             batch = [row for row in batch if row["vhost"] in vhosts]
         named = [{label: _label_value(row[key]) for label, key in labels.items()} for row in batch]
         for each in measures:
             samples = [(names, each.value(row)) for names, row in zip(named, batch, strict=True)]
-            text = written(_metric(each.name, each.kind, each.what, samples, prefix))
+            text = render_metric(_metric(each.name, each.kind, each.help_text, samples, prefix))
             yield text if is_first else text.split(b"\n", HEADER_LINES)[HEADER_LINES]
         is_first = False
 

@@ -17,29 +17,29 @@ import anyio
 from amqbroker import __version__
 from amqbroker.api import access
 from amqbroker.api.api import Api
-from amqbroker.api.columns import with_columns
-from amqbroker.api.forms import file_in
+from amqbroker.api.columns import select_columns
+from amqbroker.api.forms import extract_file
 from amqbroker.api.http import (
-    Answer,
     ApiError,
     Item,
     Request,
+    Response,
     bad_request,
-    done,
+    no_content,
     not_authorised,
     not_found,
 )
-from amqbroker.api.lists import listed
+from amqbroker.api.lists import render_list
 from amqbroker.api.samples import (
-    delivered_in,
     lengths,
-    minutes_wanted,
-    part,
+    requested_intervals,
+    requested_minutes,
     stats,
-    together,
+    sum_series,
+    sum_series_with_defaults,
+    total_deliveries,
+    use_minute_samples,
     vhost_totals,
-    wanted,
-    with_minutes,
     with_totals,
 )
 from amqbroker.auth.sasl import MECHANISMS
@@ -49,14 +49,14 @@ from amqbroker.core.names import queue_resource
 from amqbroker.exchanges.registry import EXCHANGE_TYPES
 from amqbroker.management.definitions.export import SECTIONS
 from amqbroker.management.plugins import PLUGINS
-from amqbroker.management.statistics import OF_CHANNELS
+from amqbroker.management.statistics import CHANNEL_COUNTERS
 from amqbroker.queue_options import CLASSIC, QUORUM
-from amqbroker.server.tls import shown, validities
-from amqbroker.traffic import CHURN, SAMPLE_S
+from amqbroker.server.tls import format_time, validity_periods
+from amqbroker.traffic import CHURN_COUNTERS, SAMPLE_S
 
-OBJECTS: Final = ("connections", "channels", "consumers")
+PER_NODE_COUNTS: Final = ("connections", "channels", "consumers")
 # Counts that are the same on all nodes and must not be summed.
-SHARED: Final = ("exchanges", "queues")
+CLUSTER_WIDE_COUNTS: Final = ("exchanges", "queues")
 EXCHANGES: Final = [
     {"name": name, "description": f"AMQP {name} exchange", "enabled": True}
     for name in EXCHANGE_TYPES
@@ -67,7 +67,7 @@ HEALTHY: Final[Item] = {"status": "ok"}
 LIVE: Final = "live"
 READY: Final = "ready"
 # Lowercase aliases for the protocol names of listeners.
-PROTOCOLS: Final = {
+PROTOCOL_ALIASES: Final = {
     **dict.fromkeys(("amqp091", "amqp0.9.1", "amqp0-9-1", "amqp0_9_1"), "amqp"),
     **dict.fromkeys(("amqp10", "amqp1.0", "amqp1-0", "amqp1_0"), "amqp"),
     "amqps": "amqp/ssl",
@@ -76,11 +76,11 @@ PROTOCOLS: Final = {
 }
 # The global parameter that holds the cluster name, and the default name.
 CLUSTER_NAME: Final = "cluster_name"
-UNNAMED: Final = ServerProperties().cluster_name
-DAYS: Final = {"days": 1, "weeks": 7, "months": 30, "years": 365}
-RULES: Final = ("parameters", "policies")
+DEFAULT_CLUSTER_NAME: Final = ServerProperties().cluster_name
+DAYS_PER_UNIT: Final = {"days": 1, "weeks": 7, "months": 30, "years": 365}
+SECTIONS_WITH_VHOST: Final = ("parameters", "policies")
 # The queue used by the aliveness test.
-ALIVENESS: Final = "aliveness-test"
+ALIVENESS_QUEUE: Final = "aliveness-test"
 
 
 async def _nodes(
@@ -136,16 +136,20 @@ def _with_rates(counts: Item, series: Item) -> Item:
 
 async def _count(api: Api, command: str, request: Request) -> int:
     """Count the listed objects in the virtual hosts that the user may view."""
-    rows = await api.visible(command, request, columns=["vhost"])
-    return len(await api.pace.all(True for _ in rows))
+    rows = await api.iter_visible_rows(command, request, columns=["vhost"])
+    return len(await api.pace.collect(True for _ in rows))
 
 
-async def overview(api: Api, request: Request) -> Answer:
+async def overview(api: Api, request: Request) -> Response:
     """Return cluster-wide totals or, without the monitoring tag, those of the user's vhosts."""
-    sees_all = access.has(request.user, access.MONITORING)
-    own = [] if sees_all else [name for name in api.broker.vhosts if request.user.may_enter(name)]
-    minutes = minutes_wanted(request) if sees_all else 0
-    nodes = await _nodes(api, wanted(request), own, minutes)
+    sees_all = access.has_tag(request.user, access.MONITORING)
+    own = (
+        []
+        if sees_all
+        else [name for name in api.broker.vhosts if request.user.may_access_vhost(name)]
+    )
+    minutes = requested_minutes(request) if sees_all else 0
+    nodes = await _nodes(api, requested_intervals(request), own, minutes)
     properties = api.broker.config.server_properties
     found: Item = {
         "management_version": properties.version,
@@ -162,21 +166,22 @@ async def overview(api: Api, request: Request) -> Answer:
         "sample_retention_policies": {"global": [3600], "basic": [600], "detailed": [600]},
         "exchange_types": EXCHANGES,
     }
-    series = together([facts["series"] for facts in nodes.values()])
+    series = sum_series([facts["series"] for facts in nodes.values()])
     if sees_all:
         found["object_totals"] = {
-            **{name: _sum(nodes, name) for name in OBJECTS},
-            **{name: nodes[api.broker.name][name] for name in SHARED},
+            **{name: _sum(nodes, name) for name in PER_NODE_COUNTS},
+            **{name: nodes[api.broker.name][name] for name in CLUSTER_WIDE_COUNTS},
         }
         found["listeners"] = _listeners(nodes)
         found["contexts"] = _contexts(found["listeners"])
         found["churn_rates"] = _with_rates(
-            {name: sum(each["churn"][name] for each in nodes.values()) for name in CHURN},
+            {name: sum(each["churn"][name] for each in nodes.values()) for name in CHURN_COUNTERS},
             series,
         )
     else:
         found["object_totals"] = {
-            name: await _count(api, f"list_{name}", request) for name in (*OBJECTS, *SHARED)
+            name: await _count(api, f"list_{name}", request)
+            for name in (*PER_NODE_COUNTS, *CLUSTER_WIDE_COUNTS)
         }
         known = [
             facts["vhosts"][name]
@@ -184,8 +189,8 @@ async def overview(api: Api, request: Request) -> Answer:
             for name in own
             if name in facts["vhosts"]
         ]
-        series = part(series, known)
-    found["message_stats"] = stats(series, OF_CHANNELS, request)
+        series = sum_series_with_defaults(series, known)
+    found["message_stats"] = stats(series, CHANNEL_COUNTERS, request)
     sizes = lengths(series, request)
     if sees_all:
         for name in ("messages_ready", "messages_unacknowledged"):
@@ -195,16 +200,16 @@ async def overview(api: Api, request: Request) -> Answer:
     found["queue_totals"] = with_totals(sizes, totals)
     if minutes:
         _use_minute_samples(request, nodes, found)
-    return Answer(with_columns(found, request))
+    return Response(select_columns(found, request))
 
 
 def _use_minute_samples(request: Request, nodes: dict[str, Item], found: Item) -> None:
     """Replace the overview's samples with per-minute ones, for ranges longer than an hour."""
     # Older nodes have no per-minute samples.
-    series = together([facts["minutes"] for facts in nodes.values() if facts.get("minutes")])
-    series["deliver_get"] = delivered_in(series)
-    with_minutes(request, series, found["message_stats"], "msg_rates")
-    with_minutes(request, series, found["queue_totals"], "lengths")
+    series = sum_series([facts["minutes"] for facts in nodes.values() if facts.get("minutes")])
+    series["deliver_get"] = total_deliveries(series)
+    use_minute_samples(request, series, found["message_stats"], "msg_rates")
+    use_minute_samples(request, series, found["queue_totals"], "lengths")
 
 
 def cluster_label(broker: Broker) -> str:
@@ -218,20 +223,24 @@ def cluster_label(broker: Broker) -> str:
         return str(json.loads(given))
     config = broker.config
     properties = config.server_properties.cluster_name
-    return config.cluster.name if config.cluster.name and properties == UNNAMED else properties
+    return (
+        config.cluster.name
+        if config.cluster.name and properties == DEFAULT_CLUSTER_NAME
+        else properties
+    )
 
 
-async def cluster_name(api: Api, _request: Request) -> Answer:
+async def cluster_name(api: Api, _request: Request) -> Response:
     """Return the cluster name."""
-    return Answer({"name": cluster_label(api.broker)})
+    return Response({"name": cluster_label(api.broker)})
 
 
-async def put_cluster_name(api: Api, request: Request) -> Answer:
+async def put_cluster_name(api: Api, request: Request) -> Response:
     """Set the cluster name."""
     asked = request.document()
-    asked.must_have("name")
+    asked.require("name")
     await api.run("set_global_parameter", name=CLUSTER_NAME, value=asked.text("name"))
-    return done()
+    return no_content()
 
 
 def _node(name: str, facts: Item) -> Item:
@@ -292,56 +301,56 @@ async def _all_nodes(api: Api) -> list[Item]:
     return sorted(found, key=lambda each: str(each["name"]))
 
 
-async def nodes(api: Api, request: Request) -> Answer:
+async def nodes(api: Api, request: Request) -> Response:
     """List all nodes of the cluster, including those that are down."""
-    return Answer(await listed(api.pace, await _all_nodes(api), request))
+    return Response(await render_list(api.pace, await _all_nodes(api), request))
 
 
-async def node(api: Api, request: Request) -> Answer:
+async def node(api: Api, request: Request) -> Response:
     """Return one node."""
     for each in await _all_nodes(api):
-        if each["name"] == request.name("name"):
-            return Answer(with_columns(each, request))
+        if each["name"] == request.path_param("name"):
+            return Response(select_columns(each, request))
     raise not_found()
 
 
-async def node_memory(api: Api, request: Request) -> Answer:
+async def node_memory(api: Api, request: Request) -> Response:
     """Return a breakdown of a node's memory use."""
-    facts = (await _nodes(api)).get(request.name("name"))
+    facts = (await _nodes(api)).get(request.path_param("name"))
     if facts is None:
         raise not_found()
     total = {"rss": facts["memory_bytes"], "allocated": facts["memory_bytes"]}
     parts = dict(facts["memory_parts"])
-    return Answer({"memory": {**parts, "strategy": "rss", "total": total}})
+    return Response({"memory": {**parts, "strategy": "rss", "total": total}})
 
 
-async def extensions(_api: Api, _request: Request) -> Answer:
+async def extensions(_api: Api, _request: Request) -> Response:
     """List the UI extensions that RabbitMQ plugins would add. There are none."""
-    return Answer([])
+    return Response([])
 
 
-async def feature_flags(api: Api, request: Request) -> Answer:
+async def feature_flags(api: Api, request: Request) -> Response:
     """List the RabbitMQ feature flags for the features that this broker implements."""
     columns = ["name", "state", "stability", "provided_by", "desc", "doc_url"]
-    return Answer(
-        await listed(api.pace, await api.rows("list_feature_flags", columns=columns), request)
+    return Response(
+        await render_list(api.pace, await api.rows("list_feature_flags", columns=columns), request)
     )
 
 
-async def enable_feature_flag(api: Api, request: Request) -> Answer:
+async def enable_feature_flag(api: Api, request: Request) -> Response:
     """Check that the feature flag exists. All flags are always enabled."""
-    await api.run("enable_feature_flag", name=request.name("name"))
-    return done()
+    await api.run("enable_feature_flag", name=request.path_param("name"))
+    return no_content()
 
 
-async def deprecated_features(_api: Api, _request: Request) -> Answer:
+async def deprecated_features(_api: Api, _request: Request) -> Response:
     """List the deprecated features. There are none."""
-    return Answer([])
+    return Response([])
 
 
-async def auth(_api: Api, _request: Request) -> Answer:
+async def auth(_api: Api, _request: Request) -> Response:
     """Report that OAuth is disabled, so that UIs use password login."""
-    return Answer({"oauth_enabled": False})
+    return Response({"oauth_enabled": False})
 
 
 # Health checks. Each responds with 503 if it fails.
@@ -370,55 +379,55 @@ def _check_faults(nodes: dict[str, Item]) -> None:
             raise _check_failed(f"node {name}: {facts['fault']}")
 
 
-async def probe(api: Api, name: str) -> Answer:
+async def probe(api: Api, name: str) -> Response:
     """Respond to the unauthenticated `live` or `ready` probe."""
     health = await api.run("health")
     if not health[name]:
         raise _check_failed(health["reason"])
-    return Answer(HEALTHY)
+    return Response(HEALTHY)
 
 
-async def alarms(api: Api, _request: Request) -> Answer:
+async def alarms(api: Api, _request: Request) -> Response:
     """Check that no node has an alarm or needs a restart."""
     nodes = await _nodes(api)
     _check_faults(nodes)
     found = _alarms(nodes)
     if found:
         raise _check_failed("There are alarms in effect in the cluster", alarms=found)
-    return Answer(HEALTHY)
+    return Response(HEALTHY)
 
 
-async def local_alarms(api: Api, _request: Request) -> Answer:
+async def local_alarms(api: Api, _request: Request) -> Response:
     """Check that this node is live and has no alarm."""
     await probe(api, LIVE)
-    (row,) = await api.made_here("list_nodes")
+    (row,) = await api.iter_local_rows("list_nodes")
     found = _alarms({row["name"]: row["facts"]})
     if found:
         raise _check_failed("There are alarms in effect on the node", alarms=found)
-    return Answer(HEALTHY)
+    return Response(HEALTHY)
 
 
-async def healthy(api: Api, _request: Request) -> Answer:
+async def healthy(api: Api, _request: Request) -> Response:
     """Check that this node is live, which implies that all its virtual hosts are running."""
     return await probe(api, LIVE)
 
 
-async def quorum_critical(api: Api, request: Request) -> Answer:
+async def quorum_critical(api: Api, request: Request) -> Response:
     """Check that no quorum queue would lose its quorum if this node stopped."""
     reason = "There are quorum queues that would lose their quorum if the target node is shut down"
     return await _check_critical(api, request, QUORUM, reason)
 
 
-async def mirror_sync_critical(api: Api, request: Request) -> Answer:
+async def mirror_sync_critical(api: Api, request: Request) -> Response:
     """Check that no classic mirrored queue has its only in-sync replica on this node."""
     reason = "There are classic mirrored queues without online synchronised mirrors"
     return await _check_critical(api, request, CLASSIC, reason)
 
 
-async def _check_critical(api: Api, request: Request, kind: str, reason: str) -> Answer:
+async def _check_critical(api: Api, request: Request, kind: str, reason: str) -> Response:
     status = await api.run("cluster_status")
     if len(status["members"]) < 2:
-        return Answer({"status": "ok", "reason": "single node cluster"})
+        return Response({"status": "ok", "reason": "single node cluster"})
     found = [
         each for each in (await api.run("endangered_queues"))["queues"] if each["type"] == kind
     ]
@@ -435,42 +444,42 @@ async def _check_critical(api: Api, request: Request, kind: str, reason: str) ->
             if access.may_see(request.user, each["vhost"])
         ]
         raise _check_failed(reason, queues=queues)
-    return Answer(HEALTHY)
+    return Response(HEALTHY)
 
 
-async def port_listener(api: Api, request: Request) -> Answer:
+async def port_listener(api: Api, request: Request) -> Response:
     """Check that this node listens on the given port."""
-    text = request.name("port")
+    text = request.path_param("port")
     if not (text.isascii() and text.isdigit()):
         raise bad_request(f"Invalid port: {text}")
     ports = [each["port"] for each in _own_listeners(api, await _nodes(api))]
     if int(text[:6]) not in ports:
         raise _check_failed("No active listener", missing=int(text[:6]), ports=ports)
-    return Answer({"status": "ok", "port": int(text)})
+    return Response({"status": "ok", "port": int(text)})
 
 
-async def protocol_listener(api: Api, request: Request) -> Answer:
+async def protocol_listener(api: Api, request: Request) -> Response:
     """Check that this node has a listener for the given protocol."""
-    asked = request.name("protocol").lower()
-    protocol = PROTOCOLS.get(asked, asked)
+    asked = request.path_param("protocol").lower()
+    protocol = PROTOCOL_ALIASES.get(asked, asked)
     known = [each["protocol"] for each in _own_listeners(api, await _nodes(api))]
     if protocol not in known:
         raise _check_failed("No active listener", missing=protocol, protocols=known)
-    return Answer({"status": "ok", "protocol": protocol})
+    return Response({"status": "ok", "protocol": protocol})
 
 
 def _own_listeners(api: Api, nodes: dict[str, Item]) -> list[Item]:
     return _listeners({api.broker.name: nodes[api.broker.name]})
 
 
-async def certificate_expiration(api: Api, request: Request) -> Answer:
+async def certificate_expiration(api: Api, request: Request) -> Response:
     """Check that this node's certificates do not expire within the given period."""
-    text, unit = request.name("within"), request.name("unit")
-    if not (text.isascii() and text.isdigit() and len(text) < 5) or unit not in DAYS:
+    text, unit = request.path_param("within"), request.path_param("unit")
+    if not (text.isascii() and text.isdigit() and len(text) < 5) or unit not in DAYS_PER_UNIT:
         raise bad_request(
-            f"the period must be a number and one of {', '.join(DAYS)}, not {text}/{unit}"
+            f"the period must be a number and one of {', '.join(DAYS_PER_UNIT)}, not {text}/{unit}"
         )
-    end = datetime.now(UTC) + timedelta(days=int(text) * DAYS[unit])
+    end = datetime.now(UTC) + timedelta(days=int(text) * DAYS_PER_UNIT[unit])
     file = api.broker.config.tls.certificate
     if file:
         try:
@@ -478,34 +487,34 @@ async def certificate_expiration(api: Api, request: Request) -> Answer:
         except OSError as error:
             raise _check_failed(f"{file} cannot be read: {error.strerror}") from None
         expired = [
-            {"node": api.broker.name, "certfile": file, "certfile_expires_on": shown(until)}
-            for _, until in validities(pem)
+            {"node": api.broker.name, "certfile": file, "certfile_expires_on": format_time(until)}
+            for _, until in validity_periods(pem)
             if until < end
         ]
         if expired:
             raise _check_failed("Certificates expiring", expired=expired)
-    return Answer(HEALTHY)
+    return Response(HEALTHY)
 
 
-async def aliveness(api: Api, request: Request) -> Answer:
+async def aliveness(api: Api, request: Request) -> Response:
     """Declare a test queue, publish a message to it and fetch the message."""
     await probe(api, LIVE)
-    vhost = request.name("vhost")
+    vhost = request.path_param("vhost")
     user = request.user.qualified_name()
-    await api.run("declare_queue", vhost=vhost, name=ALIVENESS, durable=False, user=user)
-    body = {"exchange": "", "routing_key": ALIVENESS, "body_base64": "dGVzdF9tZXNzYWdl"}
+    await api.run("declare_queue", vhost=vhost, name=ALIVENESS_QUEUE, durable=False, user=user)
+    body = {"exchange": "", "routing_key": ALIVENESS_QUEUE, "body_base64": "dGVzdF9tZXNzYWdl"}
     await api.run("publish", vhost=vhost, **body)
-    if not await api.rows("get", vhost=vhost, name=ALIVENESS, ack=True):
+    if not await api.rows("get", vhost=vhost, name=ALIVENESS_QUEUE, ack=True):
         raise _check_failed("the message did not arrive")
-    return Answer(HEALTHY)
+    return Response(HEALTHY)
 
 
 # Definitions.
 
 
-async def definitions(api: Api, request: Request) -> Answer:
+async def definitions(api: Api, request: Request) -> Response:
     """Export all definitions, or those of one virtual host."""
-    wanted_vhost = request.name("vhost")
+    wanted_vhost = request.path_param("vhost")
     found: Item = {}
     lists: dict[str, list[Item]] = {name: [] for name in SECTIONS}
     for row in await api.rows("export_definitions"):
@@ -517,31 +526,31 @@ async def definitions(api: Api, request: Request) -> Answer:
             lists[section].append(item)
         elif item.get("vhost") == wanted_vhost and section not in ("permissions", "users"):
             # Only policies and parameters keep their `vhost`; the rest can be imported anywhere.
-            keys = [key for key in item if key != "vhost" or section in RULES]
+            keys = [key for key in item if key != "vhost" or section in SECTIONS_WITH_VHOST]
             lists[section].append({key: item[key] for key in keys})
     if wanted_vhost:
         for name in ("vhosts", "users", "permissions", "topic_permissions", "global_parameters"):
             del lists[name]
     name = request.query.get("download", "")
     headers = {"Content-Disposition": "attachment; filename=definitions.json"} if name else None
-    return Answer({**found, **lists}, headers=headers)
+    return Response({**found, **lists}, headers=headers)
 
 
-async def import_definitions(api: Api, request: Request) -> Answer:
+async def import_definitions(api: Api, request: Request) -> Response:
     """Import definitions from a JSON body or an uploaded file."""
-    vhost = request.name("vhost")
-    if not access.has(request.user):
+    vhost = request.path_param("vhost")
+    if not access.has_tag(request.user):
         raise not_authorised("Not administrator user")
     kind = request.headers.get("content-type", "")
     if kind.startswith("multipart/form-data"):
-        request.body = file_in(request.body, kind)
+        request.body = extract_file(request.body, kind)
     asked = request.document()
-    await api.run("import_definitions", definitions=asked.found, vhost=vhost)
-    return done()
+    await api.run("import_definitions", definitions=asked.data, vhost=vhost)
+    return no_content()
 
 
-async def rebalance(api: Api, _request: Request) -> Answer:
+async def rebalance(api: Api, _request: Request) -> Response:
     """Spread the leaders of replicated queues over the nodes. A standalone broker does nothing."""
     if (await api.run("cluster_status"))["members"]:
         await api.run("rebalance")
-    return done()
+    return no_content()

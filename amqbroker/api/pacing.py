@@ -14,13 +14,13 @@ T = TypeVar("T")
 
 
 @final
-class Pace:
+class Pacer:
     """Schedules the work of all HTTP requests, running one slice per event-loop iteration."""
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
 
-    async def all(self, items: Iterable[T | None]) -> list[T]:
+    async def collect(self, items: Iterable[T | None]) -> list[T]:
         """Collect the items into a list in time slices, skipping None.
 
         A generator that filters should yield None for each rejected item, so that a slice can end

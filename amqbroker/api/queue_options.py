@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from amqbroker.api.api import Api
-from amqbroker.api.http import Answer, Item, Request
+from amqbroker.api.http import Item, Request, Response
 from amqbroker.queue_options import EXCHANGES, OPTIONS, SECTIONS, Option
 
 
-async def queue_options(_api: Api, _request: Request) -> Answer:
+async def queue_options(_api: Api, _request: Request) -> Response:
     """List all options, sorted by section."""
     options = sorted(OPTIONS.values(), key=lambda option: SECTIONS.index(option.section))
-    return Answer([_item(option) for option in options])
+    return Response([_item(option) for option in options])
 
 
 def _item(option: Option) -> Item:

@@ -10,23 +10,31 @@ from typing import Final
 
 from amqbroker.api import access
 from amqbroker.api.api import Api
-from amqbroker.api.columns import with_columns
-from amqbroker.api.http import Answer, Item, Request, bad_request, created, done, not_found
-from amqbroker.api.lists import NOWHERE, Entry, arranged, is_paged, listed, name_test, rank
-from amqbroker.api.samples import details, span, with_samples
-from amqbroker.api.topology import consumer_details, shown
+from amqbroker.api.columns import select_columns
+from amqbroker.api.http import Item, Request, Response, bad_request, created, no_content, not_found
+from amqbroker.api.lists import (
+    FILTERED_OUT,
+    Entry,
+    is_paged,
+    name_predicate,
+    rank,
+    render_list,
+    sort_and_paginate,
+)
+from amqbroker.api.samples import add_samples, details, requested_range
+from amqbroker.api.topology import consumer_details, normalize_row
 from amqbroker.management.columns import InApi
 from amqbroker.management.down_queues import DOWN, LEADER_ONLY
 from amqbroker.management.queue_columns import QUEUE_COLUMNS
 from amqbroker.queues.types import type_named
-from amqbroker.sessions.access import locked
+from amqbroker.sessions.access import locked_error
 from amqbroker.traffic import SAMPLE_S
 
-BASIC: Final = tuple(each.name for each in QUEUE_COLUMNS if each.in_api is InApi.ALWAYS)
-QUEUE: Final = tuple(each.name for each in QUEUE_COLUMNS if each.in_api is not InApi.NEVER)
+BASIC_FIELDS: Final = tuple(each.name for each in QUEUE_COLUMNS if each.in_api is InApi.ALWAYS)
+QUEUE_FIELDS: Final = tuple(each.name for each in QUEUE_COLUMNS if each.in_api is not InApi.NEVER)
 # The default and maximum `count` when listing unacknowledged messages or blocked groups.
-LISTED: Final = 100
-LISTED_MAX: Final = 1000
+DEFAULT_COUNT: Final = 100
+COUNT_MAX: Final = 1000
 # The columns by which the query can filter the list of queues.
 FILTERS: Final = ("type", "state")
 # The column for each value of `?sort=` that supports fast pagination.
@@ -57,7 +65,7 @@ def _format_queue(row: Item) -> Item:
         row["messages_unacknowledged_ram"] = unacked
         row["message_bytes_ready"] = row["message_bytes"]
         row["message_bytes_paged_out"] = row["message_bytes"] - row["message_bytes_ram"]
-    return shown(row)
+    return normalize_row(row)
 
 
 def _filters(request: Request) -> dict[str, str]:
@@ -73,14 +81,18 @@ def _apply_filters(rows: Iterator[Item], request: Request) -> Iterator[Item | No
     return (row if all(row[name] == value for name, value in wanted) else None for row in rows)
 
 
-async def queues(api: Api, request: Request) -> Answer:
+async def queues(api: Api, request: Request) -> Response:
     """List all queues, or those of one virtual host."""
-    columns = BASIC if request.flag("disable_stats") else QUEUE
+    columns = BASIC_FIELDS if request.flag("disable_stats") else QUEUE_FIELDS
     sort_column = SORT_COLUMNS.get(request.query.get("sort", ""))
     if sort_column is not None and is_paged(request):
-        return Answer(await _page(api, request, columns, sort_column))
-    rows = _apply_filters(await api.visible("list_queues", request, columns=list(columns)), request)
-    return Answer(await listed(api.pace, (row and _format_queue(row) for row in rows), request))
+        return Response(await _page(api, request, columns, sort_column))
+    rows = _apply_filters(
+        await api.iter_visible_rows("list_queues", request, columns=list(columns)), request
+    )
+    return Response(
+        await render_list(api.pace, (row and _format_queue(row) for row in rows), request)
+    )
 
 
 async def _page(api: Api, request: Request, columns: tuple[str, ...], sort_column: str) -> Item:
@@ -89,23 +101,25 @@ async def _page(api: Api, request: Request, columns: tuple[str, ...], sort_colum
     Sorting and filtering use only a few cheap columns. The full statistics are fetched just for the
     queues on the page.
     """
-    matches = name_test(request)
+    matches = name_predicate(request)
 
     def entry(row: Item | None) -> Entry[tuple[str, str]] | None:
         if row is None:
             return None
         key = (str(row["vhost"]), str(row["name"]))
         if matches is not None and not matches(key[1]):
-            return Entry(NOWHERE, key)
+            return Entry(FILTERED_OUT, key)
         return Entry((rank(row[sort_column]), key), key)
 
     key_columns = list(dict.fromkeys(["vhost", "name", sort_column, *_filters(request)]))
-    rows = _apply_filters(await api.visible("list_queues", request, columns=key_columns), request)
-    page = await arranged(api.pace, map(entry, rows), request)
+    rows = _apply_filters(
+        await api.iter_visible_rows("list_queues", request, columns=key_columns), request
+    )
+    page = await sort_and_paginate(api.pace, map(entry, rows), request)
     assert isinstance(page, dict), page
     keys, known = page["items"], {}
-    intervals, step = span(request, "lengths")
-    at_ms = int(api.broker.turn.moment) * SAMPLE_S * 1000
+    intervals, step = requested_range(request, "lengths")
+    at_ms = int(api.broker.turn.sample_number) * SAMPLE_S * 1000
     all_columns = [*columns, *(["ready_samples"] if intervals else [])]
     for vhost in dict.fromkeys(vhost for vhost, _ in keys):
         names = [name for key_vhost, name in keys if key_vhost == vhost]
@@ -115,50 +129,50 @@ async def _page(api: Api, request: Request, columns: tuple[str, ...], sort_colum
                 row["messages_ready_details"] = details(samples, at_ms, intervals, step)
             known[vhost, row["name"]] = _format_queue(row)
     # A queue may have been deleted between the two listings.
-    items = [with_columns(known[key], request) for key in keys if key in known]
+    items = [select_columns(known[key], request) for key in keys if key in known]
     return {**page, "items": items, "item_count": len(items)}
 
 
-async def queue(api: Api, request: Request) -> Answer:
+async def queue(api: Api, request: Request) -> Response:
     """Return one queue with its consumers."""
-    vhost, name = request.name("vhost"), request.name("name")
-    rows = await api.rows("list_queues", columns=list(QUEUE), vhost=vhost, name=name)
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    rows = await api.rows("list_queues", columns=list(QUEUE_FIELDS), vhost=vhost, name=name)
     if not rows:
         raise not_found()
     found = _format_queue(rows[0])
-    found["consumer_details"] = await api.pace.all(
+    found["consumer_details"] = await api.pace.collect(
         each if each["queue"]["name"] == name else None
         for each in await consumer_details(api, request)
     )
     found["incoming"] = found["deliveries"] = []
     if found["state"] != DOWN:
-        await with_samples(api, request, found, vhost, name)
-    return Answer(with_columns(found, request))
+        await add_samples(api, request, found, vhost, name)
+    return Response(select_columns(found, request))
 
 
-async def unacknowledged(api: Api, request: Request) -> Answer:
+async def unacknowledged(api: Api, request: Request) -> Response:
     """List a queue's unacknowledged messages, oldest first."""
-    vhost, name = request.name("vhost"), request.name("name")
-    access.check_name(request.user, "read", "queue", name, vhost)
-    count = request.number("count", LISTED, LISTED_MAX)
-    return Answer(await api.rows("list_unacknowledged", vhost=vhost, name=name, count=count))
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    access.check_permission(request.user, "read", "queue", name, vhost)
+    count = request.number("count", DEFAULT_COUNT, COUNT_MAX)
+    return Response(await api.rows("list_unacknowledged", vhost=vhost, name=name, count=count))
 
 
-async def blocked_groups(api: Api, request: Request) -> Answer:
+async def blocked_groups(api: Api, request: Request) -> Response:
     """List a queue's blocked groups, largest first.
 
     This requires read permission, because group keys are part of the messages.
     """
-    vhost, name = request.name("vhost"), request.name("name")
-    access.check_name(request.user, "read", "queue", name, vhost)
-    count = request.number("count", LISTED, LISTED_MAX)
-    return Answer(await api.rows("list_blocked_groups", vhost=vhost, name=name, count=count))
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    access.check_permission(request.user, "read", "queue", name, vhost)
+    count = request.number("count", DEFAULT_COUNT, COUNT_MAX)
+    return Response(await api.rows("list_blocked_groups", vhost=vhost, name=name, count=count))
 
 
-async def declare_queue(api: Api, request: Request) -> Answer:
+async def declare_queue(api: Api, request: Request) -> Response:
     """Declare a queue. Respond with 201, or 204 if an equivalent queue exists."""
     fields = request.document()
-    vhost, name = request.name("vhost"), request.name("name")
+    vhost, name = request.path_param("vhost"), request.path_param("name")
     is_new = name not in api.broker.vhosts[vhost].queues
     arguments = fields.table("arguments")
     await api.run(
@@ -171,21 +185,21 @@ async def declare_queue(api: Api, request: Request) -> Answer:
         user=request.user.qualified_name(),
         node=fields.text("node"),
     )
-    return created() if is_new else done()
+    return created() if is_new else no_content()
 
 
-def check_shared(api: Api, vhost: str, name: str) -> None:
+def check_not_exclusive(api: Api, vhost: str, name: str) -> None:
     """Raise 400 if the queue is exclusive, since only its own connection may use it."""
     queue = api.broker.vhosts[vhost].queues.get(name)
     if queue is not None and queue.owner != 0:
-        raise bad_request(locked(name, vhost).explanation)
+        raise bad_request(locked_error(name, vhost).explanation)
 
 
-async def delete_queue(api: Api, request: Request) -> Answer:
+async def delete_queue(api: Api, request: Request) -> Response:
     """Delete a queue, honouring the `if-empty` and `if-unused` query parameters."""
-    vhost, name = request.name("vhost"), request.name("name")
-    access.check_name(request.user, "configure", "queue", name, vhost)
-    check_shared(api, vhost, name)
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    access.check_permission(request.user, "configure", "queue", name, vhost)
+    check_not_exclusive(api, vhost, name)
     result = await api.run(
         "delete_queue",
         vhost=vhost,
@@ -196,51 +210,51 @@ async def delete_queue(api: Api, request: Request) -> Answer:
     return _dropped_response(result, request)
 
 
-async def purge(api: Api, request: Request) -> Answer:
+async def purge(api: Api, request: Request) -> Response:
     """Drop the ready, blocked and delayed messages of a queue."""
-    vhost, name = request.name("vhost"), request.name("name")
-    access.check_name(request.user, "read", "queue", name, vhost)
-    check_shared(api, vhost, name)
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    access.check_permission(request.user, "read", "queue", name, vhost)
+    check_not_exclusive(api, vhost, name)
     return _dropped_response(await api.run("purge_queue", vhost=vhost, name=name), request)
 
 
-def _dropped_response(result: Item, request: Request) -> Answer:
+def _dropped_response(result: Item, request: Request) -> Response:
     """Return 204 as RabbitMQ does or, with `report=true`, the number of dropped messages."""
-    return Answer(result) if request.flag("report") else done()
+    return Response(result) if request.flag("report") else no_content()
 
 
-async def retry_now(api: Api, request: Request) -> Answer:
+async def retry_now(api: Api, request: Request) -> Response:
     """Make a queue's delayed messages ready, and report their number."""
-    vhost, name = request.name("vhost"), request.name("name")
-    access.check_name(request.user, "read", "queue", name, vhost)
-    check_shared(api, vhost, name)
-    return Answer(await api.run("retry_now", vhost=vhost, name=name))
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    access.check_permission(request.user, "read", "queue", name, vhost)
+    check_not_exclusive(api, vhost, name)
+    return Response(await api.run("retry_now", vhost=vhost, name=name))
 
 
-async def change_queue(api: Api, request: Request) -> Answer:
+async def change_queue(api: Api, request: Request) -> Response:
     """Update a queue's arguments from the body. A null value removes the argument."""
     return await _change(
         api,
         request,
         "change_queue",
-        arguments=request.document().found,
+        arguments=request.document().data,
         user=request.user.qualified_name(),
     )
 
 
-async def pause(api: Api, request: Request) -> Answer:
+async def pause(api: Api, request: Request) -> Response:
     """Pause delivery from a queue."""
     return await _change(api, request, "pause_queue")
 
 
-async def resume(api: Api, request: Request) -> Answer:
+async def resume(api: Api, request: Request) -> Response:
     """Resume delivery from a paused queue."""
     return await _change(api, request, "resume_queue")
 
 
-async def _change(api: Api, request: Request, command: str, **arguments: object) -> Answer:
-    vhost, name = request.name("vhost"), request.name("name")
-    access.check_name(request.user, "configure", "queue", name, vhost)
-    check_shared(api, vhost, name)
+async def _change(api: Api, request: Request, command: str, **arguments: object) -> Response:
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    access.check_permission(request.user, "configure", "queue", name, vhost)
+    check_not_exclusive(api, vhost, name)
     await api.run(command, vhost=vhost, name=name, **arguments)
-    return done()
+    return no_content()

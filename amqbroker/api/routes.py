@@ -10,7 +10,16 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, final
 
-from amqbroker.api import access, attention, connections, messages, nodes, queues, rules, topology
+from amqbroker.api import (
+    access,
+    administration,
+    attention,
+    connections,
+    messages,
+    nodes,
+    queues,
+    topology,
+)
 from amqbroker.api.access import MANAGEMENT, MONITORING, POLICYMAKER
 from amqbroker.api.api import Api
 from amqbroker.api.http import (
@@ -18,19 +27,19 @@ from amqbroker.api.http import (
     GET,
     POST,
     PUT,
-    Answer,
-    Later,
+    DeferredResponse,
     Request,
+    Response,
     not_authorised,
     not_found,
 )
 from amqbroker.api.queue_options import queue_options
 from amqbroker.auth.users import ADMINISTRATOR
 
-Handler = Callable[[Api, Request], Awaitable[Answer | Later]]
+Handler = Callable[[Api, Request], Awaitable[Response | DeferredResponse]]
 
 # RabbitMQ's error message for a user who lacks each tag.
-REFUSALS: Final = {
+MISSING_TAG_ERRORS: Final = {
     POLICYMAKER: "Not policymaker user",
     MONITORING: "Not monitor user",
     ADMINISTRATOR: "Not administrator user",
@@ -63,9 +72,9 @@ class Route:
     def check(self, api: Api, request: Request) -> None:
         """Raise 401 if the user may not make this request, or 404 if the vhost does not exist."""
         user = request.user
-        if self.tag != MANAGEMENT and not access.has(user, self.tag):
-            raise not_authorised(REFUSALS[self.tag])
-        vhost = request.names.get("vhost")
+        if self.tag != MANAGEMENT and not access.has_tag(user, self.tag):
+            raise not_authorised(MISSING_TAG_ERRORS[self.tag])
+        vhost = request.path_params.get("vhost")
         if vhost is None:
             return
         if vhost not in api.broker.vhosts:
@@ -93,7 +102,7 @@ ROUTES: Final[list[Route]] = [
     Route("nodes/{name}/memory", MONITORING, GET=nodes.node_memory),
     Route("extensions", MANAGEMENT, GET=nodes.extensions),
     Route("auth", MANAGEMENT, GET=nodes.auth),
-    Route("whoami", MANAGEMENT, GET=rules.whoami),
+    Route("whoami", MANAGEMENT, GET=administration.whoami),
     Route("feature-flags", MANAGEMENT, GET=nodes.feature_flags),
     Route("feature-flags/{name}/enable", ADMINISTRATOR, PUT=nodes.enable_feature_flag),
     Route("deprecated-features", MANAGEMENT, GET=nodes.deprecated_features),
@@ -163,84 +172,98 @@ ROUTES: Final[list[Route]] = [
     Route(_BINDINGS, MANAGEMENT, GET=topology.bindings_between, POST=topology.bind),
     Route(f"{_BINDINGS}/{{properties}}", MANAGEMENT, GET=topology.binding, DELETE=topology.unbind),
     # Virtual hosts, users, permissions.
-    Route("vhosts", MANAGEMENT, GET=rules.vhosts),
-    Route("vhosts/{vhost}", MANAGEMENT, GET=rules.vhost),
-    Route("vhosts/{name}", ADMINISTRATOR, PUT=rules.put_vhost, DELETE=rules.delete_vhost),
-    Route("vhosts/{vhost}/permissions", ADMINISTRATOR, GET=rules.permissions),
-    Route("vhosts/{vhost}/topic-permissions", ADMINISTRATOR, GET=rules.topic_permissions),
-    Route("users", ADMINISTRATOR, GET=rules.users),
-    Route("users/without-permissions", ADMINISTRATOR, GET=rules.users_without_permissions),
-    Route("users/bulk-delete", ADMINISTRATOR, POST=rules.delete_users),
+    Route("vhosts", MANAGEMENT, GET=administration.vhosts),
+    Route("vhosts/{vhost}", MANAGEMENT, GET=administration.vhost),
     Route(
-        "users/{name}", ADMINISTRATOR, GET=rules.user, PUT=rules.put_user, DELETE=rules.delete_user
+        "vhosts/{name}",
+        ADMINISTRATOR,
+        PUT=administration.put_vhost,
+        DELETE=administration.delete_vhost,
     ),
-    Route("users/{user}/permissions", ADMINISTRATOR, GET=rules.permissions),
-    Route("users/{user}/topic-permissions", ADMINISTRATOR, GET=rules.topic_permissions),
-    Route("permissions", ADMINISTRATOR, GET=rules.permissions),
+    Route("vhosts/{vhost}/permissions", ADMINISTRATOR, GET=administration.permissions),
+    Route("vhosts/{vhost}/topic-permissions", ADMINISTRATOR, GET=administration.topic_permissions),
+    Route("users", ADMINISTRATOR, GET=administration.users),
+    Route("users/without-permissions", ADMINISTRATOR, GET=administration.users_without_permissions),
+    Route("users/bulk-delete", ADMINISTRATOR, POST=administration.delete_users),
+    Route(
+        "users/{name}",
+        ADMINISTRATOR,
+        GET=administration.user,
+        PUT=administration.put_user,
+        DELETE=administration.delete_user,
+    ),
+    Route("users/{user}/permissions", ADMINISTRATOR, GET=administration.permissions),
+    Route("users/{user}/topic-permissions", ADMINISTRATOR, GET=administration.topic_permissions),
+    Route("permissions", ADMINISTRATOR, GET=administration.permissions),
     Route(
         "permissions/{vhost}/{user}",
         ADMINISTRATOR,
-        GET=rules.permission,
-        PUT=rules.put_permission,
-        DELETE=rules.delete_permission,
+        GET=administration.permission,
+        PUT=administration.put_permission,
+        DELETE=administration.delete_permission,
     ),
-    Route("topic-permissions", ADMINISTRATOR, GET=rules.topic_permissions),
+    Route("topic-permissions", ADMINISTRATOR, GET=administration.topic_permissions),
     Route(
         "topic-permissions/{vhost}/{user}",
         ADMINISTRATOR,
-        GET=rules.topic_permissions,
-        PUT=rules.put_topic_permission,
-        DELETE=rules.delete_topic_permission,
+        GET=administration.topic_permissions,
+        PUT=administration.put_topic_permission,
+        DELETE=administration.delete_topic_permission,
     ),
     Route(
         "topic-permissions/{vhost}/{user}/{exchange}",
         ADMINISTRATOR,
-        DELETE=rules.delete_topic_permission,
+        DELETE=administration.delete_topic_permission,
     ),
     # Policies, parameters, limits.
-    *_list_routes("policies", MANAGEMENT, rules.policies),
-    Route("policies/{vhost}/{name}", MANAGEMENT, GET=rules.policy),
-    Route("policies/{vhost}/{name}", POLICYMAKER, PUT=rules.put_policy, DELETE=rules.delete_policy),
-    *_list_routes("operator-policies", MANAGEMENT, rules.operator_policies),
+    *_list_routes("policies", MANAGEMENT, administration.policies),
+    Route("policies/{vhost}/{name}", MANAGEMENT, GET=administration.policy),
+    Route(
+        "policies/{vhost}/{name}",
+        POLICYMAKER,
+        PUT=administration.put_policy,
+        DELETE=administration.delete_policy,
+    ),
+    *_list_routes("operator-policies", MANAGEMENT, administration.operator_policies),
     Route(
         "operator-policies/{vhost}/{name}",
         ADMINISTRATOR,
-        GET=rules.operator_policy,
-        PUT=rules.put_operator_policy,
-        DELETE=rules.delete_operator_policy,
+        GET=administration.operator_policy,
+        PUT=administration.put_operator_policy,
+        DELETE=administration.delete_operator_policy,
     ),
-    Route("parameters", POLICYMAKER, GET=rules.parameters),
-    Route("parameters/{component}", POLICYMAKER, GET=rules.parameters),
-    Route("parameters/{component}/{vhost}", POLICYMAKER, GET=rules.parameters),
+    Route("parameters", POLICYMAKER, GET=administration.parameters),
+    Route("parameters/{component}", POLICYMAKER, GET=administration.parameters),
+    Route("parameters/{component}/{vhost}", POLICYMAKER, GET=administration.parameters),
     Route(
         "parameters/{component}/{vhost}/{name}",
         POLICYMAKER,
-        GET=rules.parameter,
-        PUT=rules.put_parameter,
-        DELETE=rules.delete_parameter,
+        GET=administration.parameter,
+        PUT=administration.put_parameter,
+        DELETE=administration.delete_parameter,
     ),
-    Route("global-parameters", POLICYMAKER, GET=rules.global_parameters),
+    Route("global-parameters", POLICYMAKER, GET=administration.global_parameters),
     Route(
         "global-parameters/{name}",
         POLICYMAKER,
-        GET=rules.global_parameter,
-        PUT=rules.put_global_parameter,
-        DELETE=rules.delete_global_parameter,
+        GET=administration.global_parameter,
+        PUT=administration.put_global_parameter,
+        DELETE=administration.delete_global_parameter,
     ),
-    *_list_routes("vhost-limits", MANAGEMENT, rules.vhost_limits),
+    *_list_routes("vhost-limits", MANAGEMENT, administration.vhost_limits),
     Route(
         "vhost-limits/{vhost}/{name}",
         ADMINISTRATOR,
-        PUT=rules.put_vhost_limit,
-        DELETE=rules.delete_vhost_limit,
+        PUT=administration.put_vhost_limit,
+        DELETE=administration.delete_vhost_limit,
     ),
-    Route("user-limits", ADMINISTRATOR, GET=rules.user_limits),
-    Route("user-limits/{user}", ADMINISTRATOR, GET=rules.user_limits),
+    Route("user-limits", ADMINISTRATOR, GET=administration.user_limits),
+    Route("user-limits/{user}", ADMINISTRATOR, GET=administration.user_limits),
     Route(
         "user-limits/{user}/{name}",
         ADMINISTRATOR,
-        PUT=rules.put_user_limit,
-        DELETE=rules.delete_user_limit,
+        PUT=administration.put_user_limit,
+        DELETE=administration.delete_user_limit,
     ),
     # Health.
     Route("aliveness-test/{vhost}", MANAGEMENT, GET=nodes.aliveness),

@@ -25,7 +25,7 @@ SECONDS_MAX: Final = 1_000_000_000
 DELIVERIES: Final = ("deliver", "deliver_no_ack", "get", "get_no_ack")
 
 
-def span(request: Request, kind: str) -> tuple[int, int]:
+def requested_range(request: Request, kind: str) -> tuple[int, int]:
     """Return the requested range and step, both in sampling intervals. Raises 400.
 
     The range is 0 if no samples are requested.
@@ -57,27 +57,27 @@ def details(
 
 def stats(series: Item, names: tuple[str, ...], request: Request) -> Item:
     """Build `message_stats` from a series: each counter's latest value and its `_details`."""
-    intervals, step = span(request, "msg_rates")
+    intervals, step = requested_range(request, "msg_rates")
     at_ms = int(series["at_ms"])
     found: Item = {}
     for name in names:
         values = _values(series, name)
         found[name] = values[0]
         found[f"{name}_details"] = details(values, at_ms, intervals, step)
-    delivered = delivered_in(series)
+    delivered = total_deliveries(series)
     found["deliver_get"] = delivered[0]
     found["deliver_get_details"] = details(delivered, at_ms, intervals, step)
     return found
 
 
-def delivered_in(series: Item) -> list[int]:
+def total_deliveries(series: Item) -> list[int]:
     """Return the samples of `deliver_get`, the sum of all kinds of delivery."""
     return [sum(each) for each in zip(*(_values(series, n) for n in DELIVERIES), strict=True)]
 
 
 def lengths(series: Item, request: Request) -> Item:
     """Return `messages`, `messages_ready` and `messages_unacknowledged` with their `_details`."""
-    intervals, step = span(request, "lengths")
+    intervals, step = requested_range(request, "lengths")
     at_ms = int(series["at_ms"])
     found: Item = {}
     for name in LENGTHS:
@@ -102,14 +102,14 @@ def vhost_totals(nodes: Iterable[Item], vhosts: list[str]) -> list[Item]:
     return [facts.get("vhost_totals", {}).get(name, {}) for facts in nodes for name in vhosts]
 
 
-def wanted(request: Request) -> int:
+def requested_intervals(request: Request) -> int:
     """Return the number of sampling intervals that the request's ranges cover."""
-    return max(span(request, "msg_rates")[0], span(request, "lengths")[0])
+    return max(requested_range(request, "msg_rates")[0], requested_range(request, "lengths")[0])
 
 
-async def with_samples(api: Api, request: Request, queue: Item, vhost: str, name: str) -> None:
+async def add_samples(api: Api, request: Request, queue: Item, vhost: str, name: str) -> None:
     """Add the requested samples to a queue's JSON object."""
-    count = wanted(request)
+    count = requested_intervals(request)
     if count == 0:
         return
     try:
@@ -129,13 +129,13 @@ async def with_samples(api: Api, request: Request, queue: Item, vhost: str, name
     queue.update({each: sizes[each] for each in sizes if each.endswith("_details")})
 
 
-def minutes_wanted(request: Request) -> int:
+def requested_minutes(request: Request) -> int:
     """Return the requested range in minutes if it exceeds an hour, and otherwise 0."""
     ages = [request.number(f"{kind}_age", 0, SECONDS_MAX) for kind in ("msg_rates", "lengths")]
     return min(max(ages) // MINUTE_S, MINUTES_MAX) if max(ages) > AGE_S_MAX else 0
 
 
-def with_minutes(request: Request, minutes: Item, counters: Item, kind: str) -> None:
+def use_minute_samples(request: Request, minutes: Item, counters: Item, kind: str) -> None:
     """Replace the samples in `counters` with per-minute ones if the range exceeds an hour."""
     age = request.number(f"{kind}_age", 0, SECONDS_MAX)
     if age <= AGE_S_MAX:
@@ -156,7 +156,7 @@ def _values(series: Item, name: str) -> list[int]:
     return values
 
 
-def together(nodes: list[Item]) -> Item:
+def sum_series(nodes: list[Item]) -> Item:
     """Add up the series of several nodes. Older nodes lack some of the counters."""
     whole: Item = dict(nodes[0]) if nodes else {}
     for node in nodes[1:]:
@@ -167,7 +167,7 @@ def together(nodes: list[Item]) -> Item:
     return whole
 
 
-def part(template: Item, series: list[Item]) -> Item:
+def sum_series_with_defaults(template: Item, series: list[Item]) -> Item:
     """Add up `series`, filling in zeros for the counters that only `template` has."""
     zeros = {name: [0] * len(template[name]) for name in template if name != "at_ms"}
-    return together([{**zeros, "at_ms": template["at_ms"]}, *series])
+    return sum_series([{**zeros, "at_ms": template["at_ms"]}, *series])

@@ -18,25 +18,25 @@ from aiohttp.http_exceptions import HttpProcessingError
 from amqbroker.admin.commands.health import STARTING
 from amqbroker.admin.registry import Commands
 from amqbroker.api import nodes, routes
-from amqbroker.api.access import FROM_PAGE, Logins
+from amqbroker.api.access import WEB_UI_HEADER, HttpAuthenticator
 from amqbroker.api.api import Api
 from amqbroker.api.bodies import read_body
-from amqbroker.api.forms import login_in
-from amqbroker.api.http import GET, POST, Answer, ApiError, Later, Request, encoded
+from amqbroker.api.forms import authorization_from_form
+from amqbroker.api.http import GET, POST, ApiError, DeferredResponse, Request, Response, encode_json
 from amqbroker.api.metrics import Metrics
-from amqbroker.api.pacing import Pace
-from amqbroker.api.pages import PAGE_HEADERS, page
+from amqbroker.api.pacing import Pacer
 from amqbroker.api.routes import Handler
-from amqbroker.api.sockets import Misdirected, Sockets
+from amqbroker.api.sockets import HttpConnections, WrongPortWarner
+from amqbroker.api.static_files import PAGE_HEADERS, static_file
 from amqbroker.server.runner import Runner
 
 # The number of requests handled concurrently. Further requests wait.
-AT_ONCE: Final = 16
+CONCURRENT_REQUESTS_MAX: Final = 16
 # The limit on long-polling requests, which do not count towards the concurrency limit.
-WAITING_MAX: Final = 256
+LONG_POLLS_MAX: Final = 256
 # The timeout for a client that stops reading a response or is idle between requests.
-SILENCE_S: Final = 30.0
-PIECE_BYTES: Final = 64 * 1024
+IDLE_TIMEOUT_S: Final = 30.0
+CHUNK_BYTES: Final = 64 * 1024
 HEADERS: Final = {"Cache-Control": "no-cache", "X-Content-Type-Options": "nosniff"}
 # Frequent requests that change no definitions, and are left out of the audit log.
 UNLOGGED: Final = ("get", "publish", "settle")
@@ -65,32 +65,32 @@ class HttpServer:
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._api = Api(runner, commands)
-        self._logins = Logins(runner.node.broker)
+        self._logins = HttpAuthenticator(runner.node.broker)
         self._metrics = Metrics(self._api)
-        self._concurrency = asyncio.Semaphore(AT_ONCE)
+        self._concurrency = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
         self._long_polls = 0
-        self._handler_tasks: set[asyncio.Task[Answer | Later]] = set()
+        self._handler_tasks: set[asyncio.Task[Response | DeferredResponse]] = set()
         config = runner.node.broker.config
         amqp = [each.port for each in (*config.listeners, *config.tls_listeners)]
-        self._sockets = Sockets(Misdirected(list(dict.fromkeys(amqp))))
+        self._sockets = HttpConnections(WrongPortWarner(list(dict.fromkeys(amqp))))
 
-    def protocol_for(self, is_metrics: bool) -> Callable[[], asyncio.BaseProtocol]:
+    def protocol_factory(self, is_metrics: bool) -> Callable[[], asyncio.BaseProtocol]:
         """Return the asyncio protocol factory for an API or metrics listener."""
         answer = self._handle_metrics if is_metrics else self._handle_api
 
         async def handle(request: web.BaseRequest) -> web.StreamResponse:
-            with self._sockets.at_work(request):
+            with self._sockets.mark_busy(request):
                 probe = PROBES.get(request.path.rstrip("/"))
                 return await (self._handle_probe(request, probe) if probe else answer(request))
 
-        return self._sockets.protocol_for(
+        return self._sockets.protocol_factory(
             # Cancellation tells a long-polling handler that its client has disconnected.
             web.Server(handle, handler_cancellation=True),
             access_log=None,
             logger=http_logger,
             # Do not spend time decompressing the body of an unauthenticated request.
             auto_decompress=False,
-            keepalive_timeout=SILENCE_S,
+            keepalive_timeout=IDLE_TIMEOUT_S,
             lingering_time=1.0,
         )
 
@@ -109,7 +109,7 @@ class HttpServer:
         try:
             answer = await nodes.probe(self._api, name)
         except ApiError as error:
-            answer = refused(error)
+            answer = error_response(error)
         return await self._send(request, answer, HEADERS)
 
     async def _handle_api(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -117,37 +117,37 @@ class HttpServer:
         parts = [unquote(part, errors="surrogateescape") for part in path.strip("/").split("/")]
         try:
             if "api" not in parts:
-                return await self._send(request, page(path), PAGE_HEADERS)
+                return await self._send(request, static_file(path), PAGE_HEADERS)
             # Ignore any path prefix added by a proxy.
             parts = parts[parts.index("api") + 1 :]
             answer = await self._dispatch(request, parts, query)
         except ApiError as error:
-            answer = refused(error, is_page=FROM_PAGE in request.headers)
+            answer = error_response(error, is_page=WEB_UI_HEADER in request.headers)
         except ConnectionError:
             raise
         except Exception:  # A bug in one request must not stop the broker.
             logger.exception(
                 "an internal error aborted an HTTP API request: please report this as a bug"
             )
-            answer = refused(ApiError(500, "internal_error", "see the broker's log"))
+            answer = error_response(ApiError(500, "internal_error", "see the broker's log"))
         return await self._send(request, answer, HEADERS)
 
-    async def _dispatch(self, request: web.BaseRequest, parts: list[str], query: str) -> Answer:
+    async def _dispatch(self, request: web.BaseRequest, parts: list[str], query: str) -> Response:
         method = GET if request.method == "HEAD" else request.method
         route, names, allowed = routes.find(parts, method)
         if allowed and method == "OPTIONS":
-            return Answer(headers={"Allow": _methods(allowed)}, body=b"")
+            return Response(headers={"Allow": _methods(allowed)}, body=b"")
         check_origin(request)
-        if not self._api.runner.node.serves:
+        if not self._api.runner.node.is_serving:
             # A node that is still joining does not know the cluster's users yet.
             raise ApiError(503, "starting", f"{STARTING}: try again", Retry_After="1")
         host = (request.remote or "").partition("%")[0]
         if parts == LOGIN and method == POST:
             form = await read_body(request, is_login=True)
-            await self._logins.user(login_in(form), host, is_page=True)
-            return Answer("ok")
-        user = await self._logins.user(
-            request.headers.get("Authorization", ""), host, is_page=FROM_PAGE in request.headers
+            await self._logins.authenticate(authorization_from_form(form), host, is_page=True)
+            return Response("ok")
+        user = await self._logins.authenticate(
+            request.headers.get("Authorization", ""), host, is_page=WEB_UI_HEADER in request.headers
         )
         if route is None:
             if allowed:
@@ -172,24 +172,24 @@ class HttpServer:
         task.add_done_callback(self._handler_tasks.discard)
         # Finish the operation even if the client disconnects.
         answer = await asyncio.shield(task)
-        return await self._long_poll(answer) if isinstance(answer, Later) else answer
+        return await self._long_poll(answer) if isinstance(answer, DeferredResponse) else answer
 
     async def _run_handler(
         self, handler: Handler, asked: Request, audit_text: str, host: str
-    ) -> Answer | Later:
+    ) -> Response | DeferredResponse:
         try:
             async with self._concurrency:
                 answer = await handler(self._api, asked)
         except ApiError as error:
-            return refused(error, is_page=FROM_PAGE in asked.headers)
+            return error_response(error, is_page=WEB_UI_HEADER in asked.headers)
         if audit_text:
             logger.info("HTTP API: %s by user '%s' at %s", audit_text, asked.user.name, host)
         return answer
 
-    async def _long_poll(self, later: Later) -> Answer:
-        if self._long_polls >= WAITING_MAX:
+    async def _long_poll(self, later: DeferredResponse) -> Response:
+        if self._long_polls >= LONG_POLLS_MAX:
             raise ApiError(
-                503, "busy", f"{WAITING_MAX} requests are waiting for messages: try again"
+                503, "busy", f"{LONG_POLLS_MAX} requests are waiting for messages: try again"
             )
         self._long_polls += 1
         try:
@@ -202,24 +202,24 @@ class HttpServer:
         asked = parse_qsl(query, keep_blank_values=True)
         try:
             async with self._concurrency:
-                chunks = await self._metrics.text(path, asked)
+                chunks = await self._metrics.render(path, asked)
         except ApiError as error:
-            return await self._send(request, refused(error), HEADERS)
-        return await self._send_chunks(request, 200, HEADERS, chunks, self._metrics.kind)
+            return await self._send(request, error_response(error), HEADERS)
+        return await self._send_chunks(request, 200, HEADERS, chunks, self._metrics.content_type)
 
     # Responses.
 
     async def _send(
-        self, request: web.BaseRequest, answer: Answer, headers: dict[str, str]
+        self, request: web.BaseRequest, answer: Response, headers: dict[str, str]
     ) -> web.StreamResponse:
         headers = {**headers, **answer.headers}
-        if answer.octets is not None:
-            chunks = [answer.octets]
+        if answer.body is not None:
+            chunks = [answer.body]
         elif answer.status in (201, 204):
             chunks = []
         else:
-            chunks = await encoded_in_steps(self._api.pace, answer.document)
-        return await self._send_chunks(request, answer.status, headers, chunks, answer.kind)
+            chunks = await encode_in_slices(self._api.pace, answer.document)
+        return await self._send_chunks(request, answer.status, headers, chunks, answer.content_type)
 
     async def _send_chunks(
         self,
@@ -232,14 +232,14 @@ class HttpServer:
         size = sum(map(len, chunks))
         if chunks:
             headers = {**headers, "Content-Type": content_type}
-        if size <= PIECE_BYTES or request.method == "HEAD":
+        if size <= CHUNK_BYTES or request.method == "HEAD":
             return web.Response(status=status, headers=headers, body=b"".join(chunks))
         response = web.StreamResponse(status=status, headers=headers)
         response.content_length = size
         try:
             await response.prepare(request)
             for chunk in _coalesce(chunks):
-                async with asyncio.timeout(SILENCE_S):
+                async with asyncio.timeout(IDLE_TIMEOUT_S):
                     await response.write(chunk)
                 # write() does not yield to the event loop if the client keeps up.
                 await asyncio.sleep(0)
@@ -254,11 +254,11 @@ def _methods(allowed: list[str]) -> str:
     return ", ".join(["HEAD", *allowed, "OPTIONS"])
 
 
-def refused(error: ApiError, *, is_page: bool = False) -> Answer:
+def error_response(error: ApiError, *, is_page: bool = False) -> Response:
     """Convert an error into a response, using the plain wording for the web UI."""
     reason = error.plain if is_page else error.reason
     document = error.document or {"error": error.error, "reason": reason}
-    return Answer(document, error.status, error.headers)
+    return Response(document, error.status, error.headers)
 
 
 def check_origin(request: web.BaseRequest) -> None:
@@ -274,18 +274,18 @@ def _coalesce(chunks: list[bytes]) -> Iterator[bytes]:
     for chunk in chunks:
         pending.append(chunk)
         size += len(chunk)
-        if size >= PIECE_BYTES:
+        if size >= CHUNK_BYTES:
             yield b"".join(pending)
             pending.clear()
             size = 0
     yield b"".join(pending)
 
 
-async def encoded_in_steps(pace: Pace, document: object) -> list[bytes]:
+async def encode_in_slices(pace: Pacer, document: object) -> list[bytes]:
     """Encode a document as JSON chunks. A list is encoded item by item, in time slices."""
     if not isinstance(document, list) or not document:
-        return [encoded(document)]
-    items = await pace.all(
-        (b"," if index else b"[") + encoded(item) for index, item in enumerate(document)
+        return [encode_json(document)]
+    items = await pace.collect(
+        (b"," if index else b"[") + encode_json(item) for index, item in enumerate(document)
     )
     return [*items, b"]"]

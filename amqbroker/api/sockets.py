@@ -18,14 +18,16 @@ from aiohttp import web
 CONNECTIONS_MAX: Final = 512
 # The most refused connections that may be open at a time, and how long each stays open.
 REFUSED_MAX: Final = 512
-REFUSED_S: Final = 1.0
-BUSY: Final = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+REFUSED_LINGER_S: Final = 1.0
+BUSY_RESPONSE: Final = (
+    b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+)
 
 logger = logging.getLogger("amqbroker")
 
 
 @final
-class Misdirected:
+class WrongPortWarner:
     """Warns about AMQP clients that connect to an HTTP port.
 
     Such a client sees only a closed connection, so the warning names the correct port.
@@ -35,7 +37,7 @@ class Misdirected:
         self._ports = " or ".join(map(str, amqp_ports)) or "none"
         self._silent_until = 0.0
 
-    def came(self, transport: asyncio.BaseTransport) -> None:
+    def warn(self, transport: asyncio.BaseTransport) -> None:
         """Log a warning about this client, at most once per second."""
         now = time.monotonic()
         if now < self._silent_until:
@@ -54,7 +56,7 @@ class Misdirected:
 class HttpConnection(web.RequestHandler):
     """An aiohttp connection handler that detects AMQP clients."""
 
-    def __init__(self, server: web.Server, misdirected: Misdirected, **settings: Any) -> None:
+    def __init__(self, server: web.Server, misdirected: WrongPortWarner, **settings: Any) -> None:
         super().__init__(server, **settings)
         self._misdirected = misdirected
         self._is_protocol_checked = False
@@ -64,7 +66,7 @@ class HttpConnection(web.RequestHandler):
         if not self._is_protocol_checked:
             self._is_protocol_checked = True
             if data.startswith(b"AMQP") and self.transport is not None:
-                self._misdirected.came(self.transport)
+                self._misdirected.warn(self.transport)
                 # The client would not understand an HTTP error response.
                 self.transport.close()
                 return
@@ -72,17 +74,17 @@ class HttpConnection(web.RequestHandler):
 
 
 @final
-class Sockets:
+class HttpConnections:
     """The connections of all HTTP listeners."""
 
-    def __init__(self, misdirected: Misdirected) -> None:
+    def __init__(self, misdirected: WrongPortWarner) -> None:
         self._misdirected = misdirected
         self._servers: list[web.Server] = []
         # The connections with a request in progress.
         self._busy: set[asyncio.BaseProtocol] = set()
-        self._refused: set[Refusal] = set()
+        self._refused: set[RefusedConnection] = set()
 
-    def protocol_for(
+    def protocol_factory(
         self, server: web.Server, **settings: Any
     ) -> Callable[[], asyncio.BaseProtocol]:
         """Return a listener's asyncio protocol factory. `settings` are passed to aiohttp."""
@@ -92,12 +94,12 @@ class Sockets:
         def connection() -> asyncio.BaseProtocol:
             if self._make_room():
                 return HttpConnection(server, self._misdirected, loop=loop, **settings)
-            return Refusal(self._refused)
+            return RefusedConnection(self._refused)
 
         return connection
 
     @contextmanager
-    def at_work(self, request: web.BaseRequest) -> Iterator[None]:
+    def mark_busy(self, request: web.BaseRequest) -> Iterator[None]:
         """Mark the request's connection as busy, so that it is not closed to admit another."""
         self._busy.add(request.protocol)
         try:
@@ -110,7 +112,7 @@ class Sockets:
         for server in self._servers:
             await server.shutdown(0.1)
         for refusal in list(self._refused):
-            refusal.end()
+            refusal.abort()
 
     def _make_room(self) -> bool:
         """Return whether a new connection fits, closing the oldest idle one if necessary."""
@@ -130,14 +132,14 @@ class Sockets:
 
 
 @final
-class Refusal(asyncio.Protocol):
+class RefusedConnection(asyncio.Protocol):
     """The protocol for a connection over the limit, which gets a 503 without its request being
     parsed.
 
     Closing immediately would reset the connection before the client could read the response.
     """
 
-    def __init__(self, refused: set[Refusal]) -> None:
+    def __init__(self, refused: set[RefusedConnection]) -> None:
         self._refused = refused
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -151,7 +153,7 @@ class Refusal(asyncio.Protocol):
             transport.abort()
             return
         self._refused.add(self)
-        self._timer = asyncio.get_running_loop().call_later(REFUSED_S, self.end)
+        self._timer = asyncio.get_running_loop().call_later(REFUSED_LINGER_S, self.abort)
 
     def data_received(self, _data: bytes) -> None:
         """Respond to the first bytes with a 503, and discard all further input."""
@@ -159,7 +161,7 @@ class Refusal(asyncio.Protocol):
         if transport is None or transport.is_closing() or self._has_responded:
             return
         self._has_responded = True
-        transport.write(BUSY)
+        transport.write(BUSY_RESPONSE)
         if transport.can_write_eof():
             transport.write_eof()
 
@@ -168,7 +170,7 @@ class Refusal(asyncio.Protocol):
         if self._timer is not None:
             self._timer.cancel()
 
-    def end(self) -> None:
+    def abort(self) -> None:
         """Abort the connection."""
         if self._transport is not None:
             self._transport.abort()

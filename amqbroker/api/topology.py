@@ -13,39 +13,44 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 from amqbroker.api.api import Api
-from amqbroker.api.columns import with_columns
+from amqbroker.api.columns import select_columns
 from amqbroker.api.http import (
-    Answer,
     Item,
     Request,
+    Response,
     created,
-    done,
+    no_content,
     not_found,
 )
-from amqbroker.api.lists import listed
+from amqbroker.api.lists import render_list
 
 # The name of the default exchange in URLs, where a name cannot be empty.
-DEFAULT: Final = "amq.default"
+DEFAULT_EXCHANGE_ALIAS: Final = "amq.default"
 
-EXCHANGE: Final = (
+EXCHANGE_FIELDS: Final = (
     *("name", "vhost", "type", "durable", "auto_delete", "internal", "arguments", "policy"),
     "message_stats",
 )
-BINDING: Final = (
+BINDING_FIELDS: Final = (
     *("source_name", "vhost", "destination_name", "destination_kind", "routing_key", "arguments"),
 )
-CONSUMER: Final = (
+CONSUMER_FIELDS: Final = (
     *("queue_name", "vhost", "consumer_tag", "ack_required", "active", "activity_status"),
     *("arguments", "exclusive", "prefetch_count", "user", "channel_name", "idle_reason"),
     *("messages_unacknowledged", "user_provided_name"),
 )
 # The columns in which RabbitMQ's API has null where our listings have an empty string.
-NULLS: Final = ("policy", "operator_policy", "exclusive_consumer_tag", "single_active_consumer_tag")
+NULLABLE_FIELDS: Final = (
+    "policy",
+    "operator_policy",
+    "exclusive_consumer_tag",
+    "single_active_consumer_tag",
+)
 
 
-def shown(row: Item) -> Item:
+def normalize_row(row: Item) -> Item:
     """Adapt a row to RabbitMQ's API: use null for unset names and omit empty `message_stats`."""
-    for name in NULLS:
+    for name in NULLABLE_FIELDS:
         if row.get(name) == "":
             row[name] = None
     if row.get("message_stats") == {}:
@@ -57,39 +62,39 @@ def shown(row: Item) -> Item:
 
 
 def _exchange(row: Item) -> Item:
-    row = shown(row)
+    row = normalize_row(row)
     if row["policy"] is None:
         del row["policy"]
     return row
 
 
-async def exchanges(api: Api, request: Request) -> Answer:
+async def exchanges(api: Api, request: Request) -> Response:
     """List all exchanges, or those of one virtual host."""
-    rows = await api.visible("list_exchanges", request, columns=list(EXCHANGE))
-    return Answer(await listed(api.pace, map(_exchange, rows), request))
+    rows = await api.iter_visible_rows("list_exchanges", request, columns=list(EXCHANGE_FIELDS))
+    return Response(await render_list(api.pace, map(_exchange, rows), request))
 
 
 def exchange_name(request: Request, part: str = "name") -> str:
     """Return the exchange name in a path parameter, mapping `amq.default` to ""."""
-    name = request.name(part)
-    return "" if name == DEFAULT else name
+    name = request.path_param(part)
+    return "" if name == DEFAULT_EXCHANGE_ALIAS else name
 
 
-async def exchange(api: Api, request: Request) -> Answer:
+async def exchange(api: Api, request: Request) -> Response:
     """Return one exchange."""
-    vhost, name = request.name("vhost"), exchange_name(request)
-    rows = await api.rows("list_exchanges", columns=list(EXCHANGE), vhost=vhost, name=name)
+    vhost, name = request.path_param("vhost"), exchange_name(request)
+    rows = await api.rows("list_exchanges", columns=list(EXCHANGE_FIELDS), vhost=vhost, name=name)
     if not rows:
         raise not_found()
     found = _exchange(rows[0])
     found["incoming"] = found["outgoing"] = []
-    return Answer(with_columns(found, request))
+    return Response(select_columns(found, request))
 
 
-async def declare_exchange(api: Api, request: Request) -> Answer:
+async def declare_exchange(api: Api, request: Request) -> Response:
     """Declare an exchange. Respond with 201, or 204 if an equivalent exchange exists."""
     fields = request.document()
-    vhost, name = request.name("vhost"), request.name("name")
+    vhost, name = request.path_param("vhost"), request.path_param("name")
     is_new = name not in api.broker.vhosts[vhost].exchanges
     await api.run(
         "declare_exchange",
@@ -102,12 +107,12 @@ async def declare_exchange(api: Api, request: Request) -> Answer:
         arguments=fields.table("arguments"),
         user=request.user.qualified_name(),
     )
-    return created() if is_new else done()
+    return created() if is_new else no_content()
 
 
-async def delete_exchange(api: Api, request: Request) -> Answer:
+async def delete_exchange(api: Api, request: Request) -> Response:
     """Delete an exchange, honouring the `if-unused` query parameter."""
-    vhost, name = request.name("vhost"), request.name("name")
+    vhost, name = request.path_param("vhost"), request.path_param("name")
     if name not in api.broker.vhosts[vhost].exchanges:
         raise not_found()
     await api.run(
@@ -117,7 +122,7 @@ async def delete_exchange(api: Api, request: Request) -> Answer:
         if_unused=request.flag("if-unused"),
         user=request.user.qualified_name(),
     )
-    return done()
+    return no_content()
 
 
 # Bindings.
@@ -148,31 +153,33 @@ def _binding(row: Item) -> Item:
 async def _bindings(api: Api, request: Request, **wanted: str) -> Iterator[Item | None]:
     """Return an iterator of bindings, with None in place of those that do not match `wanted`."""
     name = wanted.get("destination")
-    rows = await api.visible("list_bindings", request, columns=list(BINDING), name=name)
+    rows = await api.iter_visible_rows(
+        "list_bindings", request, columns=list(BINDING_FIELDS), name=name
+    )
     return (
         each if all(each[name] == wanted[name] for name in wanted) else None
         for each in map(_binding, rows)
     )
 
 
-async def bindings(api: Api, request: Request) -> Answer:
+async def bindings(api: Api, request: Request) -> Response:
     """List all bindings, or those of one virtual host."""
-    return Answer(await listed(api.pace, await _bindings(api, request), request))
+    return Response(await render_list(api.pace, await _bindings(api, request), request))
 
 
-async def bindings_of_queue(api: Api, request: Request) -> Answer:
+async def bindings_of_queue(api: Api, request: Request) -> Response:
     """List the bindings whose destination is this queue."""
-    name = request.name("name")
-    if name not in api.broker.vhosts[request.name("vhost")].queues:
+    name = request.path_param("name")
+    if name not in api.broker.vhosts[request.path_param("vhost")].queues:
         raise not_found()
     found = await _bindings(api, request, destination=name, destination_type="queue")
-    return Answer(await listed(api.pace, found, request))
+    return Response(await render_list(api.pace, found, request))
 
 
-async def bindings_from(api: Api, request: Request) -> Answer:
+async def bindings_from(api: Api, request: Request) -> Response:
     """List the bindings whose source is this exchange."""
-    return Answer(
-        await listed(
+    return Response(
+        await render_list(
             api.pace,
             await _bindings(api, request, source=_existing_exchange(api, request)),
             request,
@@ -180,27 +187,27 @@ async def bindings_from(api: Api, request: Request) -> Answer:
     )
 
 
-async def bindings_to(api: Api, request: Request) -> Answer:
+async def bindings_to(api: Api, request: Request) -> Response:
     """List the bindings whose destination is this exchange."""
     name = _existing_exchange(api, request)
     found = await _bindings(api, request, destination=name, destination_type="exchange")
-    return Answer(await listed(api.pace, found, request))
+    return Response(await render_list(api.pace, found, request))
 
 
 def _existing_exchange(api: Api, request: Request) -> str:
     name = exchange_name(request)
-    if name not in api.broker.vhosts[request.name("vhost")].exchanges:
+    if name not in api.broker.vhosts[request.path_param("vhost")].exchanges:
         raise not_found()
     return name
 
 
 def _binding_endpoints(api: Api, request: Request) -> dict[str, str]:
     """Return the source and destination named in the path. Raises 404 if either is missing."""
-    vhost = api.broker.vhosts[request.name("vhost")]
-    kind = {"q": "queue", "e": "exchange"}.get(request.name("kind"))
+    vhost = api.broker.vhosts[request.path_param("vhost")]
+    kind = {"q": "queue", "e": "exchange"}.get(request.path_param("kind"))
     if kind is None:
         raise not_found()
-    source, destination = exchange_name(request, "source"), request.name("destination")
+    source, destination = exchange_name(request, "source"), request.path_param("destination")
     if source not in vhost.exchanges:
         raise not_found(plain=f"there is no exchange '{source}' in virtual host '{vhost.name}'")
     if destination not in (vhost.queues if kind == "queue" else vhost.exchanges):
@@ -208,19 +215,19 @@ def _binding_endpoints(api: Api, request: Request) -> dict[str, str]:
     return {"source": source, "destination": destination, "destination_type": kind}
 
 
-async def bindings_between(api: Api, request: Request) -> Answer:
+async def bindings_between(api: Api, request: Request) -> Response:
     """List the bindings between an exchange and a destination."""
-    return Answer(
-        await listed(
+    return Response(
+        await render_list(
             api.pace, await _bindings(api, request, **_binding_endpoints(api, request)), request
         )
     )
 
 
-async def bind(api: Api, request: Request) -> Answer:
+async def bind(api: Api, request: Request) -> Response:
     """Create a binding, and return its URL in the Location header."""
     fields = request.document()
-    vhost, endpoints = request.name("vhost"), _binding_endpoints(api, request)
+    vhost, endpoints = request.path_param("vhost"), _binding_endpoints(api, request)
     key, arguments = fields.text("routing_key"), fields.table("arguments")
     await api.run(
         "bind",
@@ -232,14 +239,20 @@ async def bind(api: Api, request: Request) -> Answer:
         arguments=arguments,
         user=request.user.qualified_name(),
     )
-    names = (vhost, "e", request.name("source"), request.name("kind"), endpoints["destination"])
+    names = (
+        vhost,
+        "e",
+        request.path_param("source"),
+        request.path_param("kind"),
+        endpoints["destination"],
+    )
     path = "/".join(quote(name, safe="") for name in names)
     return created(f"../../../../{path}/{properties_key(key, arguments)}")
 
 
 async def _find_binding(api: Api, request: Request) -> Item:
-    wanted = request.name("properties")
-    for each in await api.pace.all(
+    wanted = request.path_param("properties")
+    for each in await api.pace.collect(
         await _bindings(api, request, **_binding_endpoints(api, request))
     ):
         key = str(each["properties_key"])
@@ -248,17 +261,17 @@ async def _find_binding(api: Api, request: Request) -> Item:
     raise not_found()
 
 
-async def binding(api: Api, request: Request) -> Answer:
+async def binding(api: Api, request: Request) -> Response:
     """Return one binding."""
-    return Answer(with_columns(await _find_binding(api, request), request))
+    return Response(select_columns(await _find_binding(api, request), request))
 
 
-async def unbind(api: Api, request: Request) -> Answer:
+async def unbind(api: Api, request: Request) -> Response:
     """Delete a binding."""
     found = await _find_binding(api, request)
     await api.run(
         "unbind",
-        vhost=request.name("vhost"),
+        vhost=request.path_param("vhost"),
         source=found["source"],
         destination=found["destination"],
         destination_kind=found["destination_type"],
@@ -266,7 +279,7 @@ async def unbind(api: Api, request: Request) -> Answer:
         arguments=found["arguments"],
         user=request.user.qualified_name(),
     )
-    return done()
+    return no_content()
 
 
 # Consumers.
@@ -299,9 +312,12 @@ async def consumer_details(api: Api, request: Request) -> Iterator[Item]:
         row["queue"] = {"name": row.pop("queue_name"), "vhost": row.pop("vhost")}
         return row
 
-    return map(details, await api.visible("list_consumers", request, columns=list(CONSUMER)))
+    return map(
+        details,
+        await api.iter_visible_rows("list_consumers", request, columns=list(CONSUMER_FIELDS)),
+    )
 
 
-async def consumers(api: Api, request: Request) -> Answer:
+async def consumers(api: Api, request: Request) -> Response:
     """List all consumers, or those of one virtual host."""
-    return Answer(await listed(api.pace, await consumer_details(api, request), request))
+    return Response(await render_list(api.pace, await consumer_details(api, request), request))

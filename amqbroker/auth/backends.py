@@ -22,7 +22,7 @@ from typing import final
 
 from mypy_extensions import mypyc_attr
 
-from amqbroker.auth.logins import Logins, PasswordCheck
+from amqbroker.auth.logins import LoginQueue, PasswordCheck
 from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import INTERNAL, SOURCE_SEPARATOR, User, UserStore
 
@@ -94,7 +94,7 @@ class Authenticators:
         # Keyed by source name, in order of precedence.
         self._backends: dict[str, Authenticator] = {INTERNAL: self._internal}
         # Password checks of AMQP clients that the I/O layer has not started yet.
-        self.pending = Logins()
+        self.pending = LoginQueue()
 
     def add(self, source: str, backend: Authenticator) -> None:
         """Register a back end after the existing ones. All nodes must use the same `source`."""

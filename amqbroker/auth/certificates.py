@@ -79,7 +79,7 @@ class TlsPeer:
         self.valid_s = valid_s
 
 
-def name_in(certificate: Mapping[str, object], kind: str) -> str:
+def certificate_name(certificate: Mapping[str, object], kind: str) -> str:
     """Return the name of the given type in a verified certificate, or "" if it has none.
 
     If there are several, return the first alternative name or the last (most specific) common name.

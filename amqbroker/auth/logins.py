@@ -45,7 +45,7 @@ class PasswordCheck:
 
 
 @final
-class Logins:
+class LoginQueue:
     """The queue of pending password checks, round-robin by address and then by user name."""
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ class Logins:
 
     def add(self, host: str, user: str, check: PasswordCheck) -> None:
         """Enqueue a check for `user`, who connects from `host`."""
-        users = self._sites.setdefault(site_of(host), {})
+        users = self._sites.setdefault(address_group(host), {})
         checks = users.get(user)
         if checks is None:
             checks = deque()
@@ -80,7 +80,7 @@ def _take_round_robin(users: dict[str, deque[PasswordCheck]]) -> PasswordCheck:
     return check
 
 
-def site_of(host: str) -> str:
+def address_group(host: str) -> str:
     """Return the scheduling key of an address: the IPv4 address or the IPv6 /64 prefix."""
     try:
         address = ip_address(host.partition("%")[0])

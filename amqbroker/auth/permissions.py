@@ -56,7 +56,7 @@ class NamePattern:
         """Return whether the pattern matches anywhere in the name."""
         if self._pattern is None:
             return self._everything
-        return self._pattern.is_in(name)
+        return self._pattern.matches(name)
 
 
 @final

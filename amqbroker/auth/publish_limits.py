@@ -40,16 +40,16 @@ class PublishLimit:
         self.messages = Rate()
         self.bytes = Rate()
         # Whether the broker has already logged that this limit throttles publishers.
-        self.is_told = False
+        self.throttling_logged = False
 
     def change(self, messages: int, size: int, now: float) -> None:
         """Set new limits, in messages and bytes per second. Unchanged limits keep their state."""
         if (messages, size) != (self.messages.per_second, self.bytes.per_second):
             self.messages = Rate(messages, now)
             self.bytes = Rate(size, now)
-            self.is_told = False
+            self.throttling_logged = False
 
-    def is_any(self) -> bool:
+    def is_limited(self) -> bool:
         """Return whether either limit is set."""
         return self.messages.per_second != NO_LIMIT or self.bytes.per_second != NO_LIMIT
 

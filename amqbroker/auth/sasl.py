@@ -49,7 +49,7 @@ def read_response(
     return read_plain(response)
 
 
-def offered_to(mechanisms: tuple[str, ...], has_certificate: bool) -> list[str]:
+def offered_mechanisms(mechanisms: tuple[str, ...], has_certificate: bool) -> list[str]:
     """Return the subset of a listener's mechanisms to offer to a client.
 
     EXTERNAL is offered only to clients with a certificate, because py-amqp always selects it when
@@ -63,7 +63,7 @@ def read_plain(response: bytes) -> Credentials:
     parts = response.split(b"\x00")
     if len(parts) != 3 or parts[0]:
         raise syntax_error("PLAIN response is not NUL user NUL password")
-    return Credentials(name_of(parts[1]), parts[2])
+    return Credentials(decode_user_name(parts[1]), parts[2])
 
 
 def read_amqplain(table: Mapping[str, object]) -> Credentials:
@@ -72,10 +72,10 @@ def read_amqplain(table: Mapping[str, object]) -> Credentials:
     password = table.get("PASSWORD")
     if not isinstance(user, str | bytes) or not isinstance(password, str | bytes):
         raise syntax_error("AMQPLAIN auth info is missing LOGIN or PASSWORD field")
-    name = name_of(user) if isinstance(user, bytes) else user
+    name = decode_user_name(user) if isinstance(user, bytes) else user
     return Credentials(name, password if isinstance(password, bytes) else password.encode())
 
 
-def name_of(raw: bytes) -> str:
+def decode_user_name(raw: bytes) -> str:
     """Decode a user name. Invalid UTF-8 becomes U+FFFD, so that the name matches no user."""
     return raw.decode(errors="replace")

@@ -71,8 +71,8 @@ class User:
         self.connections = 0
         self.channels = 0
         # The user's connections and channels on the other nodes of the cluster.
-        self.connections_elsewhere = 0
-        self.channels_elsewhere = 0
+        self.remote_connections = 0
+        self.remote_channels = 0
         self._digest = b""
 
     def qualified_name(self) -> str:
@@ -92,7 +92,7 @@ class User:
         self.password_hash = stored
         self._digest = b""
 
-    def become(self, other: User) -> None:
+    def update_from(self, other: User) -> None:
         """Copy the settings of `other` in place, so that open connections see the change."""
         if other.password_hash != self.password_hash:
             self.set_password_hash(other.password_hash)
@@ -103,7 +103,7 @@ class User:
         self.max_channels = other.max_channels
         self.publish_limit = other.publish_limit
 
-    def may_enter(self, vhost: str) -> bool:
+    def may_access_vhost(self, vhost: str) -> bool:
         """Return whether the user may open the virtual host."""
         return vhost in self.permissions
 
@@ -175,7 +175,7 @@ class UserStore:
         if user is not None and user.password_hash == verified_hash:
             user.remember(password)
 
-    def may_come_from(self, name: str, host: str) -> bool:
+    def may_connect_from(self, name: str, host: str) -> bool:
         """Return whether the user may log in from `host`. Some users are restricted to loopback."""
         return name not in self.loopback_users or is_loopback(host)
 

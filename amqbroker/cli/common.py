@@ -65,12 +65,12 @@ def load_config(file: str | None, options: dict[str, object]) -> Config:
 
     Prints any warnings, and exits if the configuration is invalid.
     """
-    from amqbroker.config import ConfigError, remarks
+    from amqbroker.config import ConfigError, config_warnings
 
     try:
         text = _read_text(file)
         config = _parse_config(text, file, options)
-        for remark in remarks(config, text, file or ""):
+        for remark in config_warnings(config, text, file or ""):
             click.echo(f"amqbroker: {remark}", err=True)
         return config
     except ConfigError as error:
@@ -93,12 +93,12 @@ def _parse_config(text: str, file: str | None, options: dict[str, object]) -> Co
 
 
 def _read_text(file: str | None) -> str:
-    from amqbroker.config import ConfigError, Problem, text_of
+    from amqbroker.config import ConfigError, Problem, decode_text
 
     if file is None:
         return ""
     try:
-        return text_of(_read_file(file))
+        return decode_text(_read_file(file))
     except ValueError as error:
         raise ConfigError([Problem(file, str(error))]) from None
 
@@ -119,14 +119,17 @@ def _tls_problems(
     """Return the problems with the configured TLS certificate and key files."""
     if not config.tls_listeners:
         return []
-    from amqbroker.config import Problem, where_of
+    from amqbroker.config import Problem, locate_setting
     from amqbroker.server.tls import TlsError, make_context
 
     try:
         make_context(config.tls)
     except TlsError as error:
         return [
-            Problem(where_of(("tls", key), text, source, os.environ, options), f"tls.{key}: {what}")
+            Problem(
+                locate_setting(("tls", key), text, source, os.environ, options),
+                f"tls.{key}: {what}",
+            )
             for key, what in error.problems
         ]
     return []
@@ -162,11 +165,11 @@ def _data_dir_fast_path(config_file: str | None, data_dir: str | None) -> Path |
 
 def configured_data_dir(config_file: str | None, data_dir: str | None) -> Path:
     """Return the configured data directory, ignoring all other settings. Raises ConfigError."""
-    from amqbroker.config import data_dir_of
+    from amqbroker.config import configured_data_dir as resolve
 
     options: dict[str, object] = {"data_dir": data_dir} if data_dir else {}
     content = b"" if data_dir or config_file is None else _read_file(config_file)
-    found = data_dir_of(content, config_file or "", os.environ, options)
+    found = resolve(content, config_file or "", os.environ, options)
     return Path(found) if found else default_data_dir()
 
 

@@ -38,10 +38,10 @@ class FailedStart:
     def _released_start(self) -> float | None:
         # Imported lazily: these imports are slow, and most waits end before the first probe.
         from amqbroker.store.directory import LOCK_NAME
-        from amqbroker.store.files import folder_user
+        from amqbroker.store.files import lock_holder
 
         try:
             started = (self._directory / LOCK_NAME).stat().st_mtime
-            return started if started >= self._since and not folder_user(self._directory) else None
+            return started if started >= self._since and not lock_holder(self._directory) else None
         except (OSError, DiskError):
             return None

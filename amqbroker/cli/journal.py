@@ -29,7 +29,7 @@ from amqbroker.cli.common import (
 from amqbroker.cli.output import printable
 
 if TYPE_CHECKING:
-    from amqbroker.store.inspect import FolderReport, QueueReport, StoredMessage
+    from amqbroker.store.inspect import DirectoryReport, QueueReport, StoredMessage
     from amqbroker.store.recovery import Recovered
 
 FORCE_HELP = "Read the directory even if it is in use. Writes in progress may look like damage."
@@ -51,11 +51,11 @@ def verify(config_file: str | None, data_dir: str | None, as_json: bool, force: 
     damaged. Crash leftovers that the next start cleans up are reported, but do not count as damage.
     """
     from amqbroker.store.files import RealDisk
-    from amqbroker.store.inspect import inspect_folder
+    from amqbroker.store.inspect import inspect_directory
 
     path = find_data_dir(config_file, data_dir)
     with _require_stopped(path, force):
-        report = inspect_folder(RealDisk(path))
+        report = inspect_directory(RealDisk(path))
         if as_json:
             _report_as_json(path, report)
         else:
@@ -85,7 +85,7 @@ def dump(
     Shows the state that the next start would recover, so settled messages are omitted. Use `journal
     verify` to check for damage.
     """
-    from amqbroker.store.directory import read_folder
+    from amqbroker.store.directory import read_directory
     from amqbroker.store.files import RealDisk
     from amqbroker.store.inspect import stored_messages
 
@@ -93,7 +93,7 @@ def dump(
     printer = _Printer(as_json, bodies)
     with _require_stopped(path, force):
         disk = RealDisk(path)
-        recovered = read_folder(disk)
+        recovered = read_directory(disk)
         names = queue_names(recovered)
         queue_lines = line_ids(recovered)
         wanted = [
@@ -138,7 +138,7 @@ def _echo(text: str) -> None:
 def _require_stopped(path: Path, force: bool) -> Iterator[None]:
     """Exit if the directory is in use before or after the block, and report disk errors."""
     from amqbroker.errors import DiskError
-    from amqbroker.store.files import folder_user
+    from amqbroker.store.files import lock_holder
 
     try:
         is_directory = path.is_dir()
@@ -147,12 +147,12 @@ def _require_stopped(path: Path, force: bool) -> Iterator[None]:
     if not is_directory:
         fail(EXIT_USAGE, f"no such directory: {path}")
     try:
-        pid = "" if force else folder_user(path)
+        pid = "" if force else lock_holder(path)
         if pid:
             hint = "stop it first, or use --force"
             fail(EXIT_USAGE, f"the data directory {path} is in use by process {pid}: {hint}")
         yield
-        pid = "" if force else folder_user(path)
+        pid = "" if force else lock_holder(path)
         if pid:
             fail(
                 EXIT_USAGE,
@@ -251,7 +251,7 @@ def _definition(what: str, key: bytes, value: bytes) -> dict[str, object]:
 # verify
 
 
-def _queue_totals(report: FolderReport) -> list[QueueReport]:
+def _queue_totals(report: DirectoryReport) -> list[QueueReport]:
     """Return one report per queue, summed over its priority lines."""
     from amqbroker.store.inspect import QueueReport
 
@@ -282,13 +282,13 @@ def _queue_fields(queue: QueueReport, names: dict[int, tuple[str, str]]) -> dict
     }
 
 
-def _shutdown_state(report: FolderReport) -> str:
+def _shutdown_state(report: DirectoryReport) -> str:
     if report.recovered is None:
         return "unknown"
     return "clean" if report.recovered.clean or not report.files else "unclean"
 
 
-def _report_as_json(path: Path, report: FolderReport) -> None:
+def _report_as_json(path: Path, report: DirectoryReport) -> None:
     from amqbroker.store.records import FORMAT_VERSION
 
     names = queue_names(report.recovered) if report.recovered is not None else {}
@@ -312,11 +312,11 @@ def _report_as_json(path: Path, report: FolderReport) -> None:
             "segment",
             file=segment.name,
             size=segment.size,
-            named=segment.named,
+            named=segment.is_referenced,
             queue=segment.queue_id,
             first=segment.first,
             last=segment.last,
-            counted_bytes=segment.counted,
+            counted_bytes=segment.valid_bytes,
             messages=segment.live,
             readable=segment.readable,
             settled=segment.settled,
@@ -324,11 +324,11 @@ def _report_as_json(path: Path, report: FolderReport) -> None:
     queues = _queue_totals(report)
     for queue in queues:
         print_json("queue", **_queue_fields(queue, names))
-    for name in report.others:
+    for name in report.unknown_files:
         print_json("other", file=name)
     for kind, places in (("note", report.notes), ("problem", report.problems)):
         for place in places:
-            print_json(kind, file=place.file, offset=place.offset, what=place.what)
+            print_json(kind, file=place.file, offset=place.offset, what=place.description)
     if report.refusal:
         print_json("refusal", what=report.refusal)
     print_json(
@@ -341,7 +341,7 @@ def _report_as_json(path: Path, report: FolderReport) -> None:
     )
 
 
-def _report_as_text(path: Path, report: FolderReport) -> None:
+def _report_as_text(path: Path, report: DirectoryReport) -> None:
     from amqbroker.store.records import FORMAT_VERSION, SNAPSHOT_NAME, SNAPSHOT_NEW_NAME
 
     stop = {
@@ -362,8 +362,8 @@ def _report_as_text(path: Path, report: FolderReport) -> None:
         _echo(f"  {file.name:<22} {format_size(file.size):>11}  {blocks}, {records}")
     _segments_as_text(report)
     _queues_as_text(report)
-    if report.others:
-        _echo("\nUnrecognized files (ignored): " + ", ".join(report.others))
+    if report.unknown_files:
+        _echo("\nUnrecognized files (ignored): " + ", ".join(report.unknown_files))
     for title, places in (
         ("Cleaned up at the next start", report.notes),
         ("Damage", report.problems),
@@ -380,12 +380,12 @@ def _report_as_text(path: Path, report: FolderReport) -> None:
         _echo("\nNo damage found.")
 
 
-def _segments_as_text(report: FolderReport) -> None:
+def _segments_as_text(report: DirectoryReport) -> None:
     if report.segments:
         _echo("\nSegments")
     for segment in report.segments:
         text = f"  {segment.name:<22} {format_size(segment.size):>11}  "
-        if segment.named:
+        if segment.is_referenced:
             settled = format_count(len(segment.settled), "settled range")
             messages = format_count(segment.live, "message")
             text += f"index {segment.first} to {segment.last}, {messages}, {settled}"
@@ -394,7 +394,7 @@ def _segments_as_text(report: FolderReport) -> None:
         _echo(text)
 
 
-def _queues_as_text(report: FolderReport) -> None:
+def _queues_as_text(report: DirectoryReport) -> None:
     if report.recovered is None:
         return
     names = queue_names(report.recovered)

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 
-from amqbroker import __version__, build, slowness
+from amqbroker import __version__, build, interpreted_warning
 from amqbroker.cli.common import (
     EXIT_FAILED,
     EXIT_USAGE,
@@ -103,7 +103,7 @@ class _MainGroup(SectionedGroup):
 def _show_version(context: click.Context, _option: click.Parameter, requested: bool) -> None:
     if requested:
         click.echo(f"amqbroker {__version__} ({build()})")
-        if reason := slowness():
+        if reason := interpreted_warning():
             click.echo(reason)
         context.exit()
 
@@ -273,7 +273,7 @@ def _serve(config: Config, reread: Callable[[], Config] | None) -> NoReturn:
         logging.getLogger("amqbroker").warning("%s", problem)
     try:
         sys.exit(startup.run(config, reread))
-    except startup.ConfiguredError as error:
+    except startup.StartConfigError as error:
         fail(EXIT_USAGE, *str(error).splitlines())
     except (startup.StartError, OSError) as error:
         fail(EXIT_FAILED, *str(error).splitlines())

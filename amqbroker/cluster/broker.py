@@ -10,15 +10,15 @@ from amqbroker.cluster.definitions.host import ClusterHost
 from amqbroker.cluster.definitions.log import Change, Definitions
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.core import definitions
-from amqbroker.core.apply_config import found_cluster
-from amqbroker.core.apply_definitions import ORDER, follow, is_shared
+from amqbroker.core.apply_config import bootstrap_cluster
+from amqbroker.core.apply_definitions import ORDER, apply_definition, is_shared
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.queues.placement import ELSEWHERE, read_placement
 from amqbroker.wire.tables import decode_table
 
 # The encoded name of the placement field in a queue definition.
-MIRRORS: Final = b"\x07mirrors"
+PLACEMENT_FIELD: Final = b"\x07mirrors"
 # Queue ids carry the controller's epoch above this many bits, so that controllers never assign the
 # same id.
 EPOCH_BITS: Final = 32
@@ -29,27 +29,27 @@ class BrokerDefinitions(Definitions):
     """The definitions of a running broker."""
 
     # Set by `join`, because the gateway is created after this object.
-    others: ClusterGateway
+    gateway: ClusterGateway
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
 
-    def carry_out(self, changes: list[Change]) -> None:
+    def apply(self, changes: list[Change]) -> None:
         """Apply changes without emitting events, which the originating node has already done.
 
         The journal writes can be deferred because the changes are already on disk as pending.
         """
         events, journal = self._broker.events, self._broker.journal
-        events.is_quiet = True
-        shares, journal.shares = journal.shares, False
-        journal.can_wait = True
+        events.is_muted = True
+        shares, journal.replicates_definitions = journal.replicates_definitions, False
+        journal.delays_definitions = True
         for change in changes:
-            follow(self._broker, change.key, change.value, change.is_transient)
-            if not self.is_sure:
+            apply_definition(self._broker, change.key, change.value, change.is_transient)
+            if not self.is_committed:
                 journal.note_changed(change.key)
-        journal.can_wait = False
-        journal.shares = shares
-        events.is_quiet = False
+        journal.delays_definitions = False
+        journal.replicates_definitions = shares
+        events.is_muted = False
 
     def replace(self, changes: list[Change]) -> None:
         """Replace all definitions with a snapshot."""
@@ -71,25 +71,29 @@ class BrokerDefinitions(Definitions):
             or key[:1] == definitions.BINDING_KIND
         ]
         updated.sort(key=_dependency_order)
-        self.others.is_catching_up = True
-        self.carry_out(removed + updated)
-        self.others.is_catching_up = False
-        self.others.is_new = False
+        self.gateway.is_applying_snapshot = True
+        self.apply(removed + updated)
+        self.gateway.is_applying_snapshot = False
+        self.gateway.awaits_first_snapshot = False
 
-    def promised(self, changes: list[Change], is_whole: bool) -> None:
+    def on_pending(self, changes: list[Change], is_whole: bool) -> None:
         """Stop following the leaders that these pending changes replace."""
-        mirrored = self.others.mirrored
+        mirrored = self.gateway.mirrored
         if is_whole:
             mirrored.forget_pending()
         for change in changes:
             value = change.value
-            if change.key[:1] == definitions.QUEUE_KIND and value is not None and MIRRORS in value:
+            if (
+                change.key[:1] == definitions.QUEUE_KIND
+                and value is not None
+                and PLACEMENT_FIELD in value
+            ):
                 table = dict(decode_table(value, 0))
                 placement = read_placement("", table["mirrors"])
                 queue_id = table["id"]
                 assert isinstance(queue_id, int), queue_id
                 if placement is not None:
-                    mirrored.will_have_leader(queue_id, placement.term)
+                    mirrored.note_pending_term(queue_id, placement.term)
 
     def all(self) -> list[Change]:
         """Return all definitions, durable and transient."""
@@ -103,15 +107,15 @@ class BrokerDefinitions(Definitions):
         found.sort(key=_dependency_order)
         return found
 
-    def remember(self, name: str, value: bytes | None, *, can_wait: bool = False) -> i64:
+    def write_local_record(self, name: str, value: bytes | None, *, can_wait: bool = False) -> i64:
         """Write or delete a node-local record, which is not replicated."""
         journal = self._broker.journal
         key = definitions.node_key(name)
-        shares, journal.shares = journal.shares, False
-        journal.can_wait = can_wait
+        shares, journal.replicates_definitions = journal.replicates_definitions, False
+        journal.delays_definitions = can_wait
         position = journal.undefine(key) if value is None else journal.define(key, value)
-        journal.can_wait = False
-        journal.shares = shares
+        journal.delays_definitions = False
+        journal.replicates_definitions = shares
         return position
 
 
@@ -120,7 +124,7 @@ class BrokerHost(ClusterHost):
     """Passes cluster events on to the broker."""
 
     # Set by `join`, because the gateway is created after this object.
-    others: ClusterGateway
+    gateway: ClusterGateway
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -130,16 +134,16 @@ class BrokerHost(ClusterHost):
 
     def take_changes(self) -> list[Change]:
         journal = self._broker.journal
-        shared = journal.shared
-        journal.shared = []
+        shared = journal.definitions_to_replicate
+        journal.definitions_to_replicate = []
         return [Change(key, value, is_transient) for key, value, is_transient in shared]
 
-    def share_changes(self, is_controller: bool) -> None:
-        self._broker.journal.shares = is_controller
-        self._broker.journal.shared = []
+    def set_change_recording(self, is_controller: bool) -> None:
+        self._broker.journal.replicates_definitions = is_controller
+        self._broker.journal.definitions_to_replicate = []
 
-    def changes_given_up(self, first: i64) -> None:
-        self.others.uncommitted.give_up(first)
+    def changes_abandoned(self, first: i64) -> None:
+        self.gateway.uncommitted.abandon(first)
 
     def member_left(self, member_id: str) -> None:
         """Delete the transient queues that the departed member led."""
@@ -149,67 +153,67 @@ class BrokerHost(ClusterHost):
                     self._broker.delete_queue(vhost, queue)
 
     def link_lost(self, member_id: str) -> None:
-        self.others.link_lost(member_id)
+        self.gateway.link_lost(member_id)
 
     def received(self, member_id: str, kind: int, body: bytes) -> None:
-        self.others.received(member_id, kind, body)
+        self.gateway.received(member_id, kind, body)
 
-    def applied(self) -> None:
-        self.others.failover.applied(self.others.cluster.commits.log.applied_up_to())
-        self.others.changed()
+    def definitions_applied(self) -> None:
+        self.gateway.failover.definitions_applied(self.gateway.cluster.commits.log.applied_up_to())
+        self.gateway.retry_waiting()
 
     def members_changed(self) -> None:
-        self.others.placements.nodes_changed()
-        self.others.statuses.apply()
-        self.others.new_leader.look()
+        self.gateway.placements.nodes_changed()
+        self.gateway.statuses.apply()
+        self.gateway.new_leader.serve_ready_queues()
 
-    def was_left_out(self) -> None:
+    def membership_interrupted(self) -> None:
         """Mark all messages as redelivered, because other nodes may have nacked some of their
         publishes.
         """
         for queue in self._broker.queues_by_id.values():
             if queue.role != ELSEWHERE:
                 for line in queue.lines():
-                    line.mark_all()
+                    line.mark_all_redelivered()
 
     def confirmed_up_to(self) -> i64:
-        return self.others.led.confirmed_up_to()
+        return self.gateway.led.confirmed_up_to()
 
-    def ask_again(self) -> None:
+    def resend_requests(self) -> None:
         """Resend all unanswered requests to the new controller.
 
         If that is this node, first clean up after any nodes that failed along with the previous
         controller.
         """
-        if self.others.is_controller():
+        if self.gateway.is_controller():
             leaders = {queue.leader: True for queue in self._broker.queues_by_id.values()}
             for node in leaders:
-                if not self.others.is_member(node):
+                if not self.gateway.is_member(node):
                     self.member_left(node)
-        self.others.deletions.ask_again()
-        self.others.changed()
+        self.gateway.deletions.resend_requests()
+        self.gateway.retry_waiting()
 
-    def found_cluster(self) -> None:
-        found_cluster(self._broker, self.others.home)
-        self.others.loads.recount()
+    def bootstrap_cluster(self) -> None:
+        bootstrap_cluster(self._broker, self.gateway.node_id)
+        self.gateway.loads.invalidate()
 
     def became_controller(self, epoch: int) -> None:
         """Take over placement decisions, and start a range of queue ids unique to this epoch."""
         self._broker.next_queue_id = epoch << EPOCH_BITS
-        self.others.placements.became_controller()
-        self.others.handovers.became_controller()
+        self.gateway.placements.became_controller()
+        self.gateway.handovers.became_controller()
 
-    def link_made(self, member_id: str) -> None:
-        self.others.linked(member_id)
-        self.others.changed()
+    def link_established(self, member_id: str) -> None:
+        self.gateway.link_established(member_id)
+        self.gateway.retry_waiting()
 
-    def changed(self) -> None:
-        self.others.changed()
+    def retry_waiting(self) -> None:
+        self.gateway.retry_waiting()
 
-    def set_wall(self, wall_s: float) -> None:
-        self._broker.turn.clock_behind += wall_s - self.wall()
+    def set_wall_time(self, wall_s: float) -> None:
+        self._broker.turn.clock_offset += wall_s - self.wall_time()
 
-    def wall(self) -> float:
+    def wall_time(self) -> float:
         return self._broker.wall_ms() / 1000
 
 

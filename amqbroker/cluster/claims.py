@@ -21,18 +21,18 @@ from amqbroker.cluster.definitions.log import Version
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
-from amqbroker.cluster.new_leader import NewLeader, Settled, pack_claim, say_unheard
+from amqbroker.cluster.new_leader import NewLeader, Settlement, pack_claim, send_settlements_ignored
 from amqbroker.core.broker import Broker
-from amqbroker.core.cluster_api import EVERYTHING
+from amqbroker.core.cluster_api import POSITION_MAX
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions import remote_sessions
 from amqbroker.sessions.leader_changes import Claim, detach
-from amqbroker.sessions.remote_sessions import is_claimed, term_of
+from amqbroker.sessions.remote_sessions import supports_claims, term_of
 
 # The first release that accepts claims on unreplicated queues.
-RESERVES_SINCE: Final = 4
+RESERVATIONS_SINCE: Final = 4
 
 
 @final
@@ -44,26 +44,30 @@ class Claims:
         self._nodes = nodes
         self._new_leader = new_leader
         # Unacknowledged settlements, by the leader that they were sent to.
-        self._unacked: dict[str, deque[Settled]] = {}
+        self._unacked: dict[str, deque[Settlement]] = {}
         # By queue id: the term of a resigning leader, and the settlements that it ignored.
-        self._ignored: dict[int, tuple[int, list[Settled]]] = {}
+        self._ignored: dict[int, tuple[int, list[Settlement]]] = {}
         # The peers that have been sent all claims on their current link.
         self._claims_sent: dict[str, bool] = {}
 
-    def are_heard(self, queue: Queue) -> bool:
+    def leader_accepts_claims(self, queue: Queue) -> bool:
         """Return whether this queue's leader accepts claims on it."""
         if queue.placement is not None:
             return True
-        return is_claimed(queue) and not self._nodes.lacks_release(RESERVES_SINCE)
+        return supports_claims(queue) and not self._nodes.unsupported_reason(RESERVATIONS_SINCE)
 
     def claim(self, claims: list[Claim]) -> None:
         """Send claims to the current leaders of their queues."""
         nodes, own_id = self._nodes, self._nodes.own_id
         # If a message was requeued and delivered again, its earlier settlement is obsolete.
-        held = {(int(entry.queue_id), int(entry.index)) for each in claims for entry in each.held}
+        held = {
+            (int(entry.queue_id), int(entry.index)) for each in claims for entry in each.deliveries
+        }
         for node, settled in self._unacked.items():
-            self._unacked[node] = deque([each for each in settled if each.place() not in held])
-        self._new_leader.claim_own([each for each in claims if each.queue.leader == own_id])
+            self._unacked[node] = deque(
+                [each for each in settled if each.message_key() not in held]
+            )
+        self._new_leader.add_local_claims([each for each in claims if each.queue.leader == own_id])
         for claim in claims:
             queue, channel = claim.queue, claim.channel
             if queue.leader == own_id:
@@ -71,10 +75,10 @@ class Claims:
             if nodes.link_to(queue.leader) is None:
                 detach(claim)
                 continue
-            remote_sessions.follow(channel.client, channel, queue.leader, claim.consumer)
-            nodes.tell(queue.leader, protocol.CLAIM, pack_claim(claim, term_of(queue)))
+            remote_sessions.attach_channel(channel.client, channel, queue.leader, claim.consumer)
+            nodes.send(queue.leader, protocol.CLAIM, pack_claim(claim, term_of(queue)))
 
-    def all_told(self, version: Version, *, is_awaited: bool) -> None:
+    def announce_complete(self, version: Version, *, is_awaited: bool) -> None:
         """Resend outstanding settlements, then announce that all claims for `version` have been
         sent.
 
@@ -100,11 +104,11 @@ class Claims:
             if link.id not in self._claims_sent:
                 continue
             if is_awaited:
-                link.send(protocol.CLAIMED, data)
+                link.send(protocol.CLAIMS_COMPLETE, data)
             else:
-                link.send_later(protocol.CLAIMED, data)
+                link.send_later(protocol.CLAIMS_COMPLETE, data)
         self._new_leader.applied(version)
-        self._new_leader.look()
+        self._new_leader.serve_ready_queues()
 
     def link_lost(self, node: str) -> None:
         """Mark the unacknowledged settlements for `node` as unsent, since they may not have
@@ -112,21 +116,23 @@ class Claims:
         """
         self._claims_sent.pop(node, None)
         for each in self._unacked.get(node, ()):
-            each.position = EVERYTHING
+            each.position = POSITION_MAX
 
-    def linked(self, node: str) -> None:
+    def link_established(self, node: str) -> None:
         """Resend the settlements that `node` has not acknowledged."""
         self._claims_sent[node] = True
         for each in self._unacked.pop(node, ()):
             self._send_settlement(each)
 
-    def answered(self, node: str, position: i64) -> None:
+    def acknowledge(self, node: str, position: i64) -> None:
         """Drop the settlements that `node` has acknowledged, up to our `position`."""
         settled = self._unacked.get(node)
         while settled and settled[0].position <= position:
             settled.popleft()
 
-    def settled(self, client_id: int, number: int, entry: QueueEntry, outcome: int) -> None:
+    def record_settlement(
+        self, client_id: int, number: int, entry: QueueEntry, outcome: int
+    ) -> None:
         """Record a client's settlement until it is acknowledged.
 
         It is sent here only if the current leader has no delivery tag for the message. Otherwise
@@ -134,7 +140,7 @@ class Claims:
         """
         queue = entry.line.queue
         position = self._position_for(queue)
-        settled = Settled(
+        settled = Settlement(
             queue.id, client_id, number, outcome, entry.queue_id, entry.index, position
         )
         settled.term = term_of(queue)
@@ -145,14 +151,14 @@ class Claims:
         else:
             self._unacked.setdefault(queue.leader, deque()).append(settled)
 
-    def stop_hearing(self, queue: Queue) -> None:
+    def stop_accepting_settlements(self, queue: Queue) -> None:
         """Tell all peers that this node ignores further settlements for a queue that it is giving
         up.
         """
         for link in self._nodes.links.values():
-            say_unheard(link, queue)
+            send_settlements_ignored(link, queue)
 
-    def on_unheard(self, node: str, unpacker: Unpacker) -> None:
+    def on_settlements_ignored(self, node: str, unpacker: Unpacker) -> None:
         """Hold the settlements that a resigning leader ignored, for the next leader."""
         queue_id, seen = unpacker.number(), unpacker.number()
         queue = self._broker.queues_by_id.get(queue_id)
@@ -163,8 +169,8 @@ class Claims:
         if unpacker.has_more() and unpacker.number() < placement.term:
             # The node leads the queue again in a later term, and everything has been resent to it.
             return
-        ignored: list[Settled] = []
-        left: deque[Settled] = deque()
+        ignored: list[Settlement] = []
+        left: deque[Settlement] = deque()
         for each in self._unacked.get(node, ()):
             if each.queue_id == queue_id and each.position > seen:
                 ignored.append(each)
@@ -173,9 +179,9 @@ class Claims:
         self._unacked[node] = left
         self._ignored[queue_id] = (int(placement.term), ignored)
 
-    def keep(self, settled: Settled) -> None:
+    def hold(self, settled: Settlement) -> None:
         """Hold a settlement until the next leader of its queue is known."""
-        settled.position = EVERYTHING
+        settled.position = POSITION_MAX
         self._unacked.setdefault(self._nodes.own_id, deque()).append(settled)
 
     def _position_for(self, queue: Queue) -> i64:
@@ -184,38 +190,38 @@ class Claims:
         A leader that has restarted is only a mirror, and counts as unreachable.
         """
         placement = queue.placement
-        life = self._nodes.life_of(queue.leader)
-        is_reachable = life != 0 if placement is None else life == placement.life
-        return self._broker.journal.position if is_reachable else EVERYTHING
+        life = self._nodes.incarnation_of(queue.leader)
+        is_reachable = life != 0 if placement is None else life == placement.incarnation
+        return self._broker.journal.position if is_reachable else POSITION_MAX
 
-    def _needs_resend(self, settled: Settled, node: str) -> bool:
+    def _needs_resend(self, settled: Settlement, node: str) -> bool:
         """Return whether a settlement held for `node` may not have reached the queue's current
         leader.
         """
         queue = self._broker.queues_by_id.get(settled.queue_id)
         return (
-            settled.position == EVERYTHING
+            settled.position == POSITION_MAX
             or queue is None
             or queue.leader != node
             or term_of(queue) > settled.term
         )
 
-    def _send_settlement(self, settled: Settled) -> None:
+    def _send_settlement(self, settled: Settlement) -> None:
         queue = self._broker.queues_by_id.get(settled.queue_id)
-        if queue is None or not self.are_heard(queue):
+        if queue is None or not self.leader_accepts_claims(queue):
             return
         leader, placement = queue.leader, queue.placement
         if leader == self._nodes.own_id:
             if queue.role != ELSEWHERE or queue.id in self._new_leader.starting:
                 self._new_leader.settle(leader, settled)
             else:
-                self.keep(settled)
+                self.hold(settled)
             return
         if placement is not None and placement.term < settled.term:
-            self.keep(settled)
+            self.hold(settled)
             return
         settled.position = self._position_for(queue)
-        if settled.position != EVERYTHING:
+        if settled.position != POSITION_MAX:
             settled.term = term_of(queue)
-            self._nodes.tell(leader, protocol.SETTLE, settled.pack(settled.term))
+            self._nodes.send(leader, protocol.SETTLE, settled.pack(settled.term))
         self._unacked.setdefault(leader, deque()).append(settled)

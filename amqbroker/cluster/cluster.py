@@ -12,15 +12,15 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker import __version__
-from amqbroker.cluster.definitions.commit import Commits
+from amqbroker.cluster.definitions.commit import CommitProtocol
 from amqbroker.cluster.definitions.host import ClusterHost
 from amqbroker.cluster.definitions.log import NONE, DefinitionLog, Definitions, read_version
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packets import Packet
-from amqbroker.cluster.links.packing import Packer, Unpacker, packed
+from amqbroker.cluster.links.packing import Packer, Unpacker, pack_integers
 from amqbroker.cluster.membership.clock import ClockComparison
-from amqbroker.cluster.membership.election import SILENT_S
+from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member, Register, RegisterError, decode
 from amqbroker.releases import release_of
@@ -31,18 +31,23 @@ PROTOCOL: Final = 1
 # The maximum interval between packets on a link.
 HEARTBEAT_S: Final = 0.5
 # The name of the node-local record that holds the latest known register.
-REGISTER: Final = "cluster.register"
-FORGOTTEN: Final = (
+REGISTER_RECORD: Final = "cluster.register"
+REMOVED_MESSAGE: Final = (
     "this node was removed from the cluster by `amqbroker ctl forget_cluster_node`, or another "
     "node was restored from its backup and replaced it. To rejoin the cluster, start it with an "
     "empty data directory"
 )
 # A clock offset larger than this is logged as a warning.
-CLOCK_OFF_S: Final = 5.0
+CLOCK_WARNING_S: Final = 5.0
 # The first release that answers ASK_TIME.
-TELLS_TIME_SINCE: Final = 4
+TIME_REQUESTS_SINCE: Final = 4
 # The membership message types whose numbers are above the main range of such types.
-OWN_KINDS: Final = (protocol.MISSES, protocol.REGISTER, protocol.ASK_TIME, protocol.TIME)
+MEMBERSHIP_KINDS: Final = (
+    protocol.UNREACHABLE_MEMBERS,
+    protocol.REGISTER,
+    protocol.TIME_REQUEST,
+    protocol.TIME_REPLY,
+)
 
 
 @final
@@ -62,7 +67,7 @@ class Cluster:
         self.links = nodes.links
         self.own_id = nodes.own_id
         self.version = __version__
-        self.commits = Commits(nodes, log, journal, host)
+        self.commits = CommitProtocol(nodes, log, journal, host)
         # The reason why this node was refused by the cluster, or an empty string.
         self.refusal = ""
         # The reasons for which this node has refused peers, by peer id.
@@ -85,7 +90,7 @@ class Cluster:
     def register_read(self, register: Register, now: float) -> None:
         """Process a register that was just read from the coordinator."""
         before = self.election.register
-        self.election.read(register, now)
+        self.election.on_register_read(register, now)
         self._apply_register(before)
 
     def _on_register(self, unpacker: Unpacker, now: float) -> None:
@@ -104,7 +109,7 @@ class Cluster:
             and before.cluster_id == register.cluster_id
             and before.count < register.count
         ):
-            self.election.learn(register, now)
+            self.election.update_register(register, now)
             self._apply_register(before)
 
     def _apply_register(self, before: Register | None) -> None:
@@ -112,12 +117,12 @@ class Cluster:
         register = self.election.register
         assert register is not None
         if before is None or before.count < register.count:
-            self._definitions.remember(REGISTER, register.encode())
+            self._definitions.write_local_record(REGISTER_RECORD, register.encode())
             for link in self.links.values():
                 self._send_register(link)
         if register.epoch != self.nodes.epoch:
             self.nodes.epoch = register.epoch
-            self.nodes.follows = register.controller
+            self.nodes.followed_controller = register.controller
             self._change_controller(register)
         elif self.nodes.is_controller and before is not None:
             for member_id in before.members:
@@ -126,30 +131,30 @@ class Cluster:
         if before is not None and _member_number(register, self.own_id) != _member_number(
             before, self.own_id
         ):
-            self._host.was_left_out()
+            self._host.membership_interrupted()
         if before is None or (
             before.members.keys() != register.members.keys()
-            or before.away.keys() != register.away.keys()
+            or before.absent.keys() != register.absent.keys()
         ):
             self._host.members_changed()
         if self.election.is_forgotten():
-            self.refusal = FORGOTTEN
+            self.refusal = REMOVED_MESSAGE
         self.commits.commit()
 
     def _change_controller(self, register: Register) -> None:
         """Follow the new controller, or become the controller."""
         if not self.election.is_controller():
-            self.commits.follow()
+            self.commits.become_follower()
             self._send_hello(register.controller)
             return
         is_alone = not register.members.keys() - {self.own_id}
-        if self.commits.begin(register.epoch, is_alone=is_alone):
+        if self.commits.become_controller(register.epoch, is_alone=is_alone):
             self.has_founded = True
         what = f"this node is the controller of the cluster (epoch {register.epoch})"
         self._host.log(20, what)
         for member_id in self.links:
             self._send_hello(member_id)
-        self._host.ask_again()
+        self._host.resend_requests()
 
     # Links.
 
@@ -164,32 +169,32 @@ class Cluster:
             if member.id != self.own_id
         }
 
-    def linked(self, member_id: str, now: float) -> None:
+    def link_opened(self, member_id: str, now: float) -> None:
         """Create the link for a new connection and start the handshake."""
         self.links[member_id] = Link(member_id, now)
         self._send_hello(member_id)
         self._send_unreachable(self.links[member_id])
         self._send_register(self.links[member_id])
 
-    def unlinked(self, member_id: str, now: float) -> None:
+    def link_closed(self, member_id: str, now: float) -> None:
         """Handle a lost connection."""
         if self.links.pop(member_id, None) is None:
             return
-        self.election.unlinked(member_id)
+        self.election.link_lost(member_id)
         self.commits.link_lost(member_id)
         self._host.link_lost(member_id)
 
-    def clog(self, member_id: str, is_clogged: bool) -> None:
+    def set_socket_full(self, member_id: str, is_clogged: bool) -> None:
         """Record whether the socket to a peer is full. While it is, output stays buffered in the
         link.
         """
         link = self.links.get(member_id)
         if link is not None:
-            link.is_clogged = is_clogged
+            link.is_socket_full = is_clogged
 
-    def refused(self, member_id: str, now: float) -> None:
+    def connection_refused(self, member_id: str, now: float) -> None:
         """Record that a peer's address refused a connection."""
-        self.election.refused(member_id, now)
+        self.election.connection_refused(member_id, now)
 
     def received(self, member_id: str, data: bytes, now: float) -> None:
         """Process bytes from a peer. Raises PacketError if they are malformed.
@@ -201,30 +206,30 @@ class Cluster:
         link = self.links.get(member_id)
         if link is None:
             return
-        if now - link.heard_at > SILENT_S - HEARTBEAT_S:
-            self.unlinked(member_id, now)
+        if now - link.last_received_at > FAILURE_TIMEOUT_S - HEARTBEAT_S:
+            self.link_closed(member_id, now)
             return
-        link.heard_at = now
+        link.last_received_at = now
         if member_id not in self._refused:
             # Traffic from a refused member does not count as a sign of life, so that it gets
             # removed.
-            self.election.heard(member_id, now)
+            self.election.record_contact(member_id, now)
         for packet in link.reader.receive(data):
             self._process_packet(link, packet, now)
 
     def _process_packet(self, link: Link, packet: Packet, now: float) -> None:
         is_awaited = False
         for kind, body in packet.messages:
-            is_awaited = is_awaited or kind in protocol.AWAITED
-            if kind < protocol.ASK_DELETE or kind in OWN_KINDS:
+            is_awaited = is_awaited or kind in protocol.NEEDS_PROMPT_ACK
+            if kind < protocol.DELETE_REQUEST or kind in MEMBERSHIP_KINDS:
                 self._dispatch(link, kind, Unpacker(body), now)
-            elif link.is_greeted:
+            elif link.handshake_done:
                 self._host.received(link.id, kind, body)
         # Process acknowledgements last. A mirror that stops following reports it in the same packet
         # that acknowledges the changes it ignored.
-        link.heard(packet)
+        link.record_acks(packet)
         if packet.messages:
-            link.carried_out(packet, self._journal.covers(), is_awaited=is_awaited)
+            link.record_processed(packet, self._journal.barrier_position(), is_awaited=is_awaited)
 
     def _dispatch(self, link: Link, kind: int, unpacker: Unpacker, now: float) -> None:
         """Dispatch a membership or commit message. `ClusterGateway` dispatches all other types."""
@@ -232,7 +237,7 @@ class Cluster:
             self._on_hello(link, unpacker, now)
         elif kind == protocol.REFUSED:
             self.refusal = unpacker.text()
-        elif not link.is_greeted:
+        elif not link.handshake_done:
             return
         elif kind == protocol.CHANGE:
             self.commits.on_change(link, unpacker)
@@ -242,16 +247,16 @@ class Cluster:
             self.commits.on_committed(link, unpacker)
         elif kind == protocol.APPLIED:
             self.commits.on_applied(link, unpacker)
-        elif kind == protocol.MISSES:
+        elif kind == protocol.UNREACHABLE_MEMBERS:
             self._on_unreachable(link.id, unpacker)
         elif kind == protocol.REGISTER:
             self._on_register(unpacker, now)
-        elif kind == protocol.ASK_TIME:
-            wall_ms = round(self._host.wall() * 1000)
-            link.send(protocol.TIME, packed(unpacker.number(), wall_ms))
-        elif kind == protocol.TIME and link.id == self.nodes.follows:
+        elif kind == protocol.TIME_REQUEST:
+            wall_ms = round(self._host.wall_time() * 1000)
+            link.send(protocol.TIME_REPLY, pack_integers(unpacker.number(), wall_ms))
+        elif kind == protocol.TIME_REPLY and link.id == self.nodes.followed_controller:
             self._on_time(unpacker)
-        elif kind == protocol.STUCK and link.id == self.nodes.follows:
+        elif kind == protocol.CONTROLLER_STALLED and link.id == self.nodes.followed_controller:
             self.election.controller_is_stuck = True
 
     # Handshake.
@@ -267,13 +272,13 @@ class Cluster:
         packer.text(self.election.cluster_id)
         packer.text(me.name)
         packer.text(me.address)
-        packer.number(self.election.life)
-        packer.number(int(self._host.wall() * 1000))
+        packer.number(self.election.incarnation)
+        packer.number(int(self._host.wall_time() * 1000))
         packer.number(self.nodes.epoch)
         self.commits.stored.pack(packer)
         self.commits.log.applied.pack(packer)
         # Older releases ignore the remaining fields.
-        packer.number(0 if self.commits.log.known().is_same(NONE) else 1)
+        packer.number(0 if self.commits.log.known_version().is_same(NONE) else 1)
         for former in self.election.former_ids:
             packer.text(former)
         link.send(protocol.HELLO, packer.take())
@@ -282,7 +287,7 @@ class Cluster:
         packer = Packer()
         for member_id in sorted(self._unreachable):
             packer.text(member_id)
-        link.send(protocol.MISSES, packer.take())
+        link.send(protocol.UNREACHABLE_MEMBERS, packer.take())
 
     def _send_register(self, link: Link) -> None:
         register = self.election.register
@@ -296,7 +301,7 @@ class Cluster:
         missed: list[str] = []
         while unpacker.has_more():
             missed.append(unpacker.text())
-        self.election.neighbours[member_id].misses = frozenset(missed)
+        self.election.neighbours[member_id].unreachable_members = frozenset(missed)
 
     def _on_hello(self, link: Link, unpacker: Unpacker, now: float) -> None:
         protocol_version, version = unpacker.number(), unpacker.text()
@@ -316,15 +321,15 @@ class Cluster:
             self._refuse(link, objection)
             return
         if self._refused.pop(link.id, ""):
-            self.election.heard(link.id, now)
+            self.election.record_contact(link.id, now)
         if epoch > self.nodes.epoch:
-            self.election.doubt()
+            self.election.request_read()
         neighbour = self.election.neighbour(Member(link.id, name, address, 0), now)
         neighbour.member = Member(link.id, name, address, 0)
-        has_restarted = neighbour.life not in (0, life)
-        is_new_link = not link.is_greeted
+        has_restarted = neighbour.incarnation not in (0, life)
+        is_new_link = not link.handshake_done
         neighbour.is_linked = True
-        neighbour.life = life
+        neighbour.incarnation = life
         neighbour.version = version
         neighbour.has_definitions = not stored.is_same(NONE)
         if unpacker.has_more():
@@ -332,19 +337,19 @@ class Cluster:
         neighbour.former_ids = []
         while unpacker.has_more():
             neighbour.former_ids.append(unpacker.text())
-        link.is_greeted = True
-        if link.id == self.nodes.follows:
+        link.handshake_done = True
+        if link.id == self.nodes.followed_controller:
             self._adopt_time(name, version, wall_s)
             # The peer may have become the controller since our last HELLO.
             self._send_hello(link.id)
             self._request_time()
         if has_restarted and self.nodes.is_controller:
             self._host.member_left(link.id)
-        self.commits.greeted(link, stored, applied)
+        self.commits.on_handshake(link, stored, applied)
         if is_new_link:
-            self._host.link_made(link.id)
+            self._host.link_established(link.id)
         else:
-            self._host.changed()
+            self._host.retry_waiting()
 
     def _refusal_reason(self, node: str, cluster_id: str, name: str, address: str) -> str:
         """Return why a peer may not join the cluster, or an empty string if it may."""
@@ -367,7 +372,7 @@ class Cluster:
         release = release_of(version)
         if not self.nodes.is_controller or release >= release_of(self.version):
             return ""
-        unknown = self.commits.log.first_unknown(release)
+        unknown = self.commits.log.first_unsupported(release)
         if not unknown:
             return ""
         return (
@@ -392,13 +397,13 @@ class Cluster:
         A time slightly in the past may only mean that the HELLO was delayed, so it is left for a
         time request to check.
         """
-        off = wall_s - self._host.wall()
-        supports_time_requests = release_of(version) >= TELLS_TIME_SINCE
+        off = wall_s - self._host.wall_time()
+        supports_time_requests = release_of(version) >= TIME_REQUESTS_SINCE
         if supports_time_requests:
-            self._clock.begin()
-        if not supports_time_requests or not -SILENT_S <= off <= 0:
-            self._host.set_wall(wall_s)
-        if abs(off) > CLOCK_OFF_S:
+            self._clock.restart()
+        if not supports_time_requests or not -FAILURE_TIMEOUT_S <= off <= 0:
+            self._host.set_wall_time(wall_s)
+        if abs(off) > CLOCK_WARNING_S:
             self._host.log(
                 30,
                 f"this machine's clock is {abs(off):.0f} s {'behind' if off > 0 else 'ahead of'} "
@@ -407,50 +412,53 @@ class Cluster:
             )
 
     def _request_time(self) -> None:
-        link = self.nodes.link_to(self.nodes.follows)
+        link = self.nodes.link_to(self.nodes.followed_controller)
         if link is not None and self._clock.is_due():
-            link.send(protocol.ASK_TIME, packed(self._clock.ask(self._host.wall())))
+            link.send(
+                protocol.TIME_REQUEST,
+                pack_integers(self._clock.start_request(self._host.wall_time())),
+            )
 
     def _on_time(self, unpacker: Unpacker) -> None:
         number, controller_s = unpacker.number(), unpacker.number() / 1000
-        own_s = self._host.wall()
+        own_s = self._host.wall_time()
         correction_s = self._clock.correction_s(number, controller_s, own_s)
         if correction_s != 0:
-            self._host.set_wall(own_s + correction_s)
+            self._host.set_wall_time(own_s + correction_s)
 
     # Per-turn processing.
 
     def tick(self, now: float) -> None:
         """Run the election, report unreachable members and flush deferred messages."""
-        self.election.lacks_definitions = self.commits.log.known().is_same(NONE)
-        self.election.tick(now, self.commits.ready())
+        self.election.lacks_definitions = self.commits.log.known_version().is_same(NONE)
+        self.election.tick(now, self.commits.admissible_nodes())
         self._request_time()
-        missed = self.election.missed(now)
+        missed = self.election.unreachable_members(now)
         if missed != self._unreachable:
             self._unreachable = missed
             for link in self.links.values():
                 self._send_unreachable(link)
         for link in self.links.values():
-            link.hurry()
+            link.flush_deferred()
             if self.election.is_stuck:
-                link.send(protocol.STUCK, b"")
+                link.send(protocol.CONTROLLER_STALLED, b"")
 
     def end_turn(self, now: float) -> None:
         """Replicate this turn's definition changes and update the acknowledgements on all links."""
-        self.commits.look_at_disk()
-        self.commits.share_changes()
-        own = self.own_position()
+        self.commits.report_stored()
+        self.commits.replicate_changes()
+        own = self.done_position()
         for link in self.links.values():
-            link.reached(self._journal.synced_position, own)
+            link.advance_acks(self._journal.synced_position, own)
 
-    def own_position(self) -> i64:
+    def done_position(self) -> i64:
         """Return the position up to which our turns are done.
 
         A turn is done when all required disks have stored it and all members have applied its
         definition changes.
         """
-        position = lower(self._journal.synced_position, self._host.confirmed_up_to())
-        return lower(position, self.commits.applied_up_to())
+        position = min_position(self._journal.synced_position, self._host.confirmed_up_to())
+        return min_position(position, self.commits.applied_up_to())
 
     def take_outputs(self, now: float) -> list[tuple[str, bytes]]:
         """Return this turn's packets as (peer id, data) pairs."""
@@ -458,18 +466,18 @@ class Cluster:
         packets: list[tuple[str, bytes]] = []
         has_content = False
         for link in self.links.values():
-            if link.is_clogged:
+            if link.is_socket_full:
                 continue
             if link.is_due() or now - link.sent_at >= HEARTBEAT_S:
                 has_content = has_content or link.writer.size() > 0
-                packets.append((link.id, link.take(position, now)))
+                packets.append((link.id, link.take_packet(position, now)))
         if has_content or self._journal.awaits_turn:
             # Later output needs a position distinct from that of these packets.
-            self._journal.pass_turn()
+            self._journal.advance_position()
         return packets
 
 
-def lower(position: i64, limit: i64) -> i64:
+def min_position(position: i64, limit: i64) -> i64:
     """Return the lower of `position` and `limit`, where -1 means no limit."""
     return limit if 0 <= limit < position else position
 
@@ -480,6 +488,6 @@ def _member_number(register: Register, member_id: str) -> int:
     return 0 if member is None else member.number
 
 
-def remembered(records: dict[str, bytes]) -> Register | None:
+def saved_register(records: dict[str, bytes]) -> Register | None:
     """Return the register saved on disk, or None if this node has never been in a cluster."""
-    return decode(records[REGISTER], 0) if REGISTER in records else None
+    return decode(records[REGISTER_RECORD], 0) if REGISTER_RECORD in records else None

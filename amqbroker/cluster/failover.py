@@ -23,7 +23,7 @@ from amqbroker.cluster.clients.forwarding import Forwarding
 from amqbroker.cluster.definitions.log import Version
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.new_leader import NO_TERM, NewLeader
-from amqbroker.cluster.replication.leader import LedQueues
+from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.mirror import MirroredQueues
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
@@ -42,7 +42,7 @@ class Failover:
         self,
         broker: Broker,
         nodes: Nodes,
-        led: LedQueues,
+        led: QueueLeaders,
         mirrored: MirroredQueues,
         forwarding: Forwarding,
         new_leader: NewLeader,
@@ -62,7 +62,7 @@ class Failover:
 
     # Placement changes.
 
-    def placed(self, queue: Queue, leader: str, placement: Placement | None) -> None:
+    def apply_placement(self, queue: Queue, leader: str, placement: Placement | None) -> None:
         """Apply a placement that the controller has decided."""
         before = queue.placement
         if placement is None:
@@ -83,41 +83,43 @@ class Failover:
             self._moved[queue.id] = queue
             if led is not None:
                 self._stop_leading(queue)
-            for settled in self._new_leader.give_up(queue.id, placement.term):
-                self._claims.keep(settled)
-            if self.is_leader(placement) and not self._mirrored.has_lost(queue):
+            for settled in self._new_leader.abandon(queue.id, placement.term):
+                self._claims.hold(settled)
+            if self.is_leader(placement) and not self._mirrored.has_lost_replica(queue):
                 self._led.lead(queue, placement)
                 is_forced = self._nodes.own_id not in before.in_sync
                 self._new_leader.begin(queue, placement.term, is_forced=is_forced)
         elif led is not None:
-            led.learn(placement)
+            led.update_placement(placement)
         if queue.role == ELSEWHERE:
             if not self._has_replica(placement):
                 self._clear(queue)
             else:
                 for line in queue.lines():
-                    attach(line, queue.copier)
-        self._mirrored.placed(queue, is_new_term=is_new_term)
+                    attach(line, queue.replicator)
+        self._mirrored.placement_changed(queue, is_new_term=is_new_term)
 
-    def applied(self, version: Version) -> None:
+    def definitions_applied(self, version: Version) -> None:
         """Send publishes and claims to the new leaders, after all definitions up to `version` are
         applied.
         """
         moved, self._moved = self._moved, {}
         if moved:
-            self._forwarding.led_anew(moved)
-            self._claims.claim(leader_changes.gather(self._broker, moved, is_failover=True))
-        self._claims.all_told(version, is_awaited=bool(moved))
+            self._forwarding.leaders_changed(moved)
+            self._claims.claim(leader_changes.collect_claims(self._broker, moved, is_failover=True))
+        self._claims.announce_complete(version, is_awaited=bool(moved))
 
-    def linked(self, node: str) -> None:
+    def link_established(self, node: str) -> None:
         """Resend the claims on queues led by `node`, after its link is restored."""
         queues = {
             int(queue.id): queue
             for queue in self._broker.queues_by_id.values()
-            if queue.leader == node and self._claims.are_heard(queue)
+            if queue.leader == node and self._claims.leader_accepts_claims(queue)
         }
         if queues:
-            self._claims.claim(leader_changes.gather(self._broker, queues, is_failover=False))
+            self._claims.claim(
+                leader_changes.collect_claims(self._broker, queues, is_failover=False)
+            )
 
     def tick(self) -> None:
         """Cancel the consumers that were waiting for the leader of a deleted queue."""
@@ -130,7 +132,8 @@ class Failover:
     def is_leader(self, placement: Placement) -> bool:
         """Return whether the placement names this incarnation of the node as the leader."""
         return (
-            placement.leader == self._nodes.own_id and placement.life == self._nodes.election.life
+            placement.leader == self._nodes.own_id
+            and placement.incarnation == self._nodes.election.incarnation
         )
 
     def _has_replica(self, placement: Placement) -> bool:
@@ -138,12 +141,12 @@ class Failover:
         node.
         """
         nodes = self._nodes
-        return nodes.own_id in placement.copies or any(
-            node in placement.copies and not nodes.is_member(node)
+        return nodes.own_id in placement.replicas or any(
+            node in placement.replicas and not nodes.is_member(node)
             for node in nodes.election.former_ids
         )
 
-    def restored(self, queue: Queue) -> None:
+    def queue_recovered(self, queue: Queue) -> None:
         """Set up a queue recovered at startup. A restarted node never resumes leading a replicated
         queue.
         """
@@ -159,9 +162,9 @@ class Failover:
         for line in queue.lines():
             copy = attach(line, None)
             copy.begin([])
-            copy.lie_down([])
+            copy.step_down([])
 
-    def made(self, queue: Queue) -> None:
+    def queue_created(self, queue: Queue) -> None:
         """Set up a new queue. It is empty, so all its replicas start in sync."""
         placement = queue.placement
         if placement is None:
@@ -169,22 +172,22 @@ class Failover:
         queue.role = LEADER if self.is_leader(placement) else ELSEWHERE
         if queue.role == LEADER:
             self._led.lead(queue, placement)
-        elif self._nodes.own_id in placement.copies:
+        elif self._nodes.own_id in placement.replicas:
             for line in queue.lines():
                 attach(line, None)
-        self._mirrored.placed(queue, is_new_term=True)
+        self._mirrored.placement_changed(queue, is_new_term=True)
 
-    def gone(self, queue: Queue) -> None:
+    def queue_deleted(self, queue: Queue) -> None:
         """Forget a deleted queue."""
         self._mirrored.forget(queue.id)
         if queue.placement is None:
             return
         self._has_deleted = True
-        self._led.give_up(queue.id)
-        self._new_leader.give_up(queue.id, NO_TERM)
+        self._led.stop_leading(queue.id)
+        self._new_leader.abandon(queue.id, NO_TERM)
         if queue.role == ELSEWHERE:
             self._clear(queue)
-        queue.copier = None
+        queue.replicator = None
 
     def _persist(self, queue: Queue) -> None:
         assert queue.vhost is not None, queue.name
@@ -229,36 +232,36 @@ class Failover:
         placement = queue.placement
         assert placement is not None, queue.name
         queue.role = ELSEWHERE
-        queue.copier = None
-        self._led.give_up(queue.id)
-        self._forwarding.stop_taking(queue)
+        queue.replicator = None
+        self._led.stop_leading(queue.id)
+        self._forwarding.stop_accepting(queue)
         if not self.is_leader(placement):
             # Skipped if this node leads the next term too, because peers would apply the notice to
             # that term.
-            self._claims.stop_hearing(queue)
+            self._claims.stop_accepting_settlements(queue)
         if was_open:
             self._step_down(queue)
 
     def _step_down(self, queue: Queue) -> None:
         dead_letters = self._broker.dead_letters.abandon(queue)
-        held = leader_changes.leave(self._broker, queue)
-        queue.lie_down()
+        held = leader_changes.release_queue(self._broker, queue)
+        queue.step_down()
         for line in queue.lines():
-            attach(line, queue.copier).lie_down(
+            attach(line, queue.replicator).step_down(
                 [entry for entry in [*held, *dead_letters] if entry.line is line]
             )
 
-    def close(self, queue: Queue) -> None:
+    def stop_serving(self, queue: Queue) -> None:
         """Stop serving a queue, but keep replicating it to its mirrors."""
         queue.role = ELSEWHERE
-        self._forwarding.stop_taking(queue)
-        self._claims.stop_hearing(queue)
+        self._forwarding.stop_accepting(queue)
+        self._claims.stop_accepting_settlements(queue)
         self._step_down(queue)
 
     def _clear(self, queue: Queue) -> None:
         """Drop all messages of a queue that should have no replica on this node."""
         for line in queue.lines():
-            if line.log is not None and isinstance(line.log.witness, Replica):
-                line.log.witness.clear()
-        if queue.seen is not None:
-            queue.seen.clear()
+            if line.log is not None and isinstance(line.log.observer, Replica):
+                line.log.observer.clear()
+        if queue.deduplication is not None:
+            queue.deduplication.clear()

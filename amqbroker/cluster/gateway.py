@@ -8,28 +8,28 @@ from typing import final
 from mypy_extensions import i64
 
 from amqbroker.cluster.claims import Claims
+from amqbroker.cluster.clients.capacity_checks import CapacityChecks
 from amqbroker.cluster.clients.commit_checks import CommitChecks
 from amqbroker.cluster.clients.forwarding import Forwarding
 from amqbroker.cluster.clients.remote_sessions import RemoteSessions
-from amqbroker.cluster.clients.room_checks import RoomChecks
 from amqbroker.cluster.clients.uncommitted import UncommittedChanges
-from amqbroker.cluster.cluster import Cluster, lower
+from amqbroker.cluster.cluster import Cluster, min_position
 from amqbroker.cluster.definitions.deletions import Deletions
 from amqbroker.cluster.failover import Failover
 from amqbroker.cluster.handover import Handovers
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packing import Packer, Unpacker
-from amqbroker.cluster.membership.status import Statuses, read_status
+from amqbroker.cluster.membership.status import StatusExchange, read_status
 from amqbroker.cluster.new_leader import NewLeader
-from amqbroker.cluster.replication.leader import LedQueues
-from amqbroker.cluster.replication.loads import Loads
+from amqbroker.cluster.replication.leader import QueueLeaders
+from amqbroker.cluster.replication.leader_counts import LeaderCounts
 from amqbroker.cluster.replication.mirror import MirroredQueues
 from amqbroker.cluster.replication.placement import Placements
-from amqbroker.cluster.replication.policies import needed_in_sync
+from amqbroker.cluster.replication.policies import required_in_sync
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
-from amqbroker.cluster.replication.reports import Reports
+from amqbroker.cluster.replication.reports import ReplicationReports
 from amqbroker.core.broker import Broker
-from amqbroker.core.cluster_api import EVERYTHING, ClusterApi, Committer, Publisher, Question
+from amqbroker.core.cluster_api import POSITION_MAX, ClusterApi, CommitPart, Committer, Publisher
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.placement import Placement
@@ -40,7 +40,7 @@ from amqbroker.sessions.commit_checks import CHECKS_SINCE
 
 
 @final
-class Call:
+class ControlMessage:
     """An event for the I/O layer: a control request or response from a peer, or the loss of its
     link.
     """
@@ -66,19 +66,19 @@ class ClusterGateway(ClusterApi):
         self._broker = broker
         self.cluster = cluster
         self.nodes = nodes
-        self.life = nodes.election.life
-        self.statuses = Statuses(broker, nodes)
-        self.loads = Loads(broker)
+        self.life = nodes.election.incarnation
+        self.statuses = StatusExchange(broker, nodes)
+        self.loads = LeaderCounts(broker)
         self.deletions = Deletions(broker, nodes)
         self.placements = Placements(broker, nodes, cluster.commits, self.statuses, self.loads)
         self.numbers = PublishNumbers(broker.journal, numbers)
-        self.led = LedQueues(broker, nodes, self.placements, self.numbers)
+        self.led = QueueLeaders(broker, nodes, self.placements, self.numbers)
         self.mirrored = MirroredQueues(broker, nodes, self.placements, self.numbers, self.led)
         self.forwarding = Forwarding(broker, nodes, self.led, self.numbers)
         self.led.publishers = self.forwarding
         self.sessions = RemoteSessions(broker, nodes)
         self.commit_checks = CommitChecks(broker, nodes, self.sessions)
-        self.room_checks = RoomChecks(broker, nodes, self.commit_checks, self.forwarding)
+        self.capacity_checks = CapacityChecks(broker, nodes, self.commit_checks, self.forwarding)
         self.uncommitted = UncommittedChanges(broker, self.sessions)
         self.new_leader = NewLeader(broker, nodes, self.led, self.forwarding, self.sessions)
         self.claims = Claims(broker, nodes, self.new_leader)
@@ -94,15 +94,15 @@ class ClusterGateway(ClusterApi):
         self.handovers = Handovers(
             broker, nodes, self.led, self.placements, self.loads, self.failover
         )
-        self._reports = Reports(broker, nodes, self.led)
+        self._reports = ReplicationReports(broker, nodes, self.led)
         # Whether an administrator is draining this node, so that it should lead no queues.
         self.is_draining = False
         # True while a snapshot of the definitions is being applied.
-        self.is_catching_up = False
+        self.is_applying_snapshot = False
         # True until the first snapshot has been applied.
-        self.is_new = True
+        self.awaits_first_snapshot = True
         self._position_advanced = False
-        self._calls: list[Call] = []
+        self._calls: list[ControlMessage] = []
         self._handlers = self._build_handlers()
 
     # Incoming messages.
@@ -117,9 +117,9 @@ class ClusterGateway(ClusterApi):
         elif kind == protocol.SESSION_BYTES:
             self.sessions.on_session_bytes(node, body)
         elif kind == protocol.STATUS:
-            self.statuses.hear(node, read_status(body))
-        elif kind >= protocol.CALL:
-            self._calls.append(Call(node, kind, body))
+            self.statuses.update(node, read_status(body))
+        elif kind >= protocol.CONTROL_REQUEST:
+            self._calls.append(ControlMessage(node, kind, body))
         else:
             handler = self._handlers.get(kind)
             if handler is not None:
@@ -130,32 +130,32 @@ class ClusterGateway(ClusterApi):
         commits.
         """
         return {
-            protocol.ASK_DELETE: self.deletions.on_ask_delete,
+            protocol.DELETE_REQUEST: self.deletions.on_delete_request,
             protocol.SESSION: self.sessions.on_session,
-            protocol.SESSION_ROOM: self.sessions.on_session_room,
+            protocol.SESSION_CREDIT: self.sessions.on_session_credit,
             protocol.SESSION_END: self.sessions.on_session_end,
             protocol.SESSION_DELAY: self._on_session_delay,
             protocol.REVOKED: self.sessions.on_revoked,
             protocol.CHECK_COMMIT: self.commit_checks.on_check,
             protocol.COMMIT_CHECKED: self.commit_checks.on_checked,
             protocol.REPLY: self.sessions.on_reply,
-            protocol.TURNED_AWAY: self.forwarding.on_turned_away,
-            protocol.NOT_TAKEN: self.forwarding.on_not_taken,
-            protocol.FEW_COPIES: self.forwarding.on_few_copies,
+            protocol.PUBLISH_REFUSED: self.forwarding.on_publish_refused,
+            protocol.RESEND_REQUIRED: self.forwarding.on_resend_required,
+            protocol.TOO_FEW_REPLICAS: self.forwarding.on_too_few_replicas,
             protocol.CLAIM: self.new_leader.on_claim,
             protocol.SETTLE: self.new_leader.on_settle,
-            protocol.CLAIMED: self.new_leader.on_claimed,
-            protocol.UNHEARD: self.claims.on_unheard,
+            protocol.CLAIMS_COMPLETE: self.new_leader.on_claims_complete,
+            protocol.SETTLEMENTS_IGNORED: self.claims.on_settlements_ignored,
             protocol.IN_SYNC: self.placements.on_in_sync,
-            protocol.LACKS: self.placements.on_lacks,
+            protocol.REPLICA_LOST: self.placements.on_replica_lost,
             protocol.FOLLOW: self.mirrored.on_follow,
-            protocol.HAVE: self.led.on_have,
-            protocol.LEFT: self.led.on_left,
-            protocol.NUMBERS: self.mirrored.on_numbers,
+            protocol.MIRROR_RANGES: self.led.on_mirror_ranges,
+            protocol.NOT_FOLLOWING: self.led.on_not_following,
+            protocol.PUBLISH_NUMBERS: self.mirrored.on_publish_numbers,
             protocol.SETTLED: self.mirrored.on_settled,
-            protocol.COUNT: self.mirrored.on_count,
-            protocol.FED: self.mirrored.on_fed,
-            protocol.IDS: self.mirrored.on_ids,
+            protocol.DELIVERY_COUNT: self.mirrored.on_delivery_count,
+            protocol.CATCH_UP_LIMIT: self.mirrored.on_catch_up_limit,
+            protocol.DEDUPLICATION_IDS: self.mirrored.on_ids,
             protocol.WITHDRAWN: self.mirrored.on_withdrawn,
             protocol.RESIGN: self.handovers.on_resign,
             protocol.RESIGNED: self.handovers.on_resigned,
@@ -176,8 +176,8 @@ class ClusterGateway(ClusterApi):
     def is_up(self, node: str) -> bool:
         return self.nodes.is_up(node)
 
-    def lacks_release(self, release: int) -> str:
-        return self.nodes.lacks_release(release)
+    def why_unsupported(self, release: int) -> str:
+        return self.nodes.unsupported_reason(release)
 
     def is_member(self, node: str) -> bool:
         return self.nodes.is_member(node)
@@ -192,15 +192,15 @@ class ClusterGateway(ClusterApi):
         link = self.nodes.links.get(node)
         return link is not None and link.is_full()
 
-    def has_given_up(self, position: i64) -> bool:
+    def is_change_abandoned(self, position: i64) -> bool:
         """Return whether the change at `position` may be lost because this node is no longer the
         controller.
         """
-        return self.uncommitted.has(position)
+        return self.uncommitted.was_abandoned(position)
 
-    def changed(self) -> None:
+    def retry_waiting(self) -> None:
         """Retry all commands that wait for another node, after a node became reachable or left."""
-        remote_sessions.try_again(self._broker)
+        remote_sessions.retry_waiting(self._broker)
 
     # Queues.
 
@@ -211,31 +211,35 @@ class ClusterGateway(ClusterApi):
         queue.leader = client_node
         if queue.durable:
             queue.leader = self.placements.first_leader(queue, client_node)
-        queue.placement = self.placements.first(queue, queue.leader)
+        queue.placement = self.placements.initial_placement(queue, queue.leader)
 
-    def queue_made(self, queue: Queue) -> None:
+    def queue_created(self, queue: Queue) -> None:
         """Set up this node's role in a new queue."""
         placement = queue.placement
-        if self.is_catching_up and placement is not None and self.home in placement.in_sync:
+        if (
+            self.is_applying_snapshot
+            and placement is not None
+            and self.node_id in placement.in_sync
+        ):
             # This node either lost the queue or never received its first messages.
-            self.mirrored.note_lost(queue)
-        if not queue.durable and queue.leader == self.home:
+            self.mirrored.mark_replica_lost(queue)
+        if not queue.durable and queue.leader == self.node_id:
             # Delete the queue if it belonged to this node's previous process and the controller of
             # that time failed too, or if its owner disconnected before the declaration was
             # committed.
-            is_old = self.is_catching_up and self.is_new
+            is_old = self.is_applying_snapshot and self.awaits_first_snapshot
             if is_old or (queue.owner != 0 and queue.owner not in self._broker.clients):
-                self.deletions.ask(queue)
-        self.loads.moved("", queue.leader)
-        self.failover.made(queue)
+                self.deletions.request(queue)
+        self.loads.leader_changed("", queue.leader)
+        self.failover.queue_created(queue)
 
-    def queue_gone(self, queue: Queue) -> None:
+    def queue_deleted(self, queue: Queue) -> None:
         """Forget a deleted queue."""
         self._broker.queues_by_id.pop(queue.id, None)
-        self.loads.moved(queue.leader, "")
+        self.loads.leader_changed(queue.leader, "")
         self.forwarding.forget(queue)
         self.placements.forget(queue)
-        self.failover.gone(queue)
+        self.failover.queue_deleted(queue)
 
     def decided_settings(self, queue: Queue) -> Settings:
         """Return a queue's newest settings, even if they are not applied yet. Controller only."""
@@ -247,24 +251,24 @@ class ClusterGateway(ClusterApi):
 
     def place_queue(self, queue: Queue, leader: str, placement: Placement | None) -> None:
         """Apply the controller's placement decision for a queue."""
-        if not self.cluster.commits.log.is_sure() and placement is not None:
+        if not self.cluster.commits.log.is_committed() and placement is not None:
             # The previous controller's decision may be uncommitted, so it must be proposed again.
-            self.placements.decide_again(queue, placement)
+            self.placements.propose_again(queue, placement)
         else:
             before = queue.leader
-            self.failover.placed(queue, leader, placement)
-            self.loads.moved(before, queue.leader)
+            self.failover.apply_placement(queue, leader, placement)
+            self.loads.leader_changed(before, queue.leader)
 
     def rules_changed(self, queue: Queue) -> None:
         """Re-evaluate a queue's replication after its policies changed."""
         self.placements.rules_changed(queue)
         led = self.led.queues.get(queue.id)
         if led is not None:
-            led.look()
+            led.refresh()
 
-    def can_be_led(self, queue: Queue) -> bool:
+    def can_have_leader(self, queue: Queue) -> bool:
         """Return whether a node with all of the queue's messages is a member."""
-        return self.forwarding.can_be_led(queue)
+        return self.forwarding.can_have_leader(queue)
 
     def await_mirrors(self, queue: Queue) -> None:
         """Hold back this turn's position until the queue's mirrors have stored everything sent to
@@ -276,11 +280,11 @@ class ClusterGateway(ClusterApi):
 
     def delete_queue(self, queue: Queue) -> i64:
         """Ask the controller to delete a queue, and return the journal position to wait for."""
-        return self.deletions.ask(queue)
+        return self.deletions.request(queue)
 
-    def is_ending(self, queue: Queue) -> bool:
+    def is_being_deleted(self, queue: Queue) -> bool:
         """Return whether a request to delete this queue is pending."""
-        return self.deletions.is_asked(queue)
+        return self.deletions.is_pending(queue)
 
     # Clients.
 
@@ -300,33 +304,33 @@ class ClusterGateway(ClusterApi):
         """Return whether so many forwarded publishes are unacknowledged that publishers must
         pause.
         """
-        return self.forwarding.is_behind()
+        return self.forwarding.is_buffer_full()
 
     def settled(self, client_id: int, number: int, entry: QueueEntry, outcome: int) -> None:
         """Record that a local client settled a message that a remote leader delivered."""
-        self.claims.settled(client_id, number, entry, outcome)
+        self.claims.record_settlement(client_id, number, entry, outcome)
 
-    def must_ask_for_room(self, queue: Queue) -> bool:
+    def needs_capacity_grant(self, queue: Queue) -> bool:
         """Return whether dead letters for this queue must wait for a capacity check by its
         leader.
         """
-        return self.room_checks.applies_to(queue)
+        return self.capacity_checks.applies_to(queue)
 
-    def room_for(self, queue: Queue, messages: list[Message]) -> int:
+    def capacity_for(self, queue: Queue, messages: list[Message]) -> int:
         """Return how many of these dead letters may be sent now. If none, start a check with the
         leader.
         """
-        return self.room_checks.room_for(queue, messages)
+        return self.capacity_checks.sendable_count(queue, messages)
 
-    def takes_publishes(self, queue: Queue) -> bool:
+    def accepts_publishes(self, queue: Queue) -> bool:
         """Return whether the queue can have a leader and has enough in-sync replicas."""
         placement = queue.placement
-        is_short = placement is not None and len(placement.in_sync) < needed_in_sync(queue)
-        return not is_short and self.can_be_led(queue)
+        is_short = placement is not None and len(placement.in_sync) < required_in_sync(queue)
+        return not is_short and self.can_have_leader(queue)
 
-    def check_commit(self, committer: Committer, questions: list[Question]) -> None:
+    def check_commit(self, committer: Committer, questions: list[CommitPart]) -> None:
         """Ask the leaders of these queues whether a transaction can be committed."""
-        self.commit_checks.ask(committer, questions)
+        self.commit_checks.request(committer, questions)
 
     def revoke(self, node: str, client_id: int, number: int, entries: list[QueueEntry]) -> None:
         """Notify a client's node that these deliveries, all from one queue, have timed out."""
@@ -336,17 +340,17 @@ class ClusterGateway(ClusterApi):
         """Tell a proxy how long its client's next command has waited here, or 0 if none is
         waiting.
         """
-        if not self.nodes.lacks_release(CHECKS_SINCE):
+        if not self.nodes.unsupported_reason(CHECKS_SINCE):
             packer = Packer()
             packer.number(client_id)
             packer.number(delay_ms)
-            self.nodes.tell(node, protocol.SESSION_DELAY, packer)
+            self.nodes.send(node, protocol.SESSION_DELAY, packer)
 
     def _on_session_delay(self, node: str, unpacker: Unpacker) -> None:
         proxy = self.sessions.proxy(node, unpacker.number())
         delay_ms = unpacker.number()
         if proxy is not None:
-            proxy.held.input_time = self._broker.now - delay_ms / 1000 if delay_ms > 0 else 0.0
+            proxy.pending.input_time = self._broker.now - delay_ms / 1000 if delay_ms > 0 else 0.0
 
     def reply(self, node: str, key: str, message: Message) -> None:
         """Send a direct reply to a requester connected to `node`."""
@@ -362,9 +366,9 @@ class ClusterGateway(ClusterApi):
         """Send a client's frames to its proxy on `node`."""
         self.sessions.send(node, client_id, data)
 
-    def give_room(self, node: str, client_id: int, size: i64) -> None:
+    def grant_credit(self, node: str, client_id: int, size: i64) -> None:
         """Grant a proxy credit for the bytes that its client has consumed."""
-        self.sessions.give_room(node, client_id, size)
+        self.sessions.grant_credit(node, client_id, size)
 
     def end_session(self, node: str, client_id: int) -> None:
         """Notify `node` that a client's session has ended."""
@@ -374,9 +378,9 @@ class ClusterGateway(ClusterApi):
 
     def linked_nodes(self) -> list[str]:
         """Return the ids of the currently reachable peers."""
-        return [link.id for link in self.nodes.links.values() if link.is_greeted]
+        return [link.id for link in self.nodes.links.values() if link.handshake_done]
 
-    def call(self, node: str, kind: int, body: bytes) -> bool:
+    def send_control(self, node: str, kind: int, body: bytes) -> bool:
         """Send a control message for the I/O layer. Return False if there is no link to `node`."""
         link = self.nodes.links.get(node)
         if link is None:
@@ -384,12 +388,12 @@ class ClusterGateway(ClusterApi):
         link.send(kind, body)
         return True
 
-    def under_way(self, node: str) -> int:
+    def bytes_in_flight(self, node: str) -> int:
         """Return the number of bytes in flight to `node`, or 0 if there is no link."""
         link = self.nodes.links.get(node)
-        return 0 if link is None else link.under_way()
+        return 0 if link is None else link.bytes_in_flight()
 
-    def take_calls(self) -> list[Call]:
+    def take_control_messages(self) -> list[ControlMessage]:
         """Return and clear the events queued for the I/O layer."""
         calls = self._calls
         self._calls = []
@@ -399,35 +403,37 @@ class ClusterGateway(ClusterApi):
 
     def tick(self, now: float) -> None:
         """Run the periodic work of all components."""
-        if self._broker.awaiting_others:
+        if self._broker.awaiting_remote:
             # A peer may have closed a session without any other event that would trigger a retry.
-            self.changed()
-        if self.reached == EVERYTHING:
+            self.retry_waiting()
+        if self.acked_position == POSITION_MAX:
             # A command may have been sent back for a retry after all nodes had already applied the
             # last change.
-            remote_sessions.all_know(self._broker)
-        if self._broker.waiting:
+            remote_sessions.retry_bounced(self._broker)
+        if self._broker.awaiting_journal:
             # A command is sent back only at the next position, so that two nodes cannot bounce it
             # in a tight loop. Advance the position here in case nothing else is written.
-            self.cluster.commits.share_changes()
-            self._broker.journal.pass_turn()
+            self.cluster.commits.replicate_changes()
+            self._broker.journal.advance_position()
             self._position_advanced = True
         self.mirrored.tick()
         self.led.tick(now)
         self.forwarding.tick(now)
         self.commit_checks.tick()
-        self.room_checks.tick(now)
+        self.capacity_checks.tick(now)
         self.deletions.tick()
         self.sessions.reservations.tick(now)
         self.failover.tick()
         if self.new_leader.starting:
-            self.new_leader.look()
-        self.mirrored.tell_lost()
+            self.new_leader.serve_ready_queues()
+        self.mirrored.report_lost_replicas()
         self.handovers.tick(now)
         self._reports.tick(now)
         if self.nodes.is_controller:
             self.placements.tick(now)
-        self.statuses.tell(is_draining=self.is_draining, lacking=len(self.led.lacking))
+        self.statuses.broadcast(
+            is_draining=self.is_draining, lacking=len(self.led.under_replicated)
+        )
 
     def end_turn(self) -> None:
         """Queue this turn's output for all peers."""
@@ -436,48 +442,48 @@ class ClusterGateway(ClusterApi):
         self.cluster.end_turn(self._broker.now)
         # Lower the limit now, because the local disk may store this turn before the links are next
         # checked.
-        self.reached = min(self.reached, self._reached())
+        self.acked_position = min(self.acked_position, self._reached())
 
     def progress(self) -> bool:
         """Process acknowledgements from peers, and return whether waiting work can continue."""
         self._process_acks()
-        before = self.reached
-        self.reached = self._reached()
-        if self.reached > before:
-            remote_sessions.all_know(self._broker)
+        before = self.acked_position
+        self.acked_position = self._reached()
+        if self.acked_position > before:
+            remote_sessions.retry_bounced(self._broker)
         position_advanced, self._position_advanced = self._position_advanced, False
-        return position_advanced or self.reached > before
+        return position_advanced or self.acked_position > before
 
     def _reached(self) -> i64:
         """Return the position up to which this node is not waiting for any peer."""
-        reached = lower(EVERYTHING, self.led.confirmed_up_to())
-        reached = lower(reached, self.forwarding.answered_up_to())
-        reached = lower(reached, self.deletions.answered_up_to())
-        return lower(reached, self.cluster.commits.applied_up_to())
+        reached = min_position(POSITION_MAX, self.led.confirmed_up_to())
+        reached = min_position(reached, self.forwarding.acked_up_to())
+        reached = min_position(reached, self.deletions.completed_up_to())
+        return min_position(reached, self.cluster.commits.applied_up_to())
 
     def _process_acks(self) -> None:
-        self.led.look_at_disks()
-        self.forwarding.answered(self.home, self.cluster.own_position())
+        self.led.check_stored()
+        self.forwarding.acknowledge(self.node_id, self.cluster.done_position())
         for each in self.nodes.links.values():
-            self.forwarding.answered(each.id, each.their_done)
-            self.forwarding.seen(each)
-            self.claims.answered(each.id, each.their_done)
+            self.forwarding.acknowledge(each.id, each.peer_done)
+            self.forwarding.resume(each)
+            self.claims.acknowledge(each.id, each.peer_done)
         controller = self.nodes.links.get(self.nodes.election.controller())
-        self.deletions.look_at_link(controller, self.cluster.own_position())
+        self.deletions.drop_completed(controller, self.cluster.done_position())
 
     # Links.
 
-    def linked(self, node: str) -> None:
+    def link_established(self, node: str) -> None:
         """Resend status, claims and unacknowledged publishes after a link is established."""
         link = self.nodes.links[node]
-        self.statuses.greet(link)
+        self.statuses.send_to(link)
         self.new_leader.link_changed(node)
-        self.failover.linked(node)
-        self.claims.linked(node)
+        self.failover.link_established(node)
+        self.claims.link_established(node)
         packer = Packer()
         self.cluster.commits.log.applied_up_to().pack(packer)
-        link.send(protocol.CLAIMED, packer.take())
-        self.forwarding.send_again(node)
+        link.send(protocol.CLAIMS_COMPLETE, packer.take())
+        self.forwarding.resend(node)
         self.placements.nodes_changed()
 
     def link_lost(self, node: str) -> None:
@@ -489,7 +495,7 @@ class ClusterGateway(ClusterApi):
         self.claims.link_lost(node)
         self.new_leader.link_changed(node)
         self.sessions.link_lost(node)
-        self.statuses.hear(node, None)
-        self._calls.append(Call(node, protocol.LOST, b""))
+        self.statuses.update(node, None)
+        self._calls.append(ControlMessage(node, protocol.LINK_LOST, b""))
         # There may be a new controller by now.
-        self.changed()
+        self.retry_waiting()

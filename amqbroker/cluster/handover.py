@@ -18,31 +18,31 @@ from amqbroker.cluster.failover import Failover
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
-from amqbroker.cluster.replication.leader import LedQueues
-from amqbroker.cluster.replication.loads import Loads
+from amqbroker.cluster.replication.leader import QueueLeaders
+from amqbroker.cluster.replication.leader_counts import LeaderCounts
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.core.broker import Broker
 from amqbroker.queues.placement import ELSEWHERE, Placement
 from amqbroker.queues.queue import Queue
 
 # The interval at which RESIGN and RESIGNED are repeated until the next leader is appointed.
-SAY_S: Final = 0.5
+RESEND_INTERVAL_S: Final = 0.5
 
 
 @final
-class Move:
+class Handover:
     """A handover in progress from node `before` to node `leader`.
 
     The request is repeated because the old leader may miss it or have an outdated placement.
     """
 
-    __slots__ = ("asked_at", "before", "leader", "queue")
+    __slots__ = ("leader", "old_leader", "queue", "requested_at")
 
     def __init__(self, queue: Queue, before: str, leader: str) -> None:
         self.queue = queue
-        self.before = before
+        self.old_leader = before
         self.leader = leader
-        self.asked_at = -SAY_S
+        self.requested_at = -RESEND_INTERVAL_S
 
 
 @final
@@ -53,7 +53,7 @@ class Resignation:
         self.queue = queue
         self.term: i64 = placement.term
         self.version: i64 = placement.version
-        self.said_at = -SAY_S
+        self.sent_at = -RESEND_INTERVAL_S
 
 
 @final
@@ -64,9 +64,9 @@ class Handovers:
         self,
         broker: Broker,
         nodes: Nodes,
-        led: LedQueues,
+        led: QueueLeaders,
         placements: Placements,
-        loads: Loads,
+        loads: LeaderCounts,
         failover: Failover,
     ) -> None:
         self._broker = broker
@@ -76,7 +76,7 @@ class Handovers:
         self._loads = loads
         self._failover = failover
         # The handovers that this controller has started, by queue id.
-        self._moving: dict[int, Move] = {}
+        self._moving: dict[int, Handover] = {}
         self._resigned: dict[int, Resignation] = {}
 
     # Controller side.
@@ -93,7 +93,7 @@ class Handovers:
         loads = dict.fromkeys(self._nodes.members(), 0)
         queues: list[tuple[Queue, Placement]] = []
         for queue in self._broker.queues_by_id.values():
-            placement = self._placements.decided(queue)
+            placement = self._placements.latest(queue)
             if placement is not None and placement.leader in loads and not queue.deleted:
                 loads[placement.leader] += 1
                 queues.append((queue, placement))
@@ -115,30 +115,30 @@ class Handovers:
 
     def move(self, queue: Queue, leader: str) -> None:
         """Start handing a queue over to `leader`, which must be in sync."""
-        placement = self._placements.decided(queue)
+        placement = self._placements.latest(queue)
         if placement is None or leader not in placement.in_sync or queue.id in self._moving:
             return
-        move = Move(queue, placement.leader, leader)
+        move = Handover(queue, placement.leader, leader)
         self._moving[queue.id] = move
         self._request_resignation(move, self._broker.now)
 
-    def _request_resignation(self, move: Move, now: float) -> None:
+    def _request_resignation(self, move: Handover, now: float) -> None:
         """Ask the old leader to resign, unless it has already been replaced."""
         queue = move.queue
-        placement = self._placements.decided(queue)
-        if placement is None or placement.leader != move.before or queue.deleted:
+        placement = self._placements.latest(queue)
+        if placement is None or placement.leader != move.old_leader or queue.deleted:
             del self._moving[queue.id]
             return
-        if now - move.asked_at < SAY_S:
+        if now - move.requested_at < RESEND_INTERVAL_S:
             return
-        move.asked_at = now
-        if move.before == self._nodes.own_id:
+        move.requested_at = now
+        if move.old_leader == self._nodes.own_id:
             self._resign(queue.id, placement.version)
             return
         packer = Packer()
         packer.number(queue.id)
         packer.number(placement.version)
-        self._nodes.tell(move.before, protocol.RESIGN, packer)
+        self._nodes.send(move.old_leader, protocol.RESIGN, packer)
 
     def on_resigned(self, node: str, unpacker: Unpacker) -> None:
         """Appoint the next leader of a queue whose leader has resigned."""
@@ -148,10 +148,10 @@ class Handovers:
 
     def _choose_next(self, node: str, queue_id: i64, version: i64) -> None:
         queue = self._broker.queues_by_id.get(queue_id)
-        placement = None if queue is None else self._placements.decided(queue)
+        placement = None if queue is None else self._placements.latest(queue)
         if queue is None or placement is None or placement.version != version:
             return
-        life_of = self._nodes.life_of
+        life_of = self._nodes.incarnation_of
         eligible = [each for each in placement.in_sync if life_of(each) != 0]
         if node != placement.leader or not eligible:
             return
@@ -160,8 +160,8 @@ class Handovers:
         if wanted not in eligible:
             loads = self._loads.of(self._nodes.members())
             wanted = self._placements.next_leader(eligible, node, loads)
-        self._placements.plan(
-            queue, placement.next(placement.in_sync, placement.copies, wanted, life_of(wanted))
+        self._placements.propose(
+            queue, placement.next(placement.in_sync, placement.replicas, wanted, life_of(wanted))
         )
 
     # Leader side.
@@ -181,8 +181,8 @@ class Handovers:
             or placement.version != version
         ):
             return
-        self._failover.close(queue)
-        self._led.queues[queue.id].leave()
+        self._failover.stop_serving(queue)
+        self._led.queues[queue.id].flush_for_handover()
         self._resigned[queue.id] = Resignation(queue, placement)
 
     def tick(self, now: float) -> None:
@@ -199,8 +199,10 @@ class Handovers:
                 if led is not None and led.placement.term == resigned.term:
                     # The placement changed within the same term, so the resignation still stands.
                     self._resigned[queue_id] = Resignation(resigned.queue, led.placement)
-            elif now - resigned.said_at >= SAY_S and led.has_stored(led.left_at):
-                resigned.said_at = now
+            elif now - resigned.sent_at >= RESEND_INTERVAL_S and led.has_stored(
+                led.handover_position
+            ):
+                resigned.sent_at = now
                 self._send_resigned(queue_id, resigned.version)
 
     def _send_resigned(self, queue_id: i64, version: i64) -> None:
@@ -210,4 +212,4 @@ class Handovers:
         packer = Packer()
         packer.number(queue_id)
         packer.number(version)
-        self._nodes.tell(self._nodes.controller(), protocol.RESIGNED, packer)
+        self._nodes.send(self._nodes.controller(), protocol.RESIGNED, packer)

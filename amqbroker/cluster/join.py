@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, final
 
 from amqbroker.cluster.broker import BrokerDefinitions, BrokerHost
-from amqbroker.cluster.cluster import Cluster, remembered
+from amqbroker.cluster.cluster import Cluster, saved_register
 from amqbroker.cluster.definitions.log import DefinitionLog
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.membership.election import Election
@@ -29,7 +29,7 @@ class Identity:
 
     def __init__(self, member: Member, life: int) -> None:
         self.member = member
-        self.life = life
+        self.incarnation = life
 
 
 @final
@@ -58,18 +58,18 @@ def join(
     own, host = BrokerDefinitions(broker), BrokerHost(broker)
     records = _records(broker)
     log = DefinitionLog.recover(own, records)
-    election = Election(identity.member, identity.life, remembered(records), broker.now)
-    election.former_ids = former_ids(own, records, election.me, election.remembered)
+    election = Election(identity.member, identity.incarnation, saved_register(records), broker.now)
+    election.former_ids = former_ids(own, records, election.me, election.saved_register)
     cluster = Cluster(Nodes(election), own, log, broker.journal, host)
     others = ClusterGateway(broker, cluster, numbers)
-    own.others = host.others = others
-    broker.others = others
+    own.gateway = host.gateway = others
+    broker.cluster = others
     broker.turn.forwarder = others
     for queue in broker.all_queues():
         if is_shared(queue.name):
-            queue.role = ALONE if queue.leader in ("", others.home) else ELSEWHERE
+            queue.role = ALONE if queue.leader in ("", others.node_id) else ELSEWHERE
             broker.queues_by_id[queue.id] = queue
-            others.failover.restored(queue)
+            others.failover.queue_recovered(queue)
     Ticker(broker, others)
     return cluster, others
 

@@ -13,18 +13,18 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.clients.forwarding import Forwarding
 from amqbroker.cluster.clients.remote_sessions import RemoteSessions
-from amqbroker.cluster.clients.reservations import RESERVED_S_MAX
+from amqbroker.cluster.clients.reservations import RESERVATION_TIMEOUT_S
 from amqbroker.cluster.definitions.log import NONE, Version, read_version
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import Packer, Unpacker, packed
-from amqbroker.cluster.membership.election import SILENT_S
+from amqbroker.cluster.links.packing import Packer, Unpacker, pack_integers
+from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.nodes import Nodes
-from amqbroker.cluster.replication.leader import LedQueues
+from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.exchanges.base import Table
-from amqbroker.message import HELD_ELSEWHERE
+from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.groups import NO_KEY
@@ -46,14 +46,14 @@ HAS_KEYS: Final = 2
 
 
 @final
-class Settled:
+class Settlement:
     """A client's settlement of a message that another leader delivered."""
 
     __slots__ = (
+        "channel_number",
         "client_id",
         "index",
         "line_id",
-        "number",
         "outcome",
         "position",
         "queue_id",
@@ -72,7 +72,7 @@ class Settled:
     ) -> None:
         self.queue_id: i64 = queue_id
         self.client_id = client_id
-        self.number = number
+        self.channel_number = number
         self.outcome = outcome
         self.line_id: i64 = line_id
         self.index: i64 = index
@@ -81,7 +81,7 @@ class Settled:
         # The term in which it was sent. It must not be sent to a leader of an earlier term.
         self.term: i64 = 0
 
-    def place(self) -> tuple[int, int]:
+    def message_key(self) -> tuple[int, int]:
         """Return the message's (line id, index)."""
         return int(self.line_id), int(self.index)
 
@@ -90,7 +90,7 @@ class Settled:
         packer = Packer()
         # Earlier releases stop reading after the index, so FAIL is sent as REQUEUE plus a flag.
         outcome = REQUEUE if self.outcome == FAIL else self.outcome
-        for number in (self.queue_id, self.client_id, self.number, outcome):
+        for number in (self.queue_id, self.client_id, self.channel_number, outcome):
             packer.number(number)
         packer.number(self.line_id)
         packer.number(self.index)
@@ -99,22 +99,24 @@ class Settled:
         return packer
 
 
-def gives_back(settled: Settled) -> bool:
+def is_requeue(settled: Settlement) -> bool:
     """Return whether the settlement requeues its message."""
     return settled.outcome in (REQUEUE, FAIL)
 
 
-def read_settled(unpacker: Unpacker) -> Settled:
+def read_settlement(unpacker: Unpacker) -> Settlement:
     """Decode a settlement, up to but excluding the term. Raises PacketError."""
     numbers = [unpacker.number() for _ in range(6)]
     outcome = FAIL if unpacker.has_more() and unpacker.number() else numbers[3]
-    return Settled(numbers[0], numbers[1], numbers[2], outcome, numbers[4], numbers[5], 0)
+    return Settlement(numbers[0], numbers[1], numbers[2], outcome, numbers[4], numbers[5], 0)
 
 
-def say_unheard(link: Link, queue: Queue) -> None:
+def send_settlements_ignored(link: Link, queue: Queue) -> None:
     """Notify a peer that settlements for this queue after its last seen position are ignored."""
     assert queue.placement is not None, queue.name
-    link.send(protocol.UNHEARD, packed(queue.id, link.seen, queue.placement.term))
+    link.send(
+        protocol.SETTLEMENTS_IGNORED, pack_integers(queue.id, link.seen, queue.placement.term)
+    )
 
 
 def pack_claim(claim: Claim, term: i64) -> Packer:
@@ -130,7 +132,7 @@ def pack_claim(claim: Claim, term: i64) -> Packer:
         for number in (consumer.no_ack, consumer.exclusive, consumer.priority, consumer.prefetch):
             packer.number(int(number))
         packer.blob(definitions.encode(consumer.arguments))
-    for entry in claim.held:
+    for entry in claim.deliveries:
         packer.number(entry.queue_id)
         packer.number(entry.index)
         if has_keys:
@@ -142,13 +144,22 @@ def pack_claim(claim: Claim, term: i64) -> Packer:
 class RemoteClaim:
     """The consumer and the messages that a client of another node claims."""
 
-    __slots__ = ("arguments", "client_id", "flags", "keys", "node", "number", "places", "tag")
+    __slots__ = (
+        "arguments",
+        "channel_number",
+        "client_id",
+        "flags",
+        "group_keys",
+        "message_keys",
+        "node",
+        "tag",
+    )
 
     def __init__(self, node: str, unpacker: Unpacker) -> None:
         """Decode the part of a CLAIM that follows the queue and the term. Raises PacketError."""
         self.node = node
         self.client_id = unpacker.number()
-        self.number = unpacker.number()
+        self.channel_number = unpacker.number()
         self.tag: str | None = None
         # no_ack, exclusive, priority, prefetch
         self.flags: list[int] = []
@@ -158,18 +169,18 @@ class RemoteClaim:
             self.tag = unpacker.text()
             self.flags = [unpacker.number() for _ in range(4)]
             self.arguments = dict(decode_table(unpacker.blob(), 0))
-        self.places: list[tuple[int, int]] = []
+        self.message_keys: list[tuple[int, int]] = []
         # The group keys of the claimed messages, if the queue has message groups.
-        self.keys: dict[tuple[int, int], bytes] = {}
+        self.group_keys: dict[tuple[int, int], bytes] = {}
         while unpacker.has_more():
             line_id = unpacker.number()
-            self.places.append((line_id, unpacker.number()))
+            self.message_keys.append((line_id, unpacker.number()))
             if has & HAS_KEYS:
-                self.keys[self.places[-1]] = unpacker.blob()
+                self.group_keys[self.message_keys[-1]] = unpacker.blob()
 
 
 @final
-class Start:
+class Takeover:
     """A queue that this node leads but cannot serve until all claims have arrived."""
 
     def __init__(self, queue: Queue, term: i64, now: float) -> None:
@@ -188,7 +199,7 @@ class NewLeader:
         self,
         broker: Broker,
         nodes: Nodes,
-        led: LedQueues,
+        led: QueueLeaders,
         forwarding: Forwarding,
         sessions: RemoteSessions,
     ) -> None:
@@ -197,31 +208,31 @@ class NewLeader:
         self._led = led
         self._forwarding = forwarding
         self._sessions = sessions
-        self.starting: dict[int, Start] = {}
+        self.starting: dict[int, Takeover] = {}
         # The definitions version up to which each peer has sent all claims on its current link.
         self._claims_complete: dict[str, Version] = {}
         # Keyed by (queue id, term), because claims can arrive before this node knows that it is the
         # leader.
         self._claims: dict[tuple[int, int], list[RemoteClaim]] = {}
         self._local_claims: dict[int, list[Claim]] = {}
-        self._settlements: dict[int, list[Settled]] = {}
+        self._settlements: dict[int, list[Settlement]] = {}
 
     def begin(self, queue: Queue, term: i64, *, is_forced: bool) -> None:
         """Start taking over a queue. With `is_forced`, this node leads even if its replica is
         incomplete.
         """
-        if queue.seen is not None:
-            queue.seen.keep_old()
+        if queue.deduplication is not None:
+            queue.deduplication.abort_sync()
         for line in queue.lines():
             copy = attach(line, None)
             if not is_forced:
-                copy.close_gap()
+                copy.truncate_at_gap()
             copy.begin_term(term)
-            copy.copier = queue.copier
-        self.starting[queue.id] = Start(queue, term, self._broker.now)
+            copy.replicator = queue.replicator
+        self.starting[queue.id] = Takeover(queue, term, self._broker.now)
         self._led.queues[queue.id].is_starting = True
 
-    def give_up(self, queue_id: i64, term: i64) -> list[Settled]:
+    def abandon(self, queue_id: i64, term: i64) -> list[Settlement]:
         """Abandon a takeover because a new term has begun or the queue is deleted (NO_TERM).
 
         Return the settlements to pass on to the next leader.
@@ -238,7 +249,7 @@ class NewLeader:
 
     # Claims and settlements.
 
-    def claim_own(self, claims: list[Claim]) -> None:
+    def add_local_claims(self, claims: list[Claim]) -> None:
         """Record the claims of local clients."""
         for claim in claims:
             self._local_claims.setdefault(int(claim.queue.id), []).append(claim)
@@ -255,7 +266,9 @@ class NewLeader:
             return
         if queue_id not in self.starting and queue.role != ELSEWHERE:
             # The queue is already being served, so this claim follows a link reset.
-            places = self._recover(queue, node, claim.client_id, claim.number, claim.places)
+            places = self._recover(
+                queue, node, claim.client_id, claim.channel_number, claim.message_keys
+            )
             self._apply_remote_claim(queue, claim, places)
             for entry in places.values():
                 queue.requeue([entry], True)
@@ -268,11 +281,11 @@ class NewLeader:
 
     def on_settle(self, node: str, unpacker: Unpacker) -> None:
         """Settle a message on behalf of a remote client."""
-        settled = read_settled(unpacker)
+        settled = read_settlement(unpacker)
         # Earlier releases do not send the term.
         self.settle(node, settled, unpacker.number() if unpacker.has_more() else NO_TERM)
 
-    def settle(self, node: str, settled: Settled, term: i64 = NO_TERM) -> None:
+    def settle(self, node: str, settled: Settlement, term: i64 = NO_TERM) -> None:
         """Settle a message that an earlier leader delivered to a client of `node`."""
         queue = self._broker.queues_by_id.get(settled.queue_id)
         if queue is None:
@@ -284,19 +297,19 @@ class NewLeader:
                 self._settlements.setdefault(int(settled.queue_id), []).append(settled)
             else:
                 # The peer does not know the next leader yet, and must resend the settlement to it.
-                say_unheard(self._nodes.links[node], queue)
+                send_settlements_ignored(self._nodes.links[node], queue)
             return
         proxy = self._sessions.proxy(node, settled.client_id)
-        channel = None if proxy is None else proxy.channels.get(settled.number)
-        place = settled.place()
+        channel = None if proxy is None else proxy.channels.get(settled.channel_number)
+        place = settled.message_key()
         tag = None if channel is None else channel.claimed.pop(place, None)
         if channel is not None and tag is not None:
             entry = channel.unacked.take(tag)
             if entry is not None:
-                settling.finish(channel, [entry], settled.outcome)
+                settling.apply_outcome(channel, [entry], settled.outcome)
             return
         # The link broke after the client settled the message.
-        found = self._recover(queue, node, settled.client_id, settled.number, [place])
+        found = self._recover(queue, node, settled.client_id, settled.channel_number, [place])
         for entry in found.values():
             _apply_outcome(queue, entry, settled.outcome)
 
@@ -317,18 +330,18 @@ class NewLeader:
     def _cancel(self, claim: RemoteClaim) -> None:
         """Cancel the consumer of a claim whose queue was deleted."""
         proxy = self._sessions.proxy(claim.node, claim.client_id)
-        channel = None if proxy is None else proxy.channels.get(claim.number)
+        channel = None if proxy is None else proxy.channels.get(claim.channel_number)
         if channel is not None and claim.tag is not None:
-            channel.client.cancels.tell(channel, claim.tag)
+            channel.client.cancels.notify(channel, claim.tag)
 
     # Completing the takeover.
 
-    def on_claimed(self, node: str, unpacker: Unpacker) -> None:
+    def on_claims_complete(self, node: str, unpacker: Unpacker) -> None:
         """Record that a peer has sent all its claims for a version of the definitions."""
         if self._nodes.link_to(node) is not None:
             self._claims_complete[node] = read_version(unpacker)
             self._sessions.reservations.release(node)
-            self.look()
+            self.serve_ready_queues()
 
     def link_changed(self, node: str) -> None:
         """Require a peer to resend its claims, because its link was lost or replaced."""
@@ -340,16 +353,16 @@ class NewLeader:
             if start.version is None:
                 start.version = version
 
-    def look(self) -> None:
+    def serve_ready_queues(self) -> None:
         """Start serving the queues for which all nodes have sent their claims."""
         for start in list(self.starting.values()):
             if start.version is not None and self._has_all_claims(start, start.version):
                 self._serve(start)
 
-    def _has_all_claims(self, start: Start, version: Version) -> bool:
+    def _has_all_claims(self, start: Takeover, version: Version) -> bool:
         # If only one worker may process a message, wait as long as a reservation would last.
         is_exclusive = start.queue.groups is not None or start.queue.consumers.single_active
-        timeout_s = RESERVED_S_MAX if is_exclusive else SILENT_S
+        timeout_s = RESERVATION_TIMEOUT_S if is_exclusive else FAILURE_TIMEOUT_S
         for node in self._nodes.members():
             if node == self._nodes.own_id:
                 continue
@@ -361,7 +374,7 @@ class NewLeader:
                 return False
         return True
 
-    def _serve(self, start: Start) -> None:
+    def _serve(self, start: Takeover) -> None:
         queue = start.queue
         assert queue.role == ELSEWHERE, "the queue is already being served"
         del self.starting[queue.id]
@@ -370,30 +383,30 @@ class NewLeader:
         own = self._local_claims.pop(int(queue.id), [])
         # If one client requeued a message and another finished it, the requeue came first. Let the
         # final outcome win.
-        settled = sorted(self._settlements.pop(int(queue.id), []), key=gives_back)
+        settled = sorted(self._settlements.pop(int(queue.id), []), key=is_requeue)
         _remove_settled(own, claims, settled)
         held: dict[int, list[int]] = {}
         for each in settled:
             held.setdefault(int(each.line_id), []).append(int(each.index))
         for claim in own:
-            for entry in claim.held:
+            for entry in claim.deliveries:
                 held.setdefault(int(entry.queue_id), []).append(int(entry.index))
         for remote in claims:
-            for line_id, index in remote.places:
+            for line_id, index in remote.message_keys:
                 held.setdefault(line_id, []).append(index)
         places: dict[tuple[int, int], QueueEntry] = {}
         for line in queue.lines():
-            found = attach(line, queue.copier).stand_up(start.term, held.get(int(line.id), []))
+            found = attach(line, queue.replicator).promote(start.term, held.get(int(line.id), []))
             for index, entry in found.items():
                 places[(int(line.id), index)] = entry
         queue.role = LEADER
         self._led.queues[queue.id].commit_inherited()
         for claim in own:
-            leader_changes.settle_in(claim, places)
+            leader_changes.restore_claim(claim, places)
         for remote in claims:
             self._apply_remote_claim(queue, remote, places)
         # An entry is None if another client has claimed the message since.
-        done = [places.pop(each.place(), None) for each in settled]
+        done = [places.pop(each.message_key(), None) for each in settled]
         _restore_active_consumer(queue)
         for entry in places.values():
             entry.line.put_back([entry])
@@ -405,15 +418,15 @@ class NewLeader:
         queue.wake()
         for claim in own:
             _revoke_ungranted(claim)
-        self._forwarding.send_again(self._nodes.own_id)
-        remote_sessions.try_again(self._broker)
+        self._forwarding.resend(self._nodes.own_id)
+        remote_sessions.retry_waiting(self._broker)
 
     def _apply_remote_claim(
         self, queue: Queue, claim: RemoteClaim, places: dict[tuple[int, int], QueueEntry]
     ) -> None:
         """Attach a remote client's claimed consumer and messages to its proxy."""
         proxy = self._sessions.proxy(claim.node, claim.client_id)
-        channel = None if proxy is None else proxy.channels.get(claim.number)
+        channel = None if proxy is None else proxy.channels.get(claim.channel_number)
         if channel is None:
             return
         consumer: ChannelConsumer | None = None
@@ -432,9 +445,11 @@ class NewLeader:
             channel.consumers[claim.tag] = consumer
             queue.consumers.had_consumer = True
             queue.consumers.add(consumer)
-            self._sessions.reservations.resume(claim.node, claim.client_id, claim.number, consumer)
+            self._sessions.reservations.resume(
+                claim.node, claim.client_id, claim.channel_number, consumer
+            )
         refused: list[tuple[int, int]] = []
-        for place in claim.places:
+        for place in claim.message_keys:
             entry = places.pop(place, None)
             if entry is None:
                 refused.append(place)
@@ -445,9 +460,9 @@ class NewLeader:
             entry.consumer = consumer
             channel.unacked.add(entry)
             channel.claimed[place] = int(tag)
-            queue.hand_out(entry)
+            queue.add_unacked(entry)
             if queue.groups is not None:
-                queue.groups.hold(entry, claim.keys.get(place, NO_KEY))
+                queue.groups.assign_slot(entry, claim.group_keys.get(place, NO_KEY))
             if consumer is not None:
                 consumer.unacked += 1
         watch_claim(channel, queue, consumer)
@@ -455,29 +470,31 @@ class NewLeader:
             # A claim can be repeated, so do not revoke messages that the channel already holds.
             held = {(int(entry.queue_id), int(entry.index)) for entry in channel.held()}
             lost = [(0, place[0], place[1]) for place in refused if place not in held]
-            self._sessions.revoke(claim.node, claim.client_id, claim.number, queue, lost)
+            self._sessions.revoke(claim.node, claim.client_id, claim.channel_number, queue, lost)
 
 
 def _revoke_ungranted(claim: Claim) -> None:
     """Revoke the deliveries of a local claim that were not granted."""
-    tags = {int(entry.delivery_tag) for entry in claim.held}
-    left = [entry for entry in claim.channel.held() if entry.file == HELD_ELSEWHERE]
-    revoked.forget(claim.channel, [entry for entry in left if entry.delivery_tag in tags])
+    tags = {int(entry.delivery_tag) for entry in claim.deliveries}
+    left = [entry for entry in claim.channel.held() if entry.file == ON_REMOTE_NODE]
+    revoked.drop_deliveries(claim.channel, [entry for entry in left if entry.delivery_tag in tags])
 
 
-def _remove_settled(own: list[Claim], claims: list[RemoteClaim], settled: list[Settled]) -> None:
+def _remove_settled(own: list[Claim], claims: list[RemoteClaim], settled: list[Settlement]) -> None:
     """Remove from the claims all messages that the same clients have since settled."""
-    done = {(each.client_id, each.number, each.place()) for each in settled}
+    done = {(each.client_id, each.channel_number, each.message_key()) for each in settled}
     for claim in own:
         client_id, number = int(claim.channel.client.id), int(claim.channel.number)
-        claim.held = [
+        claim.deliveries = [
             entry
-            for entry in claim.held
+            for entry in claim.deliveries
             if (client_id, number, (int(entry.queue_id), int(entry.index))) not in done
         ]
     for remote in claims:
-        remote.places = [
-            place for place in remote.places if (remote.client_id, remote.number, place) not in done
+        remote.message_keys = [
+            place
+            for place in remote.message_keys
+            if (remote.client_id, remote.channel_number, place) not in done
         ]
 
 

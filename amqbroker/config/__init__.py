@@ -6,7 +6,7 @@ variables and options. This package reads neither files nor `os.environ`; the ca
 
 from amqbroker.config.addresses import parse_listener
 from amqbroker.config.environment import environment_variables, unknown_variables
-from amqbroker.config.load import data_dir_of, load, where_of, with_data_dir
+from amqbroker.config.load import configured_data_dir, load, locate_setting, with_data_dir
 from amqbroker.config.model import (
     DEFAULT_VHOST,
     Amount,
@@ -32,9 +32,9 @@ from amqbroker.config.model import (
     Vhost,
     ZooKeeper,
 )
-from amqbroker.config.text import text_of
+from amqbroker.config.text import decode_text
 from amqbroker.config.tree import ConfigError, Problem
-from amqbroker.config.warnings import remarks
+from amqbroker.config.warnings import config_warnings
 
 __all__ = [
     "DEFAULT_VHOST",
@@ -62,13 +62,13 @@ __all__ = [
     "User",
     "Vhost",
     "ZooKeeper",
-    "data_dir_of",
+    "config_warnings",
+    "configured_data_dir",
+    "decode_text",
     "environment_variables",
     "load",
+    "locate_setting",
     "parse_listener",
-    "remarks",
-    "text_of",
     "unknown_variables",
-    "where_of",
     "with_data_dir",
 ]

@@ -43,7 +43,7 @@ def changed_settings(before: Config, after: Config) -> list[str]:
     return sorted(path for path, value in _settings(after) if old[path] != value)
 
 
-def taken_over(before: Config, after: Config) -> Config:
+def reloaded_config(before: Config, after: Config) -> Config:
     """Return `after`, with the settings that need a restart kept at their values in `before`."""
     result: Struct = after
     for path in NEEDS_RESTART:

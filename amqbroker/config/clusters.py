@@ -37,7 +37,7 @@ def cluster_problems(config: Config) -> Iterator[tuple[str, str]]:
     yield from _zookeeper_problems(cluster)
 
 
-def address_of(cluster: Cluster, port: int) -> str:
+def advertised_address(cluster: Cluster, port: int) -> str:
     """Return the address to advertise to other nodes, given the port that this node listens on."""
     address = parse_listener(cluster.address or str(cluster.bind), port)
     assert address is not None, cluster.address

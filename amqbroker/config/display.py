@@ -8,7 +8,7 @@ from amqbroker.config.model import Amount, Config, Listener
 from amqbroker.redaction import without_secrets
 
 
-def shown(config: Config) -> dict[str, object]:
+def redacted_settings(config: Config) -> dict[str, object]:
     """Return all settings in the layout of the configuration file, with secrets redacted."""
     tree = msgspec.to_builtins(config)
     assert isinstance(tree, dict), tree

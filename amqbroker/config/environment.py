@@ -17,7 +17,7 @@ from typing import Final
 from msgspec import inspect
 
 from amqbroker.config.addresses import parse_listener
-from amqbroker.config.model import Amount, Config, Listener, shape_of
+from amqbroker.config.model import Amount, Config, Listener, struct_type_info
 from amqbroker.config.tree import Leaf, Problem, Sequence, Table, Tree, merged
 
 PREFIX: Final = "AMQBROKER_"
@@ -102,7 +102,7 @@ def _settings_by_variable(prefix: str = PREFIX) -> dict[str, tuple[tuple[str, ..
     """Map each variable name to the path and type of its setting."""
     return {
         prefix + "_".join(path).upper(): (path, kind)
-        for path, kind in _leaf_settings(shape_of(Config), ())
+        for path, kind in _leaf_settings(struct_type_info(Config), ())
     }
 
 

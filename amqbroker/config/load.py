@@ -35,10 +35,10 @@ from amqbroker.config.model import (
     TlsListener,
     TopicPermission,
     User,
-    shape_of,
+    struct_type_info,
 )
-from amqbroker.config.sizes import share, size_with_unit, whole_number
-from amqbroker.config.text import text_of, without_fences
+from amqbroker.config.sizes import parse_fraction, parse_integer, parse_size
+from amqbroker.config.text import decode_text, without_fences
 from amqbroker.config.tree import (
     ConfigError,
     Leaf,
@@ -78,7 +78,7 @@ def load(
     environ = environ or {}
     tree = _merge_sources(text, source, environ, options or {}, problems)
     checker = _Checker(problems, environ.get("HOME", ""))
-    config = checker.value(shape_of(Config), tree, "")
+    config = checker.value(struct_type_info(Config), tree, "")
     if isinstance(config, Config):
         checker.check_names(config, tree)
     if problems or not isinstance(config, Config):
@@ -86,7 +86,7 @@ def load(
     return config
 
 
-def data_dir_of(
+def configured_data_dir(
     data: bytes, source: str, environ: Mapping[str, str], options: Mapping[str, object]
 ) -> str:
     """Return the configured data directory, or an empty string if none is set.
@@ -96,17 +96,17 @@ def data_dir_of(
     """
     text = data.decode("utf-8", "replace")
     with suppress(ValueError):
-        text = text_of(data)
+        text = decode_text(data)
     syntax_errors: list[Problem] = []
     if text and _from_yaml(text, source, syntax_errors) is None and syntax_errors:
         text = "".join(_DATA_DIR_LINE.findall(text)[:1])
     tree = _merge_sources(text, source, environ, options, [])
     data_dir_only = Table(source)
     if isinstance(tree, Table) and "data_dir" in tree.items:
-        data_dir_only.put("data_dir", tree.key_where["data_dir"], tree.items["data_dir"])
+        data_dir_only.put("data_dir", tree.key_locations["data_dir"], tree.items["data_dir"])
     problems: list[Problem] = []
     checker = _Checker(problems, environ.get("HOME", ""))
-    config = checker.value(shape_of(Config), data_dir_only, "")
+    config = checker.value(struct_type_info(Config), data_dir_only, "")
     if not isinstance(config, Config):
         raise ConfigError(problems)
     return config.data_dir
@@ -117,7 +117,7 @@ def with_data_dir(config: Config, data_dir: str) -> Config:
     return structs.replace(config, data_dir=data_dir)
 
 
-def where_of(
+def locate_setting(
     path: tuple[str, ...],
     text: str,
     source: str,
@@ -203,7 +203,7 @@ class _Checker:
             elif key in fields:
                 values[key] = self.value(fields[key].type, item, f"{path}.{key}" if path else key)
             else:
-                self._report_unknown_key(key, tree.key_where[key], path, list(fields))
+                self._report_unknown_key(key, tree.key_locations[key], path, list(fields))
         for name, item_field in fields.items():
             if item_field.required and name not in values:
                 self._report(tree.where, path, f"the key {name!r} is missing")
@@ -300,7 +300,7 @@ class _Checker:
     def _listener(self, kind: type[Listener], tree: Tree, path: str) -> object:
         result = ListenerTable("")
         if isinstance(tree, Table) and kind in (Listener, TlsListener):
-            shape = shape_of(ListenerTable)
+            shape = struct_type_info(ListenerTable)
             assert isinstance(shape, inspect.StructType), shape
             table = self._struct(shape, tree, path)
             if not isinstance(table, ListenerTable):
@@ -322,7 +322,7 @@ class _Checker:
             try:
                 check_hash(user.password_hash)
             except ValueError as error:
-                where = table.key_where["password_hash"]
+                where = table.key_locations["password_hash"]
                 self._report(where, f"{path}.password_hash", str(error))
 
     def _check_permission(
@@ -333,7 +333,9 @@ class _Checker:
                 Pattern(str(getattr(permission, key)))
             except PatternError as error:
                 self._report(
-                    table.key_where[key], f"{path}.{key}", f"invalid regular expression: {error}"
+                    table.key_locations[key],
+                    f"{path}.{key}",
+                    f"invalid regular expression: {error}",
                 )
 
     def check_names(self, config: Config, tree: Tree) -> None:
@@ -461,14 +463,14 @@ def _parse_integer(leaf: Leaf, is_size: bool) -> int | None:
     if leaf.text is None:
         value = leaf.value
         return value if isinstance(value, int) and not isinstance(value, bool) else None
-    number = whole_number(leaf.text)
-    return size_with_unit(leaf.text) if number is None and is_size else number
+    number = parse_integer(leaf.text)
+    return parse_size(leaf.text) if number is None and is_size else number
 
 
 def _parse_fraction(leaf: Leaf) -> float | None:
     if isinstance(leaf.value, float) and leaf.text is None:
         return leaf.value if leaf.value >= 0 else None
-    return share(leaf.text) if leaf.text else None
+    return parse_fraction(leaf.text) if leaf.text else None
 
 
 def _describe(tree: Tree) -> str:
@@ -486,7 +488,7 @@ def _locate(tree: Tree, *path: str | int) -> str:
     where = tree.where
     for step in path:
         if isinstance(tree, Table) and isinstance(step, str) and step in tree.items:
-            where, tree = tree.key_where[step], tree.items[step]
+            where, tree = tree.key_locations[step], tree.items[step]
         elif isinstance(tree, Sequence) and isinstance(step, int) and step < len(tree.items):
             tree = tree.items[step]
             where = tree.where

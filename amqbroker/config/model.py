@@ -111,7 +111,7 @@ class Amount(Struct, frozen=True):
     bytes: int = 0
     share: float | None = None
 
-    def of(self, memory_bytes: int) -> int:
+    def to_bytes(self, memory_bytes: int) -> int:
         """Return the amount in bytes on a machine with `memory_bytes` of memory."""
         return self.bytes if self.share is None else int(self.share * memory_bytes)
 
@@ -365,6 +365,6 @@ class Config(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 @cache
-def shape_of(struct: type[Struct]) -> inspect.Type:
+def struct_type_info(struct: type[Struct]) -> inspect.Type:
     """Return the fields and types of a struct. Cached, because introspection takes milliseconds."""
     return inspect.type_info(struct)

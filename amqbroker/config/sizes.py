@@ -21,12 +21,12 @@ _PERCENT: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*%")
 _UNIT_PREFIXES: Final = "kmgtp"
 
 
-def whole_number(text: str) -> int | None:
+def parse_integer(text: str) -> int | None:
     """Parse an integer without a unit. Return None if the syntax does not match."""
     return int(text) if _INTEGER.fullmatch(text) else None
 
 
-def size_with_unit(text: str) -> int | None:
+def parse_size(text: str) -> int | None:
     """Convert a size with a unit to bytes. Return None if the syntax does not match."""
     match = _SIZE.fullmatch(text)
     if match is not None:
@@ -36,7 +36,7 @@ def size_with_unit(text: str) -> int | None:
     return int(match[1]) if match is not None else None
 
 
-def share(text: str) -> float | None:
+def parse_fraction(text: str) -> float | None:
     """Parse a fraction such as `0.4` or `40%`. Return None if the syntax does not match."""
     if _FRACTION.fullmatch(text):
         return float(text)

@@ -22,7 +22,7 @@ def without_fences(text: str) -> str:
     return _FENCE.sub("", text) if has_fences(text) else text
 
 
-def text_of(data: bytes) -> str:
+def decode_text(data: bytes) -> str:
     """Decode a file as UTF-8, or in the encoding that its byte order mark indicates.
 
     Raises ValueError if the data is not valid in that encoding.

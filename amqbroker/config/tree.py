@@ -48,17 +48,17 @@ class Sequence:
 
 
 class Table:
-    """A mapping from keys to subtrees. `key_where` holds the source location of each key."""
+    """A mapping from keys to subtrees. `key_locations` holds the source location of each key."""
 
     def __init__(self, where: str) -> None:
         self.where = where
         self.items: dict[str, Tree] = {}
-        self.key_where: dict[str, str] = {}
+        self.key_locations: dict[str, str] = {}
 
     def put(self, key: str, where: str, value: Tree) -> None:
         """Set the value and the source location of `key`."""
         self.items[key] = value
-        self.key_where[key] = where
+        self.key_locations[key] = where
 
 
 Tree = Leaf | Sequence | Table
@@ -90,5 +90,7 @@ def merged(under: Tree, over: Tree) -> Tree:
     for source in (under, over):
         for key, value in source.items.items():
             existing = table.items.get(key)
-            table.put(key, source.key_where[key], merged(existing, value) if existing else value)
+            table.put(
+                key, source.key_locations[key], merged(existing, value) if existing else value
+            )
     return table

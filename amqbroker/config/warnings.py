@@ -12,7 +12,7 @@ from amqbroker.config.tree import Problem
 EXAMPLE_SECRET_PREFIX: Final = "change me"
 
 
-def remarks(config: Config, text: str, source: str) -> list[Problem]:
+def config_warnings(config: Config, text: str, source: str) -> list[Problem]:
     """Return the warnings for a configuration. `text` is the content of its file, if any."""
     warnings: list[Problem] = []
     if source and not text.strip():

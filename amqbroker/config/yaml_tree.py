@@ -83,7 +83,7 @@ class _YamlReader:
                 continue
             key = str(key_node.value)
             if key in table.items:
-                first_location = table.key_where[key]
+                first_location = table.key_locations[key]
                 self._problems.append(
                     Problem(key_where, f"{key!r} appears twice; first at {first_location}")
                 )
@@ -92,7 +92,7 @@ class _YamlReader:
         for other in merged:
             for key, value in other.items.items():
                 if key not in table.items:
-                    table.put(key, other.key_where[key], value)
+                    table.put(key, other.key_locations[key], value)
         return table
 
     def _merge_sources(self, node: yaml.Node, where: str) -> list[Table]:

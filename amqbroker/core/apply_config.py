@@ -41,18 +41,18 @@ def apply_config(broker: Broker) -> None:
     for user in config.users:
         _apply_user(broker, user)
     imports = bool(config.definitions.file)
-    if not broker.defaults_made:
+    if not broker.defaults_created:
         if not config.vhosts and not imports:
             _apply_vhost(broker, Vhost(config.first_start.vhost))
         if not config.users and not imports:
             _make_first_user(broker, config.first_start)
-        broker.journal.define(definitions.node_key(definitions.DEFAULTS_MADE), EMPTY)
-        broker.defaults_made = True
+        broker.journal.define(definitions.node_key(definitions.DEFAULTS_CREATED), EMPTY)
+        broker.defaults_created = True
     if not imports:
-        warn_of_nobody(broker)
+        warn_if_no_users(broker)
 
 
-def warn_of_nobody(broker: Broker) -> None:
+def warn_if_no_users(broker: Broker) -> None:
     """Log a warning if no user exists."""
     if not broker.users.users:
         text = "no users exist: add one to allow logins (amqbroker ctl add_user)"
@@ -88,21 +88,21 @@ EMPTY: Final = definitions.encode({})
 
 def is_configured_user(broker: Broker, name: str) -> bool:
     """Return whether the configuration controls this user. This is never the case in a cluster."""
-    return broker.others is None and name in [user.name for user in broker.config.users]
+    return broker.cluster is None and name in [user.name for user in broker.config.users]
 
 
 def is_configured_vhost(broker: Broker, name: str) -> bool:
     """Return whether the configuration controls this virtual host."""
-    return broker.others is None and name in [vhost.name for vhost in broker.config.vhosts]
+    return broker.cluster is None and name in [vhost.name for vhost in broker.config.vhosts]
 
 
-def guest_is_known(broker: Broker) -> bool:
+def guest_has_default_password(broker: Broker) -> bool:
     """Return whether `guest` still has the default password. The first call may be slow."""
     guest = broker.users.get(GUEST)
     return guest is not None and verify(guest.password_hash, GUEST.encode())
 
 
-def found_cluster(broker: Broker, home: str) -> None:
+def bootstrap_cluster(broker: Broker, home: str) -> None:
     """Make this broker the first node of a cluster.
 
     Its stored and configured definitions become the cluster's, and it leads its existing queues.
@@ -113,14 +113,14 @@ def found_cluster(broker: Broker, home: str) -> None:
         if found is not None:
             broker.journal.define(definitions.user_key(user.name), definitions.user_value(found))
     for vhost in broker.vhosts.values():
-        for queue in [*vhost.queues.values(), *vhost.waiting.values()]:
+        for queue in [*vhost.queues.values(), *vhost.delay_queues.values()]:
             queue.leader = home
             if queue.durable:
                 key = definitions.queue_key(vhost.name, queue.name)
                 broker.journal.define(key, definitions.queue_value(queue))
 
 
-def differences(broker: Broker) -> list[tuple[bytes, bytes]]:
+def config_differences(broker: Broker) -> list[tuple[bytes, bytes]]:
     """Return the configured users and virtual hosts that are missing or different in the
     cluster.
     """

@@ -14,7 +14,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import KeyReader
 from amqbroker.core.read_definitions import read_policy, read_queue, read_user, read_vhost
 from amqbroker.core.settings_changes import apply_settings
-from amqbroker.core.vhost import WAITING_PREFIX, VirtualHost
+from amqbroker.core.vhost import DELAY_QUEUE_PREFIX, VirtualHost
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.registry import make_exchange
 from amqbroker.queues.placement import read_placement
@@ -47,7 +47,7 @@ def is_shared(key: bytes) -> bool:
     return delay_queues.is_shared(reader.name())
 
 
-def follow(broker: Broker, key: bytes, value: bytes | None, is_transient: bool) -> None:
+def apply_definition(broker: Broker, key: bytes, value: bytes | None, is_transient: bool) -> None:
     """Create or replace one definition, or delete it if `value` is None."""
     reader = KeyReader(key)
     table: Table | None = None
@@ -105,7 +105,7 @@ def _apply_user(broker: Broker, name: str, table: Table | None) -> None:
     if user is None:
         broker.users.put(decoded)
     else:
-        user.become(decoded)
+        user.update_from(decoded)
     for vhost in broker.vhosts.values():
         vhost.permissions_changed()
 
@@ -157,8 +157,8 @@ def _apply_exchange(vhost: VirtualHost, name: str, table: Table | None, is_trans
 def _apply_queue(
     broker: Broker, vhost: VirtualHost, name: str, table: Table | None, is_transient: bool
 ) -> None:
-    is_delay_queue = name.startswith(WAITING_PREFIX)
-    queue = vhost.waiting_named(name) if is_delay_queue else vhost.queues.get(name)
+    is_delay_queue = name.startswith(DELAY_QUEUE_PREFIX)
+    queue = vhost.find_delay_queue(name) if is_delay_queue else vhost.queues.get(name)
     if table is None:
         if queue is not None:
             broker.drop_queue(vhost, queue)
@@ -167,14 +167,14 @@ def _apply_queue(
         if queue.id == table["id"]:
             apply_settings(broker, queue, read_settings(table))
             leader = str(table.get("leader", ""))
-            if broker.others is not None:
+            if broker.cluster is not None:
                 placement = read_placement(leader, table.get("mirrors"))
-                broker.others.place_queue(queue, leader, placement)
+                broker.cluster.place_queue(queue, leader, placement)
             return
         broker.drop_queue(vhost, queue)
     queue = read_queue(broker, name, table, not is_transient)
     if is_delay_queue:
-        queue.delays = True
+        queue.is_delay_queue = True
         delay_queues.add_shared(broker, vhost, queue)
     else:
         broker.add_queue(vhost, queue)
@@ -187,7 +187,7 @@ def _apply_binding(vhost: VirtualHost, reader: KeyReader, exists: bool) -> None:
         return
     if not exists:
         vhost.unbind(source, binding)
-    elif vhost.has(binding.destination):
+    elif vhost.has_destination(binding.destination):
         vhost.bind(source, binding)
 
 

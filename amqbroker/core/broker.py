@@ -21,9 +21,9 @@ from amqbroker.config import Config
 from amqbroker.core.alarms import Alarms, megabytes
 from amqbroker.core.cluster_api import ClusterApi
 from amqbroker.core.dead_lettering import DeadLettering
-from amqbroker.core.delay_queues import waiting_queue
+from amqbroker.core.delay_queues import delay_queue_for
 from amqbroker.core.events import Events
-from amqbroker.core.new_queues import Misspelt
+from amqbroker.core.new_queues import SpellingWarnings
 from amqbroker.core.vhost import RoutingResult, VirtualHost
 from amqbroker.core.work import Work
 from amqbroker.exchanges.base import Table
@@ -38,7 +38,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules import NO_LIMIT, Rules
 from amqbroker.queues.turn import Turn
 from amqbroker.queues.types import type_of
-from amqbroker.queues.unacked import Holder, Lender
+from amqbroker.queues.unacked import ExternalHolder, Holder
 from amqbroker.sessions.reply_to import ReplyConsumer
 from amqbroker.store.journal import Journal
 from amqbroker.traffic import Churn, History
@@ -59,9 +59,9 @@ class Broker:
     """The shared state of one node."""
 
     # Whether an earlier start has already created the default user and virtual host.
-    defaults_made = False
+    defaults_created = False
     # Whether any user or virtual host has ever had a publish rate limit.
-    limits_publishes = False
+    has_publish_limits = False
     # The total size of all read-ahead buffers (sessions/read_ahead.py).
     read_ahead_bytes = 0
 
@@ -84,7 +84,7 @@ class Broker:
         self.global_parameters: dict[str, str] = {}
         # The interface to the cluster, if any, and all queues by id, which is how other nodes refer
         # to them.
-        self.others: ClusterApi | None = None
+        self.cluster: ClusterApi | None = None
         self.queues_by_id: dict[int, Queue] = {}
         # The default consumer timeout, used if neither the consumer nor the queue sets one.
         self.consumer_timeout_ms: i64 = config.limits.consumer_timeout_ms or NO_LIMIT
@@ -92,38 +92,38 @@ class Broker:
         # Exclusive queues by connection id, then by queue id.
         self.exclusive: dict[int, dict[int, Queue]] = {}
         # A pool of large output buffers, shared by all connections.
-        self.grown: list[BytesWriter] = []
+        self.buffer_pool: list[BytesWriter] = []
         # Channels without a connection, which administrators use to inspect messages.
-        self.own_channels: list[Channel] = []
-        self.lenders: list[Lender] = []
+        self.internal_channels: list[Channel] = []
+        self.lenders: list[ExternalHolder] = []
         self.open_connections = 0
         # The number of clients whose consumers wait for space in the output buffer.
-        self.awaiting_room = 0
+        self.clients_awaiting_space = 0
         self.next_queue_id: i64 = 1
         # Clients that have bytes to send or must be closed.
         self.outputs: list[Client] = []
         # Channels with publisher confirms that may be sent now.
         self.confirming: list[Channel] = []
         # Work deferred from earlier turns.
-        self.works: list[Work] = []
+        self.deferred: list[Work] = []
         # Deferred commands of publishers, held back while publishers must wait.
-        self.halted: list[Work] = []
+        self.deferred_publishers: list[Work] = []
         # Closed channels that still hold unacknowledged deliveries.
-        self.leaving: dict[int, Channel] = {}
+        self.closing_channels: dict[int, Channel] = {}
         # Channels whose reply waits for the journal.
-        self.waiting: list[Channel] = []
+        self.awaiting_journal: list[Channel] = []
         # Clients whose connection.close waits until all nodes have deleted their exclusive queues.
-        self.parting: list[Client] = []
+        self.closing_clients: list[Client] = []
         # Channels whose command waits for another node of the cluster.
-        self.awaiting_others: list[Channel] = []
+        self.awaiting_remote: list[Channel] = []
         # Channels whose command another node could not execute yet (sessions/remote_sessions.py).
-        self.sent_away: list[Channel] = []
+        self.awaiting_retry: list[Channel] = []
         # Channels with confirms that wait for the journal.
         self.unconfirmed: list[Channel] = []
         # Clients that are throttled by a publish rate limit (sessions/publish_limits.py).
         self.over_limit: list[Client] = []
         # Paused connections that have missed heartbeats and may be dead.
-        self.unheard: list[int] = []
+        self.silent_connections: list[int] = []
         self.reply_consumers: dict[str, ReplyConsumer] = {}
         self.authenticators = Authenticators(users)
         # The reason why publishers are blocked, cached from `alarms`; empty if they are not.
@@ -131,7 +131,7 @@ class Broker:
         self.alarms = Alarms()
         self.events = Events(self)
         self.churn = Churn()
-        self.misspelt = Misspelt()
+        self.spelling_warnings = SpellingWarnings()
         # Samples of the node's total traffic and message counts.
         self.history = History()
 
@@ -154,13 +154,13 @@ class Broker:
         self.alarm = self.alarms.reason()
         if self.alarm == before:
             return
-        self.alarms.are_new = True
+        self.alarms.changed = True
         event = "alarm.set" if self.alarm else "alarm.cleared"
         self.events.emit(event, {"reason": self.alarm or before})
         if self.alarm:
-            self.alarms.blamed = self.alarms.others()
-        who = "the cluster" if self.alarms.blamed else "the broker"
-        where = self.alarms.blamed or self._usage_summary()
+            self.alarms.causing_nodes = self.alarms.describe_other_nodes()
+        who = "the cluster" if self.alarms.causing_nodes else "the broker"
+        where = self.alarms.causing_nodes or self._usage_summary()
         if self.alarm:
             text = f"{who} is {self.alarm}: publishers are blocked ({where})"
             self.log(log.WARNING, text + self.alarms.advice())
@@ -191,22 +191,26 @@ class Broker:
         found: list[Queue] = []
         for vhost in self.vhosts.values():
             found.extend(vhost.queues.values())
-            found.extend(vhost.waiting.values())
+            found.extend(vhost.delay_queues.values())
         return found
 
     def all_lines(self) -> list[Line]:
         """Return the lines (per-priority subqueues) of all queues."""
         return [line for queue in self.all_queues() for line in queue.lines()]
 
-    def own_clients(self) -> list[Client]:
+    def local_clients(self) -> list[Client]:
         """Return the clients that are connected to this node, excluding proxied ones."""
         return [client for client in self.clients.values() if not client.proxy_for]
 
     def holders(self) -> list[Holder]:
         """Return all objects that may hold messages that are neither ready nor settled."""
-        found: list[Holder] = [*self.own_channels, *self.leaving.values(), *self.lenders]
+        found: list[Holder] = [
+            *self.internal_channels,
+            *self.closing_channels.values(),
+            *self.lenders,
+        ]
         found.extend(self.turn.retries.values())
-        found.extend(self.turn.parking.values())
+        found.extend(self.turn.blocked_groups.values())
         found.extend(self.turn.skipped.values())
         for client in self.clients.values():
             found.extend(client.channels.values())
@@ -214,24 +218,24 @@ class Broker:
 
     def is_durable(self, position: i64) -> bool:
         """Return whether this journal position is durable, on other nodes too. 0 always is."""
-        return position <= self.reached()
+        return position <= self.durable_position()
 
-    def reached(self) -> i64:
+    def durable_position(self) -> i64:
         """Return the journal position that is on disk here and on every node that needs it."""
         synced = self.journal.synced_position
-        return synced if self.others is None else min(synced, self.others.reached)
+        return synced if self.cluster is None else min(synced, self.cluster.acked_position)
 
-    def bytes_for_disk(self) -> i64:
+    def unwritten_bytes(self) -> i64:
         """Estimate the bytes that are waiting to be written or are being written."""
-        return self.journal.pending_bytes + self.memory.flying_bytes
+        return self.journal.pending_bytes + self.memory.writing_bytes
 
     def is_disk_behind(self) -> bool:
         """Return whether the write backlog is large enough to require backpressure."""
         return (
             self.journal.pending_bytes > self.config.store.journal_pending_bytes_max
             or len(self.journal.appended) > PENDING_COUNT_MAX
-            or self.memory.must_wait()
-            or (self.others is not None and self.others.is_behind())
+            or self.memory.blocks_publishers()
+            or (self.cluster is not None and self.cluster.is_behind())
         )
 
     def must_publishers_wait(self) -> bool:
@@ -262,23 +266,23 @@ class Broker:
         queue = type_of(arguments).create_queue(
             self.turn, self.next_queue_id, name, durable, auto_delete, owner, arguments
         )
-        self.next_queue_id += queue.ids()
-        if self.others is not None:
+        self.next_queue_id += queue.id_count()
+        if self.cluster is not None:
             queue.vhost = vhost
             queue.set_rules(vhost.rules_for(queue))
-            self.others.place(client_node or self.others.home, queue)
+            self.cluster.place(client_node or self.cluster.node_id, queue)
         return queue, self.add_queue(vhost, queue)
 
     def add_queue(self, vhost: VirtualHost, queue: Queue) -> int:
         """Register a new queue, and return the journal position to wait for."""
-        if self.others is not None:
-            queue.role = ALONE if queue.leader == self.others.home else ELSEWHERE
+        if self.cluster is not None:
+            queue.role = ALONE if queue.leader == self.cluster.node_id else ELSEWHERE
             self.queues_by_id[queue.id] = queue
         if queue.owner != 0:
             self.exclusive.setdefault(queue.owner, {})[queue.id] = queue
         position = vhost.add_queue(queue)
-        if self.others is not None:
-            self.others.queue_made(queue)
+        if self.cluster is not None:
+            self.cluster.queue_created(queue)
         if queue.role != ELSEWHERE:
             self.churn.queues_created += 1
             self.start_expiry(vhost, queue)
@@ -290,7 +294,7 @@ class Broker:
         queues = list(walk.queues.values())
         if walk.delaying:
             queues.extend(
-                [waiting_queue(self, vhost, each, walk.delay_ms) for each in walk.delaying]
+                [delay_queue_for(self, vhost, each, walk.delay_ms) for each in walk.delaying]
             )
         return queues
 
@@ -300,17 +304,17 @@ class Broker:
         Return the number of ready, blocked and delayed messages, and the journal position to wait
         for.
         """
-        others = self.others
+        others = self.cluster
         if others is not None and not others.is_controller():
             return int(queue.waiting_count()), int(others.delete_queue(queue))
         return self.drop_queue(vhost, queue)
 
     def drop_queue(self, vhost: VirtualHost, queue: Queue) -> tuple[int, int]:
         """Delete a queue on this node immediately, without asking the controller."""
-        if queue.delays:
-            return int(queue.ready_count()), vhost.drop_waiting(queue)
-        if self.queues_by_id.pop(queue.id, None) is not None and self.others is not None:
-            self.others.queue_gone(queue)
+        if queue.is_delay_queue:
+            return int(queue.ready_count()), vhost.drop_delay_queue(queue)
+        if self.queues_by_id.pop(queue.id, None) is not None and self.cluster is not None:
+            self.cluster.queue_deleted(queue)
         self.turn.work += DELETION_WORK
         position = vhost.remove_queue(queue)
         if queue.owner != 0:
@@ -339,13 +343,13 @@ class Broker:
 
     def queue_used(self, vhost: VirtualHost, queue: Queue) -> None:
         """Reset the queue's idle time. A declare, a passive declare and a get all count as use."""
-        if queue.expiry is not None:
-            queue.expiry.used_at = self.now
+        if queue.idle_timeout is not None:
+            queue.idle_timeout.used_at = self.now
 
     def limit_publishes(self, limit: PublishLimit, messages: int, size: int) -> None:
         """Set the publish limit of a user or virtual host, in messages and bytes per second."""
         limit.change(messages, size, self.now)
-        self.limits_publishes = self.limits_publishes or limit.is_any()
+        self.has_publish_limits = self.has_publish_limits or limit.is_limited()
 
     def change_consumer_timeout(self, timeout_ms: int) -> None:
         """Set the default consumer timeout; 0 disables it."""
@@ -358,8 +362,8 @@ class Broker:
         """Apply new rules to a queue, restarting its idle timeout if that has changed."""
         before = queue.rules
         queue.set_rules(rules)
-        if self.others is not None:
-            self.others.rules_changed(queue)
+        if self.cluster is not None:
+            self.cluster.rules_changed(queue)
         for consumer in queue.consumers.all:
             consumer.rules_changed()
         if rules.expires_ms != before.expires_ms:
@@ -367,10 +371,10 @@ class Broker:
 
     def start_expiry(self, vhost: VirtualHost, queue: Queue) -> None:
         """Start or restart the queue's idle timeout, if its rules have one."""
-        if queue.expiry is not None:
-            queue.expiry.cancel()
+        if queue.idle_timeout is not None:
+            queue.idle_timeout.cancel()
         if queue.rules.expires_ms != NO_LIMIT:
-            queue.expiry = QueueExpiry(self, vhost, queue)
+            queue.idle_timeout = QueueExpiry(self, vhost, queue)
 
 
 @final

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.settings import Settings
 
-EVERYTHING: Final = 1 << 62
+POSITION_MAX: Final = 1 << 62
 
 # The redirect target that stands for the current controller, whichever node that is.
 CONTROLLER: Final = ""
@@ -49,11 +49,11 @@ class Publisher:
     def __init__(self, client_id: int) -> None:
         self.client_id = client_id
 
-    def waits(self, sequence: i64) -> None:
+    def defer_confirm(self, sequence: i64) -> None:
         """Mark this publish as awaiting an individual outcome."""
         raise NotImplementedError
 
-    def taken(self, sequence: i64) -> None:
+    def accepted(self, sequence: i64) -> None:
         """Report that a deferred publish has been stored on all required nodes."""
         raise NotImplementedError
 
@@ -63,7 +63,7 @@ class Publisher:
 
 
 @final
-class Question:
+class CommitPart:
     """The part of a transaction that concerns one queue: its publishes and settled deliveries."""
 
     def __init__(self, queue: Queue) -> None:
@@ -79,7 +79,7 @@ class Committer:
         self.client_id = client_id
         self.channel_number = channel_number
 
-    def decided(self, verdict: int) -> None:
+    def on_verdict(self, verdict: int) -> None:
         """Receive the leaders' verdict (sessions/transaction_buffer.py)."""
         raise NotImplementedError
 
@@ -89,9 +89,9 @@ class ClusterApi(Forwarder):
 
     def __init__(self, home: str) -> None:
         # This node's id.
-        self.home = home
+        self.node_id = home
         # Other nodes have completed all requests up to this journal position.
-        self.reached: i64 = EVERYTHING
+        self.acked_position: i64 = POSITION_MAX
 
     def is_controller(self) -> bool:
         """Return whether this node is the controller, which decides on definition changes."""
@@ -105,7 +105,7 @@ class ClusterApi(Forwarder):
         """Return whether clients must wait because this node's state may be stale."""
         raise NotImplementedError
 
-    def has_given_up(self, position: i64) -> bool:
+    def is_change_abandoned(self, position: i64) -> bool:
         """Return whether the definition change at this journal position may have been lost."""
         raise NotImplementedError
 
@@ -113,7 +113,7 @@ class ClusterApi(Forwarder):
         """Return whether the given node is connected."""
         raise NotImplementedError
 
-    def lacks_release(self, release: int) -> str:
+    def why_unsupported(self, release: int) -> str:
         """Explain why features of this release cannot be used; "" if all nodes support them."""
         raise NotImplementedError
 
@@ -121,7 +121,7 @@ class ClusterApi(Forwarder):
         """Return whether the given node is a cluster member, even if it is unreachable."""
         raise NotImplementedError
 
-    def can_be_led(self, queue: Queue) -> bool:
+    def can_have_leader(self, queue: Queue) -> bool:
         """Return whether any cluster member has the queue's messages."""
         raise NotImplementedError
 
@@ -141,7 +141,7 @@ class ClusterApi(Forwarder):
         """Apply the controller's new choice of leader and replicas for a queue."""
         raise NotImplementedError
 
-    def queue_made(self, queue: Queue) -> None:
+    def queue_created(self, queue: Queue) -> None:
         """Handle the creation of a queue."""
         raise NotImplementedError
 
@@ -165,7 +165,7 @@ class ClusterApi(Forwarder):
         """Ask the controller to delete a queue, and return the journal position to wait for."""
         raise NotImplementedError
 
-    def is_ending(self, queue: Queue) -> bool:
+    def is_being_deleted(self, queue: Queue) -> bool:
         """Return whether a request to delete this queue is pending at the controller."""
         raise NotImplementedError
 
@@ -178,19 +178,19 @@ class ClusterApi(Forwarder):
         """
         raise NotImplementedError
 
-    def must_ask_for_room(self, queue: Queue) -> bool:
+    def needs_capacity_grant(self, queue: Queue) -> bool:
         """Return whether dead letters for this queue must wait for its leader to grant capacity."""
         raise NotImplementedError
 
-    def room_for(self, queue: Queue, messages: list[Message]) -> int:
+    def capacity_for(self, queue: Queue, messages: list[Message]) -> int:
         """Return how many of these dead letters may be sent now; if none, ask the leader."""
         raise NotImplementedError
 
-    def takes_publishes(self, queue: Queue) -> bool:
+    def accepts_publishes(self, queue: Queue) -> bool:
         """Return whether the queue can have a leader and has enough replicas in sync."""
         raise NotImplementedError
 
-    def check_commit(self, committer: Committer, questions: list[Question]) -> None:
+    def check_commit(self, committer: Committer, questions: list[CommitPart]) -> None:
         """Ask the leaders of these queues whether a transaction can be committed.
 
         If the list is empty, the commit is retried at the next tick.
@@ -230,7 +230,7 @@ class ClusterApi(Forwarder):
         """Forward a client's frames to another node."""
         raise NotImplementedError
 
-    def give_room(self, node: str, client_id: int, size: i64) -> None:
+    def grant_credit(self, node: str, client_id: int, size: i64) -> None:
         """Grant a node credit for `size` bytes of its output that the client has consumed."""
         raise NotImplementedError
 
@@ -239,25 +239,25 @@ class ClusterApi(Forwarder):
         raise NotImplementedError
 
 
-def must_decide(cluster: ClusterApi | None) -> None:
+def require_controller(cluster: ClusterApi | None) -> None:
     """Raise `Redirect` unless this node may change definitions."""
     if cluster is not None and not cluster.is_controller():
         raise Redirect(CONTROLLER)
 
 
-def must_stay(cluster: ClusterApi | None, queue: Queue) -> None:
+def require_live_queue(cluster: ClusterApi | None, queue: Queue) -> None:
     """Raise `Redirect` if the queue may be about to be deleted.
 
     After the deletion, a declare must create a new queue and a passive declare must fail. A
     transient queue is lost with its node, so only that node knows whether it still exists.
     """
-    if cluster is not None and cluster.is_ending(queue):
+    if cluster is not None and cluster.is_being_deleted(queue):
         raise Redirect(CONTROLLER)
     if not queue.durable:
-        must_lead(queue)
+        require_leader(queue)
 
 
-def must_lead(queue: Queue) -> None:
+def require_leader(queue: Queue) -> None:
     """Raise `Redirect` unless this node leads the queue."""
     if queue.role == ELSEWHERE:
         raise Redirect(queue.leader, queue)

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.line import Line
 
 
-def empty_file(broker: Broker, number: int) -> None:
+def compact_file(broker: Broker, number: int) -> None:
     """Free a journal file by rewriting its live entries or moving them to segments."""
     lines = broker.all_lines()
     for line in lines:
@@ -24,7 +24,7 @@ def empty_file(broker: Broker, number: int) -> None:
     broker.journal.rewrite(_entries_in(broker, number, lines))
 
 
-def empty_sparse_file(broker: Broker, number: int) -> None:
+def compact_sparse_file(broker: Broker, number: int) -> None:
     """Free a journal file that has few live entries by rewriting them, unless they are too large.
 
     The entries of a long, idle queue move to a segment instead, where they need no further
@@ -57,8 +57,8 @@ def _entries_in(broker: Broker, number: int, lines: list[Line]) -> list[Entry]:
     found.extend(_in_file(broker.dead_letters.entries(), number))
     for queue in broker.all_queues():
         found.extend(_in_file(queue.loading_dead_letters(), number))
-        if queue.seen is not None:
-            found.extend(_in_file(queue.seen.entries(), number))
+        if queue.deduplication is not None:
+            found.extend(_in_file(queue.deduplication.entries(), number))
     for holder in broker.holders():
         found.extend(_in_file(holder.held(), number))
     return list(dict.fromkeys(found))
@@ -66,7 +66,7 @@ def _entries_in(broker: Broker, number: int, lines: list[Line]) -> list[Entry]:
 
 def _replica_entries(line: Line) -> list[Entry]:
     """Return the journal entries of a replicated line, which on a mirror are not ready or held."""
-    copy = None if line.log is None else line.log.witness
+    copy = None if line.log is None else line.log.observer
     return list(copy.entries.values()) if isinstance(copy, Replica) else []
 
 

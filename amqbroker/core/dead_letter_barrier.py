@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 IDLE: Final = 0
 COMMITTING: Final = 1
-ASKING_MIRRORS: Final = 2
+AWAITING_MIRRORS: Final = 2
 OPEN: Final = 3
 
 
@@ -40,7 +40,7 @@ class DeadLetterBarrier:
         # The journal position that the round waits for.
         self._position: i64 = 0
 
-    def lets_pass(self, queue: Queue) -> bool:
+    def try_pass(self, queue: Queue) -> bool:
         """Return whether the oldest discarded message, from `queue`, may be forwarded now.
 
         If so, the caller must forward it.
@@ -56,7 +56,7 @@ class DeadLetterBarrier:
     def is_waiting(self, queue: Queue) -> bool:
         """Return whether the oldest discarded message, from `queue`, is waiting for a commit."""
         return (
-            self._phase in (COMMITTING, ASKING_MIRRORS)
+            self._phase in (COMMITTING, AWAITING_MIRRORS)
             and self._applies_to(queue)
             and not self._broker.is_durable(self._position)
         )
@@ -81,17 +81,17 @@ class DeadLetterBarrier:
         if self._phase == IDLE:
             self._phase = COMMITTING
             self._count = broker.turn.discarded
-            self._position = broker.journal.covers()
+            self._position = broker.journal.barrier_position()
         if self._phase == COMMITTING and broker.is_durable(self._position):
-            self._phase = ASKING_MIRRORS
+            self._phase = AWAITING_MIRRORS
             self._ask_mirrors()
-            self._position = broker.journal.covers()
-        if self._phase == ASKING_MIRRORS and broker.is_durable(self._position):
+            self._position = broker.journal.barrier_position()
+        if self._phase == AWAITING_MIRRORS and broker.is_durable(self._position):
             self._phase = OPEN
         return self._phase == OPEN
 
     def _ask_mirrors(self) -> None:
-        cluster = self._broker.others
+        cluster = self._broker.cluster
         if cluster is not None:
             queues = {discard.queue.id: discard.queue for discard in self._broker.turn.discards}
             for queue in queues.values():

@@ -14,7 +14,7 @@ mirrors (dead_letter_barrier.py). A target below `min-in-sync` is treated as ful
 A persistent message leaves its source queue only once its targets have it on disk. Until then, and
 while a full target rejects it (overflow `reject-publish`), it belongs to the source queue without
 being ready or unacknowledged, and a crash restores it there. A queue stops delivering if it has too
-many such messages (`Queue.holds_back`) or too many that have not been routed yet
+many such messages (`Queue.is_suspended`) or too many that have not been routed yet
 (`DeadLetterBacklog.is_full`).
 
 A rejected dead letter is dropped in two cases: if the source queue's strategy is `at-most-once`,
@@ -33,7 +33,7 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.core.dead_letter_barrier import DeadLetterBarrier
-from amqbroker.core.delay_queues import waiting_queue
+from amqbroker.core.delay_queues import delay_queue_for
 from amqbroker.core.names import exchange_resource, queue_resource
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Exchange
@@ -41,20 +41,20 @@ from amqbroker.message import PENDING, Message
 from amqbroker.queues.dead_letters import (
     BCC_FIELD,
     CC_FIELD,
+    DeadLetter,
+    DeadLetterBuilder,
     Death,
-    Letter,
-    LetterMaker,
-    copies_in,
-    shown,
+    extra_routing_keys,
     split_address,
+    without_bcc,
 )
-from amqbroker.queues.delays import delayed, left_ms
+from amqbroker.queues.delays import remaining_delay_ms, without_deadline_header
 from amqbroker.queues.discard import (
-    DEAD_LETTERS_A_TURN,
+    DEAD_LETTERS_PER_TURN,
     DISCARDED_MAX,
-    HELD_BYTES_MAX,
-    HELD_MAX,
     MAXLEN,
+    PENDING_DEAD_LETTER_BYTES_MAX,
+    PENDING_DEAD_LETTERS_MAX,
     REASONS,
     REJECTED,
     Discard,
@@ -74,11 +74,11 @@ UNSYNCED_MAX: Final = 65_536
 # The retry interval for rejected dead letters. A delivery from the target triggers a retry sooner.
 RETRY_S: Final = 1.0
 # The maximum number of dead letters in one capacity request to another node.
-ASKED_MAX: Final = 256
+CAPACITY_REQUEST_MAX: Final = 256
 # The `position` of an entry that has been removed from its source queue.
-GONE: Final = -1
+REMOVED: Final = -1
 # The maximum number of warnings that are remembered to avoid repeating them.
-SAID_MAX: Final = 1_000
+WARNINGS_MAX: Final = 1_000
 
 
 @final
@@ -101,13 +101,13 @@ class PendingDeadLetter:
 
 
 @final
-class Sending:
+class OutgoingLetter:
     """One copy of a dead letter, addressed to `target`, which may already have received it.
 
     If the target rejects it, `may_wait` decides whether it is retried or dropped.
     """
 
-    __slots__ = ("may_be_there", "may_wait", "message", "pending", "target")
+    __slots__ = ("may_be_duplicate", "may_wait", "message", "pending", "target")
 
     def __init__(
         self, pending: PendingDeadLetter, message: Message, target: Queue, may_wait: bool
@@ -116,15 +116,15 @@ class Sending:
         self.message = message
         self.target = target
         self.may_wait = may_wait
-        self.may_be_there = False
+        self.may_be_duplicate = False
 
 
-def _needs_replicas(letter: Sending) -> bool:
+def _needs_replicas(letter: OutgoingLetter) -> bool:
     """Return whether the dead letter must wait while its target is below `min-in-sync`.
 
     A delayed message does not wait, so that it is delivered on time as long as one node is up.
     """
-    return letter.may_wait and not letter.pending.queue.delays
+    return letter.may_wait and not letter.pending.queue.is_delay_queue
 
 
 @final
@@ -133,31 +133,31 @@ class DeadLettering(TimerTarget):
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        self._letters = LetterMaker()
+        self._letters = DeadLetterBuilder()
         self._barrier = DeadLetterBarrier(broker)
         # Dead letters that wait for a full or unreachable target, by the id of that queue.
-        self.blocked: dict[int, list[Sending]] = {}
+        self.blocked: dict[int, list[OutgoingLetter]] = {}
         self._timer_is_set = False
         # Dead letters rejected by a full target that dead-letters them in turn
         # (`reject-publish-dlx`).
-        self._overflowed: list[Sending] = []
+        self._overflowed: list[OutgoingLetter] = []
         # Entries whose dead letters are not on disk yet, with the journal position to wait for.
         self._unsynced: list[tuple[int, PendingDeadLetter]] = []
         # Unconfirmed dead letters sent to other nodes, by message identity and queue id.
-        self._sent: dict[tuple[int, int], Sending] = {}
+        self._sent: dict[tuple[int, int], OutgoingLetter] = {}
         self._warned: dict[str, bool] = {}
         # Whether a full target may have capacity again.
-        self.has_room = False
+        self.should_retry = False
         self.unsynced_max: i64 = UNSYNCED_MAX
-        self.held_max: i64 = HELD_MAX
-        self.held_bytes_max: i64 = HELD_BYTES_MAX
+        self.held_max: i64 = PENDING_DEAD_LETTERS_MAX
+        self.held_bytes_max: i64 = PENDING_DEAD_LETTER_BYTES_MAX
 
     def work(self) -> None:
         """Route one turn's share of the discarded messages."""
         turn = self._broker.turn
         discards = turn.discards
-        left: i64 = DEAD_LETTERS_A_TURN
-        if self.has_room:
+        left: i64 = DEAD_LETTERS_PER_TURN
+        if self.should_retry:
             left -= self._retry_blocked(left)
         done = 0
         while left > 0 and not self.waits_for_disk():
@@ -168,15 +168,15 @@ class DeadLettering(TimerTarget):
             if done == len(discards):
                 break
             discard = discards[done]
-            if not self._barrier.lets_pass(discard.queue):
+            if not self._barrier.try_pass(discard.queue):
                 break
-            entry = discard.entries[discard.place]
-            discard.place += 1
+            entry = discard.entries[discard.position]
+            discard.position += 1
             turn.discarded -= 1
             discard.queue.ensure_dead_letters().mark_routed(entry)
             pending = PendingDeadLetter(discard.queue, entry)
             left -= self._send(discard.queue, entry.message, discard.reason, pending)
-            if discard.place == len(discard.entries):
+            if discard.position == len(discard.entries):
                 done += 1
         del discards[:done]
         if turn.stalled and turn.discarded < DISCARDED_MAX:
@@ -189,7 +189,9 @@ class DeadLettering(TimerTarget):
         """Return whether `work` can make progress."""
         discards = self._broker.turn.discards
         can_send = bool(discards) and not self._barrier.is_waiting(discards[0].queue)
-        return (self.has_room or can_send or bool(self._overflowed)) and not self.waits_for_disk()
+        return (
+            self.should_retry or can_send or bool(self._overflowed)
+        ) and not self.waits_for_disk()
 
     def waits_for_disk(self) -> bool:
         """Return whether the disk is so far behind that more dead letters would only fill
@@ -197,7 +199,7 @@ class DeadLettering(TimerTarget):
         """
         return len(self._unsynced) >= self.unsynced_max or self._broker.is_disk_behind()
 
-    def look_at(self, queue: Queue) -> None:
+    def check_capacity(self, queue: Queue) -> None:
         """Check whether a queue that was just served can now accept its blocked dead letters."""
         letters = self.blocked.get(queue.id)
         if (
@@ -205,7 +207,7 @@ class DeadLettering(TimerTarget):
             and not self._needs_grant(queue)
             and not queue.refuses(letters[0].message)
         ):
-            self.has_room = True
+            self.should_retry = True
 
     def synced(self, position: i64) -> None:
         """Settle the entries whose dead letters are durable at this journal position."""
@@ -222,7 +224,7 @@ class DeadLettering(TimerTarget):
         """Return the in-flight entries that still belong to their source queue; some may repeat."""
         found = [pending.entry for _, pending in self._unsynced]
         for discard in self._broker.turn.discards:
-            found.extend(discard.entries[discard.place :])
+            found.extend(discard.entries[discard.position :])
         found.extend([held.pending.entry for held in self._overflowed])
         for letters in self.blocked.values():
             found.extend([held.pending.entry for held in letters])
@@ -238,7 +240,7 @@ class DeadLettering(TimerTarget):
         kept: list[Discard] = []
         for discard in turn.discards:
             if discard.queue is queue:
-                left = discard.entries[discard.place :]
+                left = discard.entries[discard.position :]
                 turn.discarded -= len(left)
                 self._barrier.reset()
                 found.extend(left)
@@ -259,7 +261,7 @@ class DeadLettering(TimerTarget):
         # An entry appears once per target, so remove duplicates.
         return list({id(entry): entry for entry in found}.values())
 
-    def forget(self) -> None:
+    def release(self) -> None:
         """Drop all references to entries, so that a stopped broker can be garbage-collected."""
         self.blocked = {}
         self._overflowed = []
@@ -269,7 +271,7 @@ class DeadLettering(TimerTarget):
     def on_timer(self, kind: int, now: float) -> None:
         """Retry rejected dead letters. Nothing else signals that a target was purged or deleted."""
         self._timer_is_set = False
-        self.has_room = True
+        self.should_retry = True
 
     # Routing a single dead letter.
 
@@ -278,7 +280,7 @@ class DeadLettering(TimerTarget):
 
         Return the work done: the number of targets, and at least 1.
         """
-        if queue.delays:
+        if queue.is_delay_queue:
             return self._send_delayed(queue, message, pending)
         vhost = queue.vhost
         name = queue.rules.dead_letter_exchange
@@ -304,7 +306,7 @@ class DeadLettering(TimerTarget):
             queue.rules.dead_letter_key,
             broker.config.dead_letters.published_history == "believed",
         )
-        letter = self._letters.make(message, death)
+        letter = self._letters.build(message, death)
         targets = self._route(vhost, exchange, letter)
         if reason != REJECTED:
             targets = self._without_cycles(vhost, letter, targets)
@@ -333,20 +335,20 @@ class DeadLettering(TimerTarget):
         exchange = vhost.exchanges.get(queue.rules.dead_letter_exchange or "")
         if exchange is None or not exchange.delays:
             return message, []
-        left = left_ms(message, int(self._broker.wall_ms()))
+        left = remaining_delay_ms(message, int(self._broker.wall_ms()))
         if left > 0:
-            return message, [waiting_queue(self._broker, vhost, exchange, left)]
-        message = delayed(message)
+            return message, [delay_queue_for(self._broker, vhost, exchange, left)]
+        message = without_deadline_header(message)
         return message, self._route_delayed(vhost, exchange, message)
 
     def _route_delayed(
         self, vhost: VirtualHost, exchange: Exchange, message: Message
     ) -> list[Queue]:
         header = message.header
-        bcc = copies_in(header, BCC_FIELD)
-        keys = [split_address(message.address)[1], *copies_in(header, CC_FIELD), *bcc]
-        header = shown(header)
-        walk = vhost.walk(exchange, keys, dict(headers_of(header) or {}), header)
+        bcc = extra_routing_keys(header, BCC_FIELD)
+        keys = [split_address(message.address)[1], *extra_routing_keys(header, CC_FIELD), *bcc]
+        header = without_bcc(header)
+        walk = vhost.find_queues(exchange, keys, dict(headers_of(header) or {}), header)
         queues = self._broker.targets(vhost, walk)
         for queue in queues:
             if bcc:
@@ -355,7 +357,7 @@ class DeadLettering(TimerTarget):
                 queue.expect_expiry()
         return queues
 
-    def _route(self, vhost: VirtualHost, exchange: Exchange, letter: Letter) -> list[Queue]:
+    def _route(self, vhost: VirtualHost, exchange: Exchange, letter: DeadLetter) -> list[Queue]:
         """Return the queues that the dead letter's routing keys select."""
         message = letter.message
         if len(letter.keys) == 1:
@@ -363,12 +365,12 @@ class DeadLettering(TimerTarget):
             message.address = route.address
             if not route.by_headers:
                 return route.queues
-        header = shown(message.header)
-        walk = vhost.walk(exchange, letter.keys, dict(headers_of(header) or {}), header)
+        header = without_bcc(message.header)
+        walk = vhost.find_queues(exchange, letter.keys, dict(headers_of(header) or {}), header)
         return self._broker.targets(vhost, walk)
 
     def _without_cycles(
-        self, vhost: VirtualHost, letter: Letter, targets: list[Queue]
+        self, vhost: VirtualHost, letter: DeadLetter, targets: list[Queue]
     ) -> list[Queue]:
         """Drop targets that have dead-lettered this message, unless a consumer rejected it
         since.
@@ -394,7 +396,7 @@ class DeadLettering(TimerTarget):
 
         Return 0 if the queue does not accept it; it is then dead-lettered again, held or dropped.
         """
-        letter = Sending(pending, message, target, may_wait)
+        letter = OutgoingLetter(pending, message, target, may_wait)
         under_replicated = self._is_under_replicated(target)
         needs_grant = self._needs_grant(target)
         if under_replicated and _needs_replicas(letter):
@@ -403,7 +405,7 @@ class DeadLettering(TimerTarget):
             return 0
         if needs_grant and may_wait and not self._refuses(target, message):
             pending.open += 1
-            self.has_room = self.has_room or target.id not in self.blocked
+            self.should_retry = self.should_retry or target.id not in self.blocked
             self._block(letter)
             return 0
         if under_replicated or needs_grant or target.id not in self.blocked:
@@ -428,24 +430,24 @@ class DeadLettering(TimerTarget):
 
     def _needs_grant(self, target: Queue) -> bool:
         """Return whether only another node knows if the queue has capacity."""
-        cluster = self._broker.others
-        return cluster is not None and cluster.must_ask_for_room(target)
+        cluster = self._broker.cluster
+        return cluster is not None and cluster.needs_capacity_grant(target)
 
     def _is_under_replicated(self, target: Queue) -> bool:
         """Return whether the queue can have a leader but has too few replicas in sync."""
-        cluster = self._broker.others
+        cluster = self._broker.cluster
         if cluster is None or target.placement is None:
             return False
-        return not cluster.takes_publishes(target) and cluster.can_be_led(target)
+        return not cluster.accepts_publishes(target) and cluster.can_have_leader(target)
 
     def _refuses(self, target: Queue, message: Message) -> bool:
         """Return whether the queue is full or no cluster member can lead it."""
-        cluster = self._broker.others
-        if cluster is not None and target.role != ALONE and not cluster.can_be_led(target):
+        cluster = self._broker.cluster
+        if cluster is not None and target.role != ALONE and not cluster.can_have_leader(target):
             return True
         return target.refuses(message)
 
-    def _put(self, letter: Sending) -> i64:
+    def _put(self, letter: OutgoingLetter) -> i64:
         """Enqueue a dead letter in a target that has capacity, and return the journal position.
 
         It is marked as redelivered if a previous leader may also have sent it. In a cluster, a
@@ -455,11 +457,11 @@ class DeadLettering(TimerTarget):
         turn = self._broker.turn
         pending, message, target = letter.pending, letter.message, letter.target
         entry = pending.entry
-        turn.may_repeat = (
-            letter.may_be_there
-            or entry.is_of_earlier_term()
-            or (pending.queue.delays and entry.redelivered)
-            or (self._broker.others is not None and entry.redelivered and entry.deliveries == 0)
+        turn.may_be_duplicate = (
+            letter.may_be_duplicate
+            or entry.is_from_earlier_term()
+            or (pending.queue.is_delay_queue and entry.redelivered)
+            or (self._broker.cluster is not None and entry.redelivered and entry.deliveries == 0)
         )
         turn.may_be_refused = not letter.may_wait
         position = target.enqueue(message)
@@ -468,9 +470,9 @@ class DeadLettering(TimerTarget):
             key = (id(message), int(target.id))
             self._sent[key] = letter
             pending.sent.append(key)
-        if turn.may_repeat and target.role == ALONE:
+        if turn.may_be_duplicate and target.role == ALONE:
             target.mark_redelivered(message)
-        turn.may_repeat = False
+        turn.may_be_duplicate = False
         return position
 
     def _arrived(self, pending: PendingDeadLetter, position: i64) -> None:
@@ -485,7 +487,7 @@ class DeadLettering(TimerTarget):
             return
         entry = pending.entry
         position = pending.position
-        is_unwritten = entry.state == PENDING and self._broker.others is None
+        is_unwritten = entry.state == PENDING and self._broker.cluster is None
         if position == 0 or is_unwritten or self._broker.is_durable(position):
             # An entry that is still unwritten cannot be in an earlier batch than its copies. This
             # shortcut is unsafe in a cluster, where other nodes may see only the settlement.
@@ -499,31 +501,31 @@ class DeadLettering(TimerTarget):
         pending.entry.line.settle(pending.entry)
 
     def _forget_sent(self, pending: PendingDeadLetter) -> None:
-        pending.position = GONE
+        pending.position = REMOVED
         for key in pending.sent:
             self._sent.pop(key, None)
 
-    def came_back(self, message: Message, target: Queue) -> None:
+    def on_rejected(self, message: Message, target: Queue) -> None:
         """Hold a dead letter that a remote target has unexpectedly rejected, for a later retry."""
         held = self._sent.pop((id(message), int(target.id)), None)
         if held is not None and held.may_wait:
             held.pending.open += 1
-            held.may_be_there = True
+            held.may_be_duplicate = True
             self._warn_and_block(held)
 
     # Rejected dead letters.
 
-    def found_full(self, target: Queue) -> None:
+    def on_target_full(self, target: Queue) -> None:
         """Log a warning after another node has reported that the target is full."""
         letters = self.blocked.get(target.id)
         if letters is not None:
             self._warn_held(letters[0])
 
-    def _warn_and_block(self, held: Sending) -> None:
+    def _warn_and_block(self, held: OutgoingLetter) -> None:
         self._warn_held(held)
         self._block(held)
 
-    def _block(self, held: Sending) -> None:
+    def _block(self, held: OutgoingLetter) -> None:
         queue = held.pending.queue
         target = held.target
         if queue.groups is not None:
@@ -531,11 +533,11 @@ class DeadLettering(TimerTarget):
             queue.groups.free_slot(held.pending.entry)
         queue.ensure_dead_letters().block(held.message)
         if self._has_too_many(queue):
-            queue.holds_back = True
+            queue.is_suspended = True
         self.blocked.setdefault(target.id, []).append(held)
         self._set_timer()
 
-    def _warn_held(self, held: Sending) -> None:
+    def _warn_held(self, held: OutgoingLetter) -> None:
         queue = held.pending.queue
         target = held.target
         assert target.vhost is not None
@@ -558,7 +560,7 @@ class DeadLettering(TimerTarget):
 
     def _retry_blocked(self, count_max: i64) -> i64:
         """Retry blocked dead letters in order, and return how many were delivered."""
-        self.has_room = False
+        self.should_retry = False
         given: i64 = 0
         for target_id, letters in list(self.blocked.items()):
             target = letters[0].target
@@ -572,7 +574,7 @@ class DeadLettering(TimerTarget):
                 ):
                     break
                 if given == count_max or done == allowed or self.waits_for_disk():
-                    self.has_room = True
+                    self.should_retry = True
                     break
                 if done == 0:
                     allowed = self._allowed(target, letters)
@@ -587,19 +589,21 @@ class DeadLettering(TimerTarget):
         self._set_timer()
         return given
 
-    def _allowed(self, target: Queue, letters: list[Sending]) -> int:
+    def _allowed(self, target: Queue, letters: list[OutgoingLetter]) -> int:
         """Return how many of these dead letters the target's leader currently allows."""
-        cluster = self._broker.others
-        if cluster is None or target.deleted or not cluster.must_ask_for_room(target):
+        cluster = self._broker.cluster
+        if cluster is None or target.deleted or not cluster.needs_capacity_grant(target):
             return len(letters)
-        return cluster.room_for(target, [held.message for held in letters[:ASKED_MAX]])
+        return cluster.capacity_for(
+            target, [held.message for held in letters[:CAPACITY_REQUEST_MAX]]
+        )
 
-    def _deliver_blocked(self, held: Sending) -> None:
+    def _deliver_blocked(self, held: OutgoingLetter) -> None:
         """Deliver a blocked dead letter, or drop it if its target was deleted."""
         queue = held.pending.queue
         queue.ensure_dead_letters().unblock(held.message)
-        if queue.holds_back and not self._has_too_many(queue):
-            queue.holds_back = False
+        if queue.is_suspended and not self._has_too_many(queue):
+            queue.is_suspended = False
             queue.wake()
         target = held.target
         position: i64 = 0
@@ -610,7 +614,7 @@ class DeadLettering(TimerTarget):
     def _warn_once(self, key: str, text: str) -> None:
         """Log a warning unless one with the same key was already logged."""
         if key not in self._warned:
-            if len(self._warned) >= SAID_MAX:
+            if len(self._warned) >= WARNINGS_MAX:
                 self._warned = {}
             self._warned[key] = True
             self._broker.log(log.WARNING, text)

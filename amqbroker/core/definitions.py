@@ -53,7 +53,7 @@ NODE_KIND: Final = b"n"
 # The field that holds the first release to support the whole definition.
 NEEDS: Final = "needs"
 # Records that the default user and virtual host were created, so that they are never recreated.
-DEFAULTS_MADE: Final = "defaults"
+DEFAULTS_CREATED: Final = "defaults"
 
 
 def short(text: str) -> bytes:
@@ -177,7 +177,7 @@ def user_value(user: User) -> bytes:
 
 
 def _publish_limit(limit: PublishLimit) -> Table:
-    if not limit.is_any():
+    if not limit.is_limited():
         return {}
     return {
         "max_publish_rate": int(limit.messages.per_second),
@@ -239,7 +239,7 @@ class KeyReader:
         self._position = end
         return self._key[start:end].decode("utf-8", "surrogateescape")
 
-    def octet(self) -> int:
+    def byte(self) -> int:
         """Read the next byte."""
         self._position += 1
         return self._key[self._position - 1]
@@ -252,7 +252,7 @@ class KeyReader:
 def read_binding(reader: KeyReader) -> tuple[str, Binding]:
     """Read the source exchange and the binding from a key, starting after the virtual host."""
     source = reader.name()
-    kind = reader.octet()
+    kind = reader.byte()
     destination = Destination(kind, reader.name())
     key = reader.name()
     return source, Binding(destination, key, reader.table())

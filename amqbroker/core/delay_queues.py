@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final
 from mypy_extensions import i64
 
 from amqbroker.core import definitions
-from amqbroker.core.vhost import WAITING_PREFIX, VirtualHost
+from amqbroker.core.vhost import DELAY_QUEUE_PREFIX, VirtualHost
 from amqbroker.exchanges.base import Exchange, Table
 from amqbroker.exchanges.delayed import DELAY_MS_MAX
-from amqbroker.queues.delays import round_delay, rounded_up
+from amqbroker.queues.delays import round_delay, with_jitter_margin
 from amqbroker.queues.placement import ALONE, ELSEWHERE
 from amqbroker.queues.queue import Queue
 
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
 
 # Ids from this value upwards belong to queues that are local to one cluster node.
-OWN_IDS: Final = 1 << 60
+LOCAL_ID_MIN: Final = 1 << 60
 # The TTLs of the cluster-wide delay queues: 10, 20, 50, 100, ... ms.
-SHARED_MS: Final = tuple(
+SHARED_TTLS_MS: Final = tuple(
     [
         step * 10**power
         for power in range(1, 10)
@@ -36,21 +36,24 @@ SHARED_MS: Final = tuple(
 )
 # An exchange that predates the cluster gets its cluster-wide delay queues shortly afterwards. Until
 # then, its messages cycle through a local queue with this TTL.
-SOON_MS: Final = 25
+INTERIM_TTL_MS: Final = 25
 
 
-def waiting_queue(broker: Broker, vhost: VirtualHost, exchange: Exchange, left_ms: int) -> Queue:
+def delay_queue_for(broker: Broker, vhost: VirtualHost, exchange: Exchange, left_ms: int) -> Queue:
     """Return the delay queue for a message with `left_ms` to wait, creating it if necessary."""
-    if broker.others is None or not exchange.durable:
+    if broker.cluster is None or not exchange.durable:
         ttl_ms = round_delay(left_ms)
     else:
-        ttl_ms = max([ms for ms in SHARED_MS if ms <= rounded_up(left_ms)], default=SHARED_MS[0])
-        if (exchange.name, ttl_ms) not in vhost.waiting:
-            ttl_ms = SOON_MS
-    queue = vhost.waiting.get((exchange.name, ttl_ms))
+        ttl_ms = max(
+            [ms for ms in SHARED_TTLS_MS if ms <= with_jitter_margin(left_ms)],
+            default=SHARED_TTLS_MS[0],
+        )
+        if (exchange.name, ttl_ms) not in vhost.delay_queues:
+            ttl_ms = INTERIM_TTL_MS
+    queue = vhost.delay_queues.get((exchange.name, ttl_ms))
     if queue is None:
         queue = _new_queue(broker, exchange, _next_local_id(broker), ttl_ms)
-        vhost.add_waiting(queue)
+        vhost.add_delay_queue(queue)
         if queue.durable:
             # The definition precedes the first message in the journal, so that message's confirm
             # covers it too.
@@ -58,45 +61,48 @@ def waiting_queue(broker: Broker, vhost: VirtualHost, exchange: Exchange, left_m
     return queue
 
 
-def make_shared(broker: Broker, vhost: VirtualHost, exchange: Exchange) -> int:
+def create_shared(broker: Broker, vhost: VirtualHost, exchange: Exchange) -> int:
     """Create an exchange's missing cluster-wide delay queues. Controller only.
 
     Return the journal position to wait for.
     """
     position = 0
-    cluster = broker.others
+    cluster = broker.cluster
     if cluster is None or not exchange.delays or not exchange.durable:
         return position
-    for ttl_ms in SHARED_MS:
-        if (exchange.name, ttl_ms) not in vhost.waiting:
+    for ttl_ms in SHARED_TTLS_MS:
+        if (exchange.name, ttl_ms) not in vhost.delay_queues:
             queue = _new_queue(broker, exchange, int(broker.next_queue_id), ttl_ms)
             broker.next_queue_id += 1
-            queue.delays = True
-            cluster.place(cluster.home, queue)
+            queue.is_delay_queue = True
+            cluster.place(cluster.node_id, queue)
             position = add_shared(broker, vhost, queue)
     return position
 
 
 def add_shared(broker: Broker, vhost: VirtualHost, queue: Queue) -> int:
     """Register a cluster-wide delay queue, and return the journal position to wait for."""
-    cluster = broker.others
+    cluster = broker.cluster
     assert cluster is not None, queue.name
-    queue.role = ALONE if queue.leader == cluster.home else ELSEWHERE
+    queue.role = ALONE if queue.leader == cluster.node_id else ELSEWHERE
     broker.queues_by_id[queue.id] = queue
-    vhost.add_waiting(queue)
+    vhost.add_delay_queue(queue)
     position = _persist(broker, vhost, queue)
-    cluster.queue_made(queue)
+    cluster.queue_created(queue)
     return position
 
 
 def is_shared(name: str) -> bool:
     """Return whether all nodes know this queue, which is true except for local delay queues."""
-    return not name.startswith(WAITING_PREFIX) or int(name[len(WAITING_PREFIX) :]) < OWN_IDS
+    return (
+        not name.startswith(DELAY_QUEUE_PREFIX)
+        or int(name[len(DELAY_QUEUE_PREFIX) :]) < LOCAL_ID_MIN
+    )
 
 
 def _new_queue(broker: Broker, exchange: Exchange, queue_id: int, ttl_ms: int) -> Queue:
     arguments: Table = {"x-message-ttl": ttl_ms, "x-dead-letter-exchange": exchange.name}
-    name = f"{WAITING_PREFIX}{queue_id}"
+    name = f"{DELAY_QUEUE_PREFIX}{queue_id}"
     return Queue(broker.turn, queue_id, name, exchange.durable, False, 0, arguments)
 
 
@@ -108,11 +114,11 @@ def _persist(broker: Broker, vhost: VirtualHost, queue: Queue) -> int:
 
 def _next_local_id(broker: Broker) -> int:
     """Allocate the id of a local delay queue, outside the range that the controller assigns."""
-    if broker.others is None:
+    if broker.cluster is None:
         broker.next_queue_id += 1
         return int(broker.next_queue_id) - 1
-    found: i64 = OWN_IDS
+    found: i64 = LOCAL_ID_MIN
     for vhost in broker.vhosts.values():
-        for queue in vhost.waiting.values():
+        for queue in vhost.delay_queues.values():
             found = max(found, queue.id)
     return int(found) + 1

@@ -35,7 +35,7 @@ class Events:
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         # Set while applying another node's changes, because that node publishes the events.
-        self.is_quiet = False
+        self.is_muted = False
 
     # Topology events.
 
@@ -105,12 +105,12 @@ class Events:
             },
         )
         message = Message(0, short(EVENT_EXCHANGE) + short(name), 0, header, b"", True)
-        for queue in vhost.walk(exchange, [name], headers, header).queues.values():
+        for queue in vhost.find_queues(exchange, [name], headers, header).queues.values():
             queue.enqueue(message)
 
     def has_listeners(self) -> bool:
         """Return whether events are enabled and the event exchange has a binding."""
-        if self.is_quiet:
+        if self.is_muted:
             return False
         vhost = self._broker.vhosts.get(EVENT_VHOST)
         exchange = None if vhost is None else vhost.exchanges.get(EVENT_EXCHANGE)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 RETRY_S: Final = 1.0
 # Every fifth retry ignores the measured free space.
-BLIND_RETRIES: Final = 5
+FORCED_RETRY_INTERVAL: Final = 5
 # A margin for file system overhead.
 SPARE_BYTES: Final = 64 * 1024
 
@@ -35,17 +35,17 @@ class Retry(TimerTarget):
     def on_timer(self, kind: int, now: float) -> None:
         broker = self._broker
         journal = broker.journal
-        if not journal.is_full():
+        if not journal.is_disk_full():
             return
         self._retries += 1
-        fits = broker.alarms.disk_free_bytes >= journal.wanted_bytes() + SPARE_BYTES
-        journal.retry(tries_all=fits or self._retries % BLIND_RETRIES == 0)
+        fits = broker.alarms.disk_free_bytes >= journal.needed_disk_bytes() + SPARE_BYTES
+        journal.retry(tries_all=fits or self._retries % FORCED_RETRY_INTERVAL == 0)
         broker.timers.set(now + RETRY_S, self, kind)
 
 
-def refused(broker: Broker, reason: str) -> None:
+def on_disk_full(broker: Broker, reason: str) -> None:
     """Handle a batch that failed because the disk is full."""
-    broker.journal.refused(reason)
+    broker.journal.on_disk_full(reason)
     if broker.journal.broken or broker.alarms.disk_full:
         return
     broker.log(
@@ -55,12 +55,12 @@ def refused(broker: Broker, reason: str) -> None:
     )
     broker.alarms.disk_full = True
     broker.alarms_changed()
-    for line in broker.memory.stored + broker.memory.leaving:
+    for line in broker.memory.writing_lines + broker.memory.next_batch_lines:
         line.queue.wake()
     broker.timers.set(broker.now + RETRY_S, Retry(broker), 0)
 
 
-def read_refused(broker: Broker) -> list[ReadRequest]:
+def serve_unwritten_reads(broker: Broker) -> list[ReadRequest]:
     """Serve reads of unwritten data from memory, and return the remaining read requests."""
     memory = broker.memory
     outbox = memory.outbox
@@ -76,9 +76,9 @@ def read_refused(broker: Broker) -> list[ReadRequest]:
     return remaining
 
 
-def look_again(broker: Broker) -> None:
+def check_recovered(broker: Broker) -> None:
     """Clear the disk-full alarm after a successful write, if no data is left to retry."""
-    if broker.alarms.disk_full and not broker.journal.is_full() and not broker.journal.broken:
+    if broker.alarms.disk_full and not broker.journal.is_disk_full() and not broker.journal.broken:
         broker.log(log.INFO, "the disk has free space again: all pending messages were written")
         broker.alarms.disk_full = False
         broker.alarms_changed()

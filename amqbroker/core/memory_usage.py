@@ -17,7 +17,7 @@ from amqbroker.message import ENTRY_OVERHEAD_BYTES
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
-    from amqbroker.queues.deduplication import SeenIds
+    from amqbroker.queues.deduplication import DeduplicationCache
 
 CONNECTION_BYTES: Final = 4_500
 # OpenSSL's state for one connection.
@@ -44,7 +44,7 @@ class MemoryUsage:
         self.unacked: i64 = 0
         # Deduplication ids, and the queue whose ids use the most memory.
         self.ids: i64 = 0
-        self.most_ids = ""
+        self.top_id_queue = ""
         self._most_id_bytes: i64 = 0
         self.queues: i64 = 0
         self.bindings: i64 = 0
@@ -68,14 +68,14 @@ class MemoryUsage:
         self.consumers += consumers * CONSUMER_BYTES
         self.unacked += unacked * UNACKED_BYTES
 
-    def add_ids(self, seen: SeenIds, queue: str, vhost: str) -> None:
+    def add_ids(self, seen: DeduplicationCache, queue: str, vhost: str) -> None:
         """Count one queue's deduplication ids, moving their log out of the `messages` total."""
         size = seen.log_bytes + seen.index_bytes()
         self.messages -= seen.log_bytes
         self.ids += size
         if size > self._most_id_bytes:
             self._most_id_bytes = size
-            self.most_ids = queue_resource(queue, vhost)
+            self.top_id_queue = queue_resource(queue, vhost)
 
     def parts(self) -> dict[str, int]:
         """Return the usage by category name."""
@@ -102,24 +102,24 @@ class MemoryUsage:
         return self.total() - int(self.unused)
 
 
-def take_account(broker: Broker, base: i64) -> MemoryUsage:
+def measure_usage(broker: Broker, base: i64) -> MemoryUsage:
     """Estimate memory usage. Takes a few milliseconds with tens of thousands of objects."""
     usage = MemoryUsage(base)
     usage.messages = broker.memory.bytes
     usage.unacked = broker.memory.unloaded * ENTRY_OVERHEAD_BYTES
     usage.buffers = broker.journal.encoded_bytes()
     for client in broker.clients.values():
-        client.add_to(usage)
+        client.add_memory_usage(usage)
     for vhost in broker.vhosts.values():
-        for queue in [*vhost.queues.values(), *vhost.waiting.values()]:
+        for queue in [*vhost.queues.values(), *vhost.delay_queues.values()]:
             lines: i64 = len(queue.lines())
             usage.queues += lines * (QUEUE_BYTES + (DURABLE_BYTES if queue.durable else 0))
-            if queue.seen is not None:
-                usage.add_ids(queue.seen, queue.name, vhost.name)
+            if queue.deduplication is not None:
+                usage.add_ids(queue.deduplication, queue.name, vhost.name)
         bindings: i64 = 0
         for exchange in vhost.exchanges.values():
             bindings += exchange.binding_count()
         usage.bindings += bindings * BINDING_BYTES
         usage.routes += i64(len(vhost.routes)) * ROUTE_BYTES
-    usage.unused = broker.alarms.kept(usage.total())
+    usage.unused = broker.alarms.retained_bytes(usage.total())
     return usage

@@ -16,10 +16,10 @@ REPLY_QUEUE: Final = "amq.rabbitmq.reply-to"
 REPLY_PREFIX: Final = REPLY_QUEUE + "."
 # The routing key starts at byte 2 of an address, after the empty exchange name and a length byte.
 REPLY_PREFIX_BYTES: Final = REPLY_PREFIX.encode()
-REPLY_KEY_AT: Final = 2 + len(REPLY_PREFIX_BYTES)
+REPLY_KEY_OFFSET: Final = 2 + len(REPLY_PREFIX_BYTES)
 
 
-def made_up_name(prefix: str, random: Random) -> str:
+def generate_name(prefix: str, random: Random) -> str:
     """Return `prefix-` plus 22 URL-safe characters, for a server-named queue or a consumer tag."""
     return f"{prefix}-{base64.urlsafe_b64encode(random.randbytes(16)).rstrip(b'=').decode()}"
 
@@ -41,4 +41,4 @@ def strip_line_ends(name: str) -> str:
 
 def is_reply_address(address: bytes) -> bool:
     """Return whether an address (exchange and routing key) is a direct reply-to address."""
-    return address[0] == 0 and address[2:REPLY_KEY_AT] == REPLY_PREFIX_BYTES
+    return address[0] == 0 and address[2:REPLY_KEY_OFFSET] == REPLY_PREFIX_BYTES

@@ -28,11 +28,11 @@ from amqbroker.spelling import did_you_mean
 
 # Bounds the cached hints and logged warnings, because clients can send any number of unknown
 # arguments.
-MISSPELT_MAX: Final = 100
+SPELLING_WARNINGS_MAX: Final = 100
 
 
 @final
-class Misspelt:
+class SpellingWarnings:
     """Warns about unknown queue arguments that resemble known ones.
 
     As in RabbitMQ, such arguments are accepted and ignored, so the log is the only place to report
@@ -44,17 +44,17 @@ class Misspelt:
         self._hints: dict[str, str] = {}
         self._logged: set[str] = set()
 
-    def news(self, resource: str, arguments: Table) -> list[str]:
+    def new_warnings(self, resource: str, arguments: Table) -> list[str]:
         """Return the warnings for these arguments that have not been logged for this queue yet."""
         lines: list[str] = []
         for key in arguments:
             if not key.startswith("x-") or key in ARGUMENTS:
                 continue
-            if key not in self._hints and len(self._hints) < MISSPELT_MAX:
+            if key not in self._hints and len(self._hints) < SPELLING_WARNINGS_MAX:
                 self._hints[key] = did_you_mean(key, ARGUMENTS, MISSPELLING_SIMILARITY)
             hint = self._hints.get(key, "")
             line = f"{resource}: the argument '{key}' is unknown and has no effect{hint}"
-            if hint and line not in self._logged and len(self._logged) < MISSPELT_MAX:
+            if hint and line not in self._logged and len(self._logged) < SPELLING_WARNINGS_MAX:
                 self._logged.add(line)
                 lines.append(line)
         return lines

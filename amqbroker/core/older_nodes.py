@@ -31,7 +31,7 @@ _KINDS: Final = {
 }
 
 
-def first_refused(cluster: ClusterApi | None, names: Iterable[str]) -> tuple[str, str]:
+def first_unsupported_feature(cluster: ClusterApi | None, names: Iterable[str]) -> tuple[str, str]:
     """Return the first of these features (releases.py) that a node may not support, and why.
 
     Return two empty strings if all nodes support all of them.
@@ -54,10 +54,10 @@ def check_arguments(cluster: ClusterApi | None, resource: str, arguments: Table)
 
 
 def _unsupported_reason(cluster: ClusterApi | None, release: int) -> str:
-    return cluster.lacks_release(release) if cluster is not None and release > 0 else ""
+    return cluster.why_unsupported(release) if cluster is not None and release > 0 else ""
 
 
-def first_unknown(found: Iterable[tuple[bytes, bytes]], release: int) -> str:
+def first_unsupported_definition(found: Iterable[tuple[bytes, bytes]], release: int) -> str:
     """Describe the first of these definitions that `release` does not support; "" if none."""
     for key, value in found:
         if _FIELD in value:

@@ -27,17 +27,17 @@ if TYPE_CHECKING:
 STORE_BYTES: Final = 8 * 1024 * 1024
 
 
-def relieve(broker: Broker) -> None:
+def reduce_memory(broker: Broker) -> None:
     """Reduce the memory used by messages. On a full disk, evict only those already stored."""
     memory = broker.memory
-    can_write = not broker.alarms.disk_is_short()
+    can_write = not broker.alarms.is_disk_low_or_full()
     lines = broker.all_lines()
-    excess = memory.relieve(lines)
+    excess = memory.spill_longest_tails(lines)
     if excess > 0:
         excess -= _evict_stored(broker, can_write)
     if excess > 0:
-        memory.give_back(lines, excess, _held_indexes(broker, broker.holders()), can_write)
-    memory.relieved()
+        memory.page_out_heads(lines, excess, _held_indexes(broker, broker.holders()), can_write)
+    memory.end_paging_round()
 
 
 def _evict_stored(broker: Broker, can_write: bool) -> i64:
@@ -51,7 +51,7 @@ def _evict_stored(broker: Broker, can_write: bool) -> i64:
     for entries in _loaded(_evictable_holders(broker)).values():
         line = entries[0].line
         # Check a limited number of entries here; the rest are checked while batches are prepared.
-        left: i64 = memory.looked_at_max if can_write else len(entries)
+        left: i64 = memory.unacked_scan_max if can_write else len(entries)
         for entry in entries:
             if left <= 0 or not line.unload(entry):
                 to_be_stored += entry.message.cost + ENTRY_OVERHEAD_BYTES
@@ -62,18 +62,18 @@ def _evict_stored(broker: Broker, can_write: bool) -> i64:
     return before - memory.bytes
 
 
-def store_some(broker: Broker) -> None:
+def page_out_unacked(broker: Broker) -> None:
     """Add some unacknowledged messages to the next batch, so that they can be evicted."""
     memory = broker.memory
     before = memory.bytes
-    held_indexes = _held_indexes(broker, list(broker.own_channels))
-    left = min(STORE_BYTES, memory.disk_room)
+    held_indexes = _held_indexes(broker, list(broker.internal_channels))
+    left = min(STORE_BYTES, memory.disk_budget)
     stored: i64 = 0
     for line_id, entries in _loaded(_evictable_holders(broker)).items():
         line = entries[0].line
         candidates: list[Entry] = []
         skipped = held_indexes.get(line_id, [])
-        for entry in entries[: memory.looked_at_max]:
+        for entry in entries[: memory.unacked_scan_max]:
             # Skip transient entries that a transaction has settled: nothing would keep their
             # segment alive after the batch, so they would be rewritten endlessly.
             if not line.unload(entry) and (entry.outstanding or entry.state != VOLATILE):
@@ -83,17 +83,17 @@ def store_some(broker: Broker) -> None:
         if candidates and left > stored and memory.excess() > 0:
             candidates.sort(key=index_of)
             last = candidates[-1].index
-            unchecked = entries[memory.looked_at_max :]
+            unchecked = entries[memory.unacked_scan_max :]
             skipped.extend([int(entry.index) for entry in unchecked if entry.index < last])
-            stored += line.store_out(candidates, skipped, left - stored)
+            stored += line.page_out_unacked(candidates, skipped, left - stored)
     if (stored == 0 and memory.bytes >= before) or memory.excess() <= 0:
         memory.unloading = False
-        memory.relieved()
+        memory.end_paging_round()
 
 
 def _evictable_holders(broker: Broker) -> list[Holder]:
     """Return all holders except administrators' channels, which need the message bodies."""
-    return [holder for holder in broker.holders() if holder not in broker.own_channels]
+    return [holder for holder in broker.holders() if holder not in broker.internal_channels]
 
 
 def _loaded(holders: list[Holder]) -> dict[int, list[QueueEntry]]:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 # The maximum number of queues to check in one turn.
-QUEUES_AT_ONCE: Final = 4096
+QUEUES_PER_TURN: Final = 4096
 
 
 def set_policy(broker: Broker, vhost: VirtualHost, policy: Policy, operator: bool) -> i64:
@@ -94,11 +94,11 @@ class PolicyChange(Work):
         changes = self._vhost.policy_changes
         changes.append(self)
         if len(changes) == 1:
-            self.go_on()
+            self.resume()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Update the next batch of queues."""
-        end = min(self._cursor + QUEUES_AT_ONCE, len(self._queues))
+        end = min(self._cursor + QUEUES_PER_TURN, len(self._queues))
         for queue in self._queues[self._cursor : end]:
             if not queue.deleted:
                 self._update_queue(queue)
@@ -108,7 +108,7 @@ class PolicyChange(Work):
         if end == len(self._queues):
             del changes[0]
         if changes:
-            self._broker.works.append(changes[0])
+            self._broker.deferred.append(changes[0])
 
     def _update_queue(self, queue: Queue) -> None:
         policy = self._policy

@@ -16,7 +16,7 @@ from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.core.policy_changes import apply_all
 from amqbroker.core.read_definitions import read_policy, read_queue, read_user, read_vhost
-from amqbroker.core.vhost import WAITING_PREFIX, VirtualHost
+from amqbroker.core.vhost import DELAY_QUEUE_PREFIX, VirtualHost
 from amqbroker.errors import DiskError
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.registry import make_exchange
@@ -24,14 +24,14 @@ from amqbroker.message import Entry
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replica import put_ready
+from amqbroker.queues.replica import restore_ready
 from amqbroker.store.recovery import Recovered
 from amqbroker.wire.tables import decode_table
 
 # The virtual host for messages whose queue definition is lost.
 LOST_VHOST: Final = "lost+found"
 # The kinds of definitions that all others depend on.
-RULERS: Final = (definitions.VHOST_KIND, definitions.USER_KIND, definitions.NODE_KIND)
+BASE_KINDS: Final = (definitions.VHOST_KIND, definitions.USER_KIND, definitions.NODE_KIND)
 
 
 def restore(broker: Broker, recovered: Recovered) -> None:
@@ -61,8 +61,8 @@ def restore(broker: Broker, recovered: Recovered) -> None:
             _restore_messages(
                 line, recovered.messages.pop(line.id, []), recovered.next_index.get(line.id, 0)
             )
-        if queue.seen is not None:
-            queue.seen.restore(recovered.messages.pop(-queue.id, []))
+        if queue.deduplication is not None:
+            queue.deduplication.restore(recovered.messages.pop(-queue.id, []))
 
 
 def _recover_orphans(broker: Broker, recovered: Recovered, queues: list[Queue]) -> None:
@@ -73,10 +73,10 @@ def _recover_orphans(broker: Broker, recovered: Recovered, queues: list[Queue]) 
     snapshot or its removed definition was found.
     """
     deleted: list[tuple[int, int]] = []
-    for key, value in recovered.undone:
+    for key, value in recovered.superseded:
         if key[:1] == definitions.QUEUE_KIND:
             gone = read_queue(broker, "", dict(decode_table(value, 0)))
-            deleted.append((gone.id, gone.id + gone.ids()))
+            deleted.append((gone.id, gone.id + gone.id_count()))
     states = broker.journal.queue_states
     for queue_id in sorted([each for each in states if states[each].live or states[each].segments]):
         if queue_id < recovered.snapshot_queue_id or any(
@@ -120,7 +120,7 @@ def _restore_definition(
     broker: Broker, reader: definitions.KeyReader, value: bytes, queues: list[Queue]
 ) -> None:
     """Restore an exchange, a queue, a policy or a parameter."""
-    if reader.kind in RULERS or reader.kind == definitions.BINDING_KIND:
+    if reader.kind in BASE_KINDS or reader.kind == definitions.BINDING_KIND:
         return
     table: Table = dict(decode_table(value, 0))
     if reader.kind == definitions.GLOBAL_PARAMETER_KIND:
@@ -158,8 +158,8 @@ def _restore_base(
         _restore_vhost(broker, reader.name(), dict(decode_table(value, 0)))
     elif reader.kind == definitions.USER_KIND:
         broker.users.put(read_user(broker, reader.name(), dict(decode_table(value, 0))))
-    elif reader.kind == definitions.NODE_KIND and reader.name() == definitions.DEFAULTS_MADE:
-        broker.defaults_made = True
+    elif reader.kind == definitions.NODE_KIND and reader.name() == definitions.DEFAULTS_CREATED:
+        broker.defaults_created = True
 
 
 def _restore_vhost(broker: Broker, name: str, table: Table) -> None:
@@ -193,9 +193,9 @@ def _restore_exchange(vhost: VirtualHost, name: str, table: Table) -> None:
 def _restore_queue(broker: Broker, vhost: VirtualHost, name: str, table: Table) -> Queue:
     queue = read_queue(broker, name, table)
     queue.open_log(broker.journal)
-    broker.next_queue_id = max(broker.next_queue_id, queue.id + queue.ids())
-    if name.startswith(WAITING_PREFIX):
-        vhost.add_waiting(queue)
+    broker.next_queue_id = max(broker.next_queue_id, queue.id + queue.id_count())
+    if name.startswith(DELAY_QUEUE_PREFIX):
+        vhost.add_delay_queue(queue)
         return queue
     vhost.queues[name] = queue
     queue.vhost = vhost
@@ -214,8 +214,8 @@ def _restore_messages(line: Line, entries: list[Entry], next_index: i64) -> None
         restored.redelivered = entry.redelivered
         line.memory.hold(entry.message)
         found.append(restored)
-    put_ready(line, found)
+    restore_ready(line, found)
     line.next_index = next_index
-    line.seen_index = next_index
+    line.offered_index = next_index
     if line.queue.has_rules:
         line.queue.wake()

@@ -19,7 +19,7 @@ def decided_settings(broker: Broker, queue: Queue) -> Settings:
 
     In a cluster, call this on the controller. The result may include changes not yet applied.
     """
-    return queue.settings() if broker.others is None else broker.others.decided_settings(queue)
+    return queue.settings() if broker.cluster is None else broker.cluster.decided_settings(queue)
 
 
 def change_settings(broker: Broker, queue: Queue, settings: Settings) -> i64:
@@ -27,9 +27,9 @@ def change_settings(broker: Broker, queue: Queue, settings: Settings) -> i64:
 
     In a cluster, call this on the controller. All nodes apply the change once it is committed.
     """
-    if broker.others is not None:
-        broker.others.change_settings(queue, settings)
-        return broker.journal.covers()
+    if broker.cluster is not None:
+        broker.cluster.change_settings(queue, settings)
+        return broker.journal.barrier_position()
     return apply_settings(broker, queue, settings)
 
 
@@ -38,7 +38,7 @@ def apply_settings(broker: Broker, queue: Queue, settings: Settings) -> i64:
     assert queue.vhost is not None, queue.name
     vhost, before = broker.vhosts[queue.vhost.name], queue.settings()
     if settings.is_same(before):
-        return vhost.changed_at(_key(queue))
+        return vhost.last_change_position(_key(queue))
     queue.set_settings(settings)
     if settings.arguments != before.arguments:
         broker.change_rules(vhost, queue, vhost.rules_for(queue))

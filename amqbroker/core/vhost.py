@@ -21,7 +21,7 @@ from mypy_extensions import i64
 from amqbroker.auth.publish_limits import PublishLimit
 from amqbroker.core import definitions
 from amqbroker.core.names import exchange_resource, is_reply_address, queue_resource
-from amqbroker.core.work import TurnOver, Work
+from amqbroker.core.work import TurnExhausted, Work
 from amqbroker.errors import not_found
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
 from amqbroker.exchanges.delayed import delay_ms
@@ -47,9 +47,9 @@ EVENT_VHOST: Final = "/"
 # Bounds the route cache, because clients can use any number of routing keys.
 ROUTES_MAX: Final = 20_000
 # A deleted queue or exchange with more bindings than this is unbound over several turns.
-UNBOUND_AT_ONCE: Final = 2048
+UNBINDS_PER_TURN: Final = 2048
 # The name prefix of the internal queues that hold delayed messages.
-WAITING_PREFIX: Final = "amq.waiting-"
+DELAY_QUEUE_PREFIX: Final = "amq.waiting-"
 
 
 @final
@@ -108,14 +108,14 @@ class VirtualHost(QueueHost):
         self.publish_limit = PublishLimit()
         # Connection counts on this node and on the other cluster nodes.
         self.connections = 0
-        self.connections_elsewhere = 0
+        self.remote_connections = 0
         # The counters of closed channels. Its history samples also include the open channels.
         self.traffic = Traffic()
         self.exchanges: dict[str, Exchange] = {}
         self.queues: dict[str, Queue] = {}
         # Internal delay queues by exchange name and TTL. They are invisible to clients and exempt
         # from policies and limits.
-        self.waiting: dict[tuple[str, int], Queue] = {}
+        self.delay_queues: dict[tuple[str, int], Queue] = {}
         self.policies = Policies()
         self.operator_policies = Policies()
         # Policy changes that have not reached all queues yet, oldest first.
@@ -155,10 +155,10 @@ class VirtualHost(QueueHost):
         self.exchanges[exchange.name] = exchange
         if self.policies.by_name:
             exchange.alternate = self._alternate(exchange)
-        self.forget_routes()
+        self.invalidate_routes()
         if self._events is not None:
             self._events.exchange_created(self.name, exchange)
-        if self.journal is not None and (exchange.durable or self.journal.shares):
+        if self.journal is not None and (exchange.durable or self.journal.replicates_definitions):
             key = definitions.exchange_key(self.name, exchange.name)
             value = definitions.exchange_value(exchange)
             return self.journal.define(key, value, exchange.durable)
@@ -186,42 +186,44 @@ class VirtualHost(QueueHost):
             position = max(
                 position, self._remove_bindings_to(destination, exchange.durable, doomed)
             )
-            self.forget_routes()
+            self.invalidate_routes()
             if exchange.delays:
                 # Its delayed messages are deleted with it.
-                for queue in self.waiting_for(exchange):
-                    position = max(position, self.drop_waiting(queue))
+                for queue in self.delay_queues_of(exchange):
+                    position = max(position, self.drop_delay_queue(queue))
             if self._events is not None:
                 self._events.exchange_deleted(self.name, exchange)
-            if self.journal is not None and (exchange.durable or self.journal.shares):
+            if self.journal is not None and (
+                exchange.durable or self.journal.replicates_definitions
+            ):
                 key = definitions.exchange_key(self.name, exchange.name)
                 position = self.journal.undefine(key, exchange.durable)
         return position
 
-    def waiting_for(self, exchange: Exchange) -> list[Queue]:
+    def delay_queues_of(self, exchange: Exchange) -> list[Queue]:
         """Return the delay queues of this exchange."""
-        return [queue for key, queue in self.waiting.items() if key[0] == exchange.name]
+        return [queue for key, queue in self.delay_queues.items() if key[0] == exchange.name]
 
-    def add_waiting(self, queue: Queue) -> None:
+    def add_delay_queue(self, queue: Queue) -> None:
         """Register a new or restored delay queue."""
         queue.vhost = self
-        queue.delays = True
+        queue.is_delay_queue = True
         exchange = queue.rules.dead_letter_exchange or ""
-        self.waiting[(exchange, int(queue.rules.message_ttl_ms))] = queue
+        self.delay_queues[(exchange, int(queue.rules.message_ttl_ms))] = queue
 
-    def waiting_named(self, name: str) -> Queue | None:
+    def find_delay_queue(self, name: str) -> Queue | None:
         """Return the delay queue with this name, or None."""
-        for queue in self.waiting.values():
+        for queue in self.delay_queues.values():
             if queue.name == name:
                 return queue
         return None
 
-    def drop_waiting(self, queue: Queue) -> int:
+    def drop_delay_queue(self, queue: Queue) -> int:
         """Delete a delay queue and its messages, and return the journal position to wait for."""
         exchange = queue.rules.dead_letter_exchange or ""
-        del self.waiting[(exchange, int(queue.rules.message_ttl_ms))]
+        del self.delay_queues[(exchange, int(queue.rules.message_ttl_ms))]
         if queue.turn.forwarder is not None:
-            queue.turn.forwarder.queue_gone(queue)
+            queue.turn.forwarder.queue_deleted(queue)
         queue.delete()
         if not queue.durable or self.journal is None:
             return 0
@@ -238,7 +240,7 @@ class VirtualHost(QueueHost):
             return 0
         if queue.durable:
             queue.open_log(self.journal)
-        elif not self.journal.shares:
+        elif not self.journal.replicates_definitions:
             return 0
         key = definitions.queue_key(self.name, queue.name)
         return self.journal.define(key, definitions.queue_value(queue), queue.durable)
@@ -250,19 +252,19 @@ class VirtualHost(QueueHost):
         doomed: list[Exchange] = []
         position = self._remove_bindings_to(Destination(QUEUE, queue.name), queue.durable, doomed)
         position = max(position, self._remove_exchanges(doomed))
-        if self.journal is not None and (queue.durable or self.journal.shares):
+        if self.journal is not None and (queue.durable or self.journal.replicates_definitions):
             key = definitions.queue_key(self.name, queue.name)
             position = self.journal.undefine(key, queue.durable)
         return position
 
-    def changed_at(self, key: bytes) -> int:
+    def last_change_position(self, key: bytes) -> int:
         """Return the journal position of the last unflushed change to this definition, or 0.
 
         A request that changes nothing must still wait for it, because another client may have just
         made the same change.
         """
         journal = self.journal
-        return 0 if journal is None or journal.broken else journal.changed.get(key, 0)
+        return 0 if journal is None or journal.broken else journal.change_positions.get(key, 0)
 
     def bind(self, source: Exchange, binding: Binding) -> int:
         """Add a binding unless it exists, and return the journal position to wait for.
@@ -270,16 +272,18 @@ class VirtualHost(QueueHost):
         Raise 406 if the exchange rejects the binding.
         """
         if not source.bind(binding.destination, binding.key, binding.arguments):
-            return self.changed_at(definitions.binding_key(self.name, source.name, binding))
+            return self.last_change_position(
+                definitions.binding_key(self.name, source.name, binding)
+            )
         sources = self._sources.setdefault(binding.destination, {})
         sources[source.name] = sources.get(source.name, 0) + 1
-        self.forget_routes()
+        self.invalidate_routes()
         if self._events is not None:
             self._events.binding_created(self.name, source.name, binding)
         if self.journal is None:
             return 0
         durable = self.is_durable(source, binding.destination)
-        if not durable and not self.journal.shares:
+        if not durable and not self.journal.replicates_definitions:
             return 0
         key = definitions.binding_key(self.name, source.name, binding)
         return self.journal.define(key, b"\0\0\0\0", durable)
@@ -295,38 +299,40 @@ class VirtualHost(QueueHost):
         """Remove a binding if it exists, and return the journal position to wait for."""
         stored = source.find(binding.destination, binding.key, binding.arguments)
         if stored is None:
-            return self.changed_at(definitions.binding_key(self.name, source.name, binding))
+            return self.last_change_position(
+                definitions.binding_key(self.name, source.name, binding)
+            )
         source.unbind(stored.destination, stored.key, stored.arguments)
         # The journal key encodes the original arguments, so use the stored binding.
         position = self._record_unbind(source, stored)
-        self.forget_routes()
+        self.invalidate_routes()
         if _should_auto_delete(source):
             position = max(position, self.remove_exchange(source))
         return position
 
-    def unbind_some(self, source: Exchange) -> None:
+    def unbind_exchange_batch(self, source: Exchange) -> None:
         """Remove one batch of bindings from an exchange that has too many to delete in one turn.
 
         If a batch was removed, raise so that the delete command is retried in the next turn.
         """
-        if source.binding_count() > UNBOUND_AT_ONCE:
+        if source.binding_count() > UNBINDS_PER_TURN:
             self._unbind_batch(source, source.bindings())
 
-    def unbind_queue(self, queue: Queue) -> None:
+    def unbind_queue_batch(self, queue: Queue) -> None:
         """Remove one batch of bindings from a queue that has too many to delete in one turn.
 
         If a batch was removed, raise so that the delete command is retried in the next turn.
         """
         destination = Destination(QUEUE, queue.name)
         for name, count in self._sources.get(destination, {}).items():
-            if count > UNBOUND_AT_ONCE:
+            if count > UNBINDS_PER_TURN:
                 source = self.exchanges[name]
                 self._unbind_batch(source, source.bindings_to(destination))
 
     def _unbind_batch(self, source: Exchange, bindings: list[Binding]) -> None:
-        for binding in bindings[:UNBOUND_AT_ONCE]:
+        for binding in bindings[:UNBINDS_PER_TURN]:
             self.unbind(source, binding)
-        raise TurnOver
+        raise TurnExhausted
 
     def _remove_bindings_to(
         self, destination: Destination, durable: bool, doomed: list[Exchange]
@@ -355,7 +361,7 @@ class VirtualHost(QueueHost):
             source.unbind_destination(destination)
             if _should_auto_delete(source):
                 doomed.append(source)
-        self.forget_routes()
+        self.invalidate_routes()
         if self._events is not None:
             # Emit events last, so that none is routed to the deleted destination.
             for name, binding in removed:
@@ -376,7 +382,7 @@ class VirtualHost(QueueHost):
         if self.journal is None:
             return 0
         durable = self.is_durable(source, binding.destination)
-        if not durable and not self.journal.shares:
+        if not durable and not self.journal.replicates_definitions:
             return 0
         key = definitions.binding_key(self.name, source.name, binding)
         return self.journal.undefine(key, durable)
@@ -391,7 +397,7 @@ class VirtualHost(QueueHost):
         exchange = self.exchanges.get(destination.name)
         return exchange is not None and exchange.durable
 
-    def has(self, destination: Destination) -> bool:
+    def has_destination(self, destination: Destination) -> bool:
         """Return whether the destination queue or exchange exists."""
         if destination.kind == QUEUE:
             return destination.name in self.queues
@@ -414,7 +420,7 @@ class VirtualHost(QueueHost):
         self._alternates_by_policy = sets_alternates
         for exchange in self.exchanges.values():
             exchange.alternate = self._alternate(exchange)
-        self.forget_routes()
+        self.invalidate_routes()
 
     def _alternate(self, exchange: Exchange) -> str | None:
         """Return the alternate exchange set by argument, or else by (non-operator) policy."""
@@ -436,9 +442,9 @@ class VirtualHost(QueueHost):
     def trace(self, on: bool) -> None:
         """Start or stop copying messages to the trace exchange (sessions/tracing.py)."""
         self.traced = on
-        self.forget_routes()
+        self.invalidate_routes()
 
-    def forget_routes(self) -> None:
+    def invalidate_routes(self) -> None:
         """Invalidate all cached routes."""
         self.routes = {}
         self.version += 1
@@ -469,12 +475,12 @@ class VirtualHost(QueueHost):
         end: i64 = 1 + i64(address[0])
         exchange = self.exchange(address[1:end].decode("utf-8", "surrogateescape"))
         routing_key = address[end + 1 :].decode("utf-8", "surrogateescape")
-        walk = self.walk(exchange, [routing_key], None)
+        walk = self.find_queues(exchange, [routing_key], None)
         by_headers = walk.by_headers or self.traced
         queues = list(walk.queues.values())
         return Route(address, exchange, routing_key, queues, by_headers, is_reply_address(address))
 
-    def walk(
+    def find_queues(
         self,
         exchange: Exchange,
         routing_keys: list[str],

@@ -1,14 +1,14 @@
 """Work that is spread over several turns.
 
-An incremental operation first calls `Turn.share` to learn its budget. A command that exhausts the
-budget raises the exception below and is called again in the next turn, where it continues.
-Background work, for which no caller waits, subclasses `Work`.
+An incremental operation first calls `Turn.connection_work_limit` to learn its budget. A command
+that exhausts the budget raises the exception below and is called again in the next turn, where it
+continues. Background work, for which no caller waits, subclasses `Work`.
 """
 
 from __future__ import annotations
 
 
-class TurnOver(Exception):
+class TurnExhausted(Exception):
     """The turn's work budget is used up; the same call must be repeated in the next turn."""
 
 
@@ -19,6 +19,6 @@ class Work:
 
     __slots__ = ()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Do the next part of the work. An unfinished task must reschedule itself."""
         raise NotImplementedError

@@ -171,7 +171,7 @@ class Exchange:
     # The message property whose value `route_all` needs, or "" if it needs none.
     needs_property: str = ""
     # The arguments that this exchange type interprets. A redeclaration must match them.
-    own_arguments: tuple[str, ...] = ()
+    type_arguments: tuple[str, ...] = ()
     # Whether messages can be delayed before routing (delayed.py).
     delays: bool = False
 

@@ -113,7 +113,7 @@ class ConsistentHashExchange(Exchange):
                 raise precondition_failed(f"Unsupported property: {hash_property}")
             self.needs_property = hash_property
         self.needs_headers = self._header is not None or hash_property is not None
-        self.own_arguments = (HASH_HEADER, HASH_PROPERTY, PARTITIONS, PARTITION_ARGUMENTS)
+        self.type_arguments = (HASH_HEADER, HASH_PROPERTY, PARTITIONS, PARTITION_ARGUMENTS)
         self.partitions = _partitions(arguments)
         self.partition_arguments = _partition_arguments(arguments)
         self._members: dict[Destination, _Member] = {}

@@ -39,7 +39,7 @@ class DelayedExchange(Exchange):
         self.delays = True
         self.needs_headers = True
         self.needs_property = inner.needs_property
-        self.own_arguments = (DELAYED_TYPE, *inner.own_arguments)
+        self.type_arguments = (DELAYED_TYPE, *inner.type_arguments)
 
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
         return self._inner.route(routing_key, headers)

@@ -16,9 +16,9 @@ from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, REFUSED, Manage
 from amqbroker.management.listing import connection_pid
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.users import find_user
-from amqbroker.management.values import problem_of, table_to_json
+from amqbroker.management.values import field_value_error, table_to_json
 from amqbroker.message import MANDATORY, Message
-from amqbroker.queues.dead_letters import shown
+from amqbroker.queues.dead_letters import without_bcc
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.client import Client
 from amqbroker.wire.properties import PERSISTENT, SHORT_STRING_MAX, decode_properties, encode_header
@@ -26,7 +26,7 @@ from amqbroker.wire.properties import PERSISTENT, SHORT_STRING_MAX, decode_prope
 if TYPE_CHECKING:
     from pamqp.common import FieldTable
 
-NUMBERS: Final = ("delivery_mode", "priority", "timestamp")
+NUMERIC_PROPERTIES: Final = ("delivery_mode", "priority", "timestamp")
 OCTET_MAX: Final = 255
 TIMESTAMP_MAX: Final = 2**63 - 1
 
@@ -64,7 +64,7 @@ def delete_queue(
     """
     queue = find_queue(broker, vhost, name)
     resource = queue_resource(name, vhost)
-    if if_empty and queue.spare_count() + queue.retrying_count() > 0:
+    if if_empty and queue.unclaimed_count() + queue.retrying_count() > 0:
         raise ManagementError(REFUSED, f"{resource} is not empty")
     if if_unused and queue.consumers.all:
         raise ManagementError(REFUSED, f"{resource} has consumers")
@@ -96,7 +96,7 @@ def close_connections(
     if user:
         find_user(broker, user)
     closed = 0
-    for client in broker.own_clients():
+    for client in broker.local_clients():
         if _matches_filter(client, vhost, user):
             client.force_close(reason)
             closed += 1
@@ -140,18 +140,18 @@ def _short(what: str, text: str) -> bytes:
 
 def _check_property(name: str, value: object) -> None:
     """Validate a property that the header encoder does not check itself."""
-    if name in NUMBERS:
+    if name in NUMERIC_PROPERTIES:
         largest = TIMESTAMP_MAX if name == "timestamp" else OCTET_MAX
         if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= largest:
             what = f"the property {name} must be an integer from 0 to {largest}"
             raise ManagementError(BAD_ARGUMENT, what)
     elif name == "headers":
-        problem = problem_of(value, "headers")
+        problem = field_value_error(value, "headers")
         if problem is not None:
             raise ManagementError(BAD_ARGUMENT, f"{problem[0]}: {problem[1]}")
 
 
-def shown_message(
+def message_row(
     message: Message, redelivered: bool, deliveries: int, body_bytes_max: int
 ) -> list[object]:
     """Return a message as a row of MESSAGE_COLUMNS. A body that is not UTF-8 is base64-encoded."""
@@ -168,7 +168,7 @@ def shown_message(
         message.address[end + 1 :].decode("utf-8", "surrogateescape"),
         redelivered,
         deliveries,
-        table_to_json(dict(decode_properties(shown(message.header)))),
+        table_to_json(dict(decode_properties(without_bcc(message.header)))),
         len(message.body),
         encoding,
         payload,

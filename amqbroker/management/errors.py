@@ -41,7 +41,7 @@ class ManagementError(Exception):
         self.plain = plain or text
 
 
-def led_elsewhere(queue: str) -> str:
+def leader_changed_text(queue: str) -> str:
     """Return the error text for a request whose queue has changed its leader in the meantime."""
     return f"another node has the messages of queue '{queue}' now{TRY_AGAIN}"
 
@@ -51,14 +51,14 @@ def is_temporary(code: str, text: str) -> bool:
     return code == REFUSED and text.endswith(TRY_AGAIN)
 
 
-def declined(error: AmqpError) -> ManagementError:
+def invalid_request_error(error: AmqpError) -> ManagementError:
     """Convert an AMQP error about an invalid or forbidden request into a `ManagementError`."""
     code = ACCESS_REFUSED if error.code == reply_codes.ACCESS_REFUSED else BAD_ARGUMENT
-    found = refusal(error)
+    found = refused_error(error)
     return found if found.code == NOT_FOUND else ManagementError(code, found.text, found.plain)
 
 
-def refusal(error: AmqpError) -> ManagementError:
+def refused_error(error: AmqpError) -> ManagementError:
     """Convert an AMQP error into a `ManagementError` with the code NOT_FOUND or REFUSED."""
     code = NOT_FOUND if error.code == reply_codes.NOT_FOUND else REFUSED
     return ManagementError(code, error.explanation, error.plain)

@@ -11,11 +11,11 @@ from typing import Final, final
 
 from amqbroker.core.broker import Broker
 from amqbroker.management.idle import PAUSED, idle_reason
-from amqbroker.management.listing import oldest_ready_s, own_name
-from amqbroker.management.statistics import DELIVERIES, PLACES, READY
+from amqbroker.management.listing import client_provided_name, oldest_ready_s
+from amqbroker.management.statistics import COUNTER_INDEXES, DELIVERIES, READY
 from amqbroker.queues import state_names, states
 from amqbroker.queues.consumers import Consumer
-from amqbroker.queues.dead_letters import is_marked
+from amqbroker.queues.dead_letters import has_dead_letter_marker
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.consumer import ChannelConsumer
@@ -54,8 +54,8 @@ WINDOW: Final = WINDOW_S // SAMPLE_S
 GROWTH_MIN: Final = 1.0
 HOUR: Final = 3600 // SAMPLE_S
 # Indexes of counters in a queue's sample history.
-DEAD_LETTERED: Final = PLACES["dead_letter"]
-CONSUMED: Final = tuple(PLACES[name] for name in (*DELIVERIES, "ack"))
+DEAD_LETTERED: Final = COUNTER_INDEXES["dead_letter"]
+CONSUMED: Final = tuple(COUNTER_INDEXES[name] for name in (*DELIVERIES, "ack"))
 
 Row = list[object]
 # Values for the columns after `count`, for kinds that do not use them.
@@ -84,9 +84,9 @@ class Findings:
         """`lacks_replicas` selects the queues that are reported as UNREPLICATED."""
         self._broker = broker
         self._lacks_replicas = lacks_replicas
-        self._moment = int(broker.turn.moment)
-        others = broker.others
-        self._reports_blocked = others is None or not others.lacks_release(BLOCKED_SINCE)
+        self._moment = int(broker.turn.sample_number)
+        others = broker.cluster
+        self._reports_blocked = others is None or not others.why_unsupported(BLOCKED_SINCE)
         self._rows: dict[str, list[Row]] = {
             kind: [] for kind in (IDLE, GROWING, UNCONSUMED, DYING, UNREPLICATED, BLOCKED)
         }
@@ -97,8 +97,8 @@ class Findings:
         if queue.deleted or queue.role == ELSEWHERE:
             return
         placement = queue.placement
-        if placement is not None and len(placement.in_sync) < len(placement.copies):
-            for node in placement.copies:
+        if placement is not None and len(placement.in_sync) < len(placement.replicas):
+            for node in placement.replicas:
                 if node not in placement.in_sync:
                     self._behind[node] = self._behind.get(node, 0) + 1
         ready = int(queue.ready_count())
@@ -106,8 +106,8 @@ class Findings:
             self._rows[UNREPLICATED].append(_row(UNREPLICATED, queue, ready))
         if ready > 0:
             self._inspect_backlog(queue, ready)
-        if queue.traffic.died > 0:
-            died = int(queue.traffic.died) - int(
+        if queue.traffic.dead_lettered > 0:
+            died = int(queue.traffic.dead_lettered) - int(
                 queue.traffic.history.at(self._moment - HOUR, DEAD_LETTERED)
             )
             if died > 0:
@@ -145,7 +145,7 @@ class Findings:
         for kind, rows in self._rows.items():
             found += nsmallest(LISTED_MAX, rows, key=_rank_of)
             found.append([kind, "", "", len(rows), *NO_DETAILS])
-        others = self._broker.others
+        others = self._broker.cluster
         if others is not None:
             for node, count in self._behind.items():
                 found.append([BEHIND, "", others.name_of(node), count, *NO_DETAILS])
@@ -162,7 +162,7 @@ def _starts_with_dead_letter(queue: Queue) -> bool:
     """Return whether the first ready message in memory was dead-lettered by another queue."""
     for line in queue.lines():
         for entry in line.ready.first(1):
-            return not entry.message.is_absent() and is_marked(entry.message.header)
+            return not entry.message.is_evicted() and has_dead_letter_marker(entry.message.header)
     return False
 
 
@@ -178,6 +178,6 @@ def _first_reason(consumers: list[Consumer]) -> tuple[str, str, str]:
         if reason:
             if isinstance(consumer, ChannelConsumer):
                 client = consumer.channel.client
-                return reason, client.name, own_name(client)
+                return reason, client.name, client_provided_name(client)
             return reason, "", ""
     return "", "", ""

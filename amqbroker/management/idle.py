@@ -22,20 +22,20 @@ def idle_reason(consumer: Consumer) -> str:
         return "another consumer is the single active consumer"
     if queue.retries is not None and queue.retries.is_full:
         return "too many messages are waiting for a retry"
-    if queue.holds_back:
+    if queue.is_suspended:
         return "the dead-letter queue is full"
     if isinstance(consumer, ChannelConsumer):
         channel = consumer.channel
-        if not channel.client.has_room():
+        if not channel.client.has_buffer_space():
             return "the client is not reading from its socket"
         if consumer.prefetch != 0 and consumer.unacked >= consumer.prefetch:
             return f"the prefetch limit of {consumer.prefetch} is reached"
         if channel.prefetch_global != 0 and channel.unacked_global >= channel.prefetch_global:
             return f"the channel prefetch limit of {channel.prefetch_global} is reached"
     groups = queue.groups
-    if groups is not None and groups.parked_count == queue.ready_count():
+    if groups is not None and groups.blocked_count == queue.ready_count():
         return "all ready messages are blocked by their groups"
-    if groups is not None and not groups.can_go:
+    if groups is not None and not groups.is_head_deliverable:
         return "too many messages are blocked, which stalls all groups"
     if any(other.priority > consumer.priority and not other.blocked for other in consumers.all):
         return "consumers with a higher priority are served first"

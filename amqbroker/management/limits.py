@@ -10,7 +10,7 @@ from typing import Final
 
 from amqbroker.auth.publish_limits import NO_LIMIT, PublishLimit
 from amqbroker.core.broker import Broker
-from amqbroker.core.older_nodes import first_refused
+from amqbroker.core.older_nodes import first_unsupported_feature
 from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError
 from amqbroker.releases import PUBLISH_LIMITS
 
@@ -37,14 +37,14 @@ def checked_limits(
     return checked
 
 
-def check_nodes(broker: Broker, limits: Iterable[str]) -> None:
+def check_limits_supported(broker: Broker, limits: Iterable[str]) -> None:
     """Raise `ManagementError` for a limit that some cluster node may not support."""
-    name, reason = first_refused(broker.others, limits)
+    name, reason = first_unsupported_feature(broker.cluster, limits)
     if reason:
         raise ManagementError(REFUSED, f"{name}: {reason}")
 
 
-def shown_limits(limits: Mapping[str, int]) -> dict[str, int]:
+def active_limits(limits: Mapping[str, int]) -> dict[str, int]:
     """Return only the limits that are set."""
     return {name: value for name, value in limits.items() if value != NO_LIMIT}
 

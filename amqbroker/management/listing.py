@@ -31,9 +31,9 @@ from amqbroker.management.lookup import find_vhost
 from amqbroker.management.policies import policy_of_exchange, policy_of_queue
 from amqbroker.management.queue_columns import QUEUE_COLUMNS
 from amqbroker.management.statistics import (
+    CHANNEL_COUNTERS,
+    COUNTER_INDEXES,
     DELIVERIES,
-    OF_CHANNELS,
-    PLACES,
     READY,
     exchange_stats,
     length_rate,
@@ -83,12 +83,12 @@ class Kind(Generic[T]):
     ) -> None:
         """`named`, if given, looks up objects by name without scanning all of them."""
         self.name = name
-        self.named = named
+        self.find_by_name = named
         self.defaults = defaults
         self.columns = {column.name: column for column in columns}
         self.items = items
 
-    def chosen(self, columns: list[str]) -> list[str]:
+    def resolve_columns(self, columns: list[str]) -> list[str]:
         """Return the requested or default columns; raise `ManagementError` for an unknown one."""
         for column in columns:
             if column not in self.columns:
@@ -107,14 +107,14 @@ class Kind(Generic[T]):
 
         Invalid arguments raise `ManagementError` immediately, not during iteration.
         """
-        getters = [self.columns[column].getter for column in self.chosen(columns)]
+        getters = [self.columns[column].getter for column in self.resolve_columns(columns)]
         vhosts = [find_vhost(broker, vhost)] if vhost else list(broker.vhosts.values())
         if names is None:
             items = self.items(broker, vhosts)
-        elif self.named is not None:
-            items = chain.from_iterable([self.named(broker, vhosts, name) for name in names])
+        elif self.find_by_name is not None:
+            items = chain.from_iterable([self.find_by_name(broker, vhosts, name) for name in names])
         else:
-            name_of = self.columns[self.chosen(["name"])[0]].getter
+            name_of = self.columns[self.resolve_columns(["name"])[0]].getter
             items = (item for item in self.items(broker, vhosts) if name_of(item) in names)
         return ([getter(item) for getter in getters] for item in items)
 
@@ -152,13 +152,17 @@ def _consumer_channel(consumer: Consumer) -> str:
     return ""
 
 
-def own_name(client: Client) -> str:
+def client_provided_name(client: Client) -> str:
     """Return the client-provided connection name, or "" if there is none."""
     return "" if client.introduction is None else client.introduction.connection_name
 
 
 def _consumer_connection_name(consumer: Consumer) -> str:
-    return own_name(consumer.channel.client) if isinstance(consumer, ChannelConsumer) else ""
+    return (
+        client_provided_name(consumer.channel.client)
+        if isinstance(consumer, ChannelConsumer)
+        else ""
+    )
 
 
 def channel_name(channel: Channel) -> str:
@@ -229,7 +233,7 @@ class QueueItem(NamedTuple):
 
     def paged_out(self) -> int:
         """Return the number of ready messages that are only on disk."""
-        return on_disk(self.queue)
+        return paged_out_count(self.queue)
 
     def memory(self) -> int:
         """Return the memory of the queue and its ready messages, in bytes."""
@@ -275,7 +279,7 @@ class QueueItem(NamedTuple):
 
     def rate(self, *counters: str) -> float:
         """Return the combined rate of these traffic counters, per second."""
-        places = tuple(PLACES[name] for name in counters)
+        places = tuple(COUNTER_INDEXES[name] for name in counters)
         return rate(self.queue.traffic.history, _moment(self.broker), places)
 
     def delivery_rate(self) -> float:
@@ -293,7 +297,7 @@ class QueueItem(NamedTuple):
 
 def _moment(broker: Broker) -> int:
     """Return the number of the latest statistics sample."""
-    return int(broker.turn.moment)
+    return int(broker.turn.sample_number)
 
 
 def _queues(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[QueueItem]:
@@ -323,11 +327,11 @@ def _all_queues(vhosts: list[VirtualHost]) -> Iterator[tuple[VirtualHost, Queue]
 
 def _stands_in_for_leader(broker: Broker, queue: Queue) -> bool:
     """Return whether the queue's leader is down and this node, as controller, reports it."""
-    cluster = broker.others
+    cluster = broker.cluster
     return cluster is not None and cluster.is_controller() and not cluster.is_up(queue.leader)
 
 
-def on_disk(queue: Queue) -> int:
+def paged_out_count(queue: Queue) -> int:
     """Return the number of ready messages that are paged out."""
     return sum(int(line.ready.on_disk) for line in queue.lines())
 
@@ -380,7 +384,7 @@ EXCHANGES: Final[Kind[ExchangeItem]] = Kind(
         Column(
             "messages_delayed",
             lambda item: sum(
-                queue.ready_count() for queue in item.vhost.waiting_for(item.exchange)
+                queue.ready_count() for queue in item.vhost.delay_queues_of(item.exchange)
             ),
         ),
         Column(
@@ -483,7 +487,7 @@ def connection_state(client: Client) -> str:
     return "flow" if client.is_over_limit else "running"
 
 
-def address_in(name: str, end: int) -> tuple[str, int]:
+def parse_address(name: str, end: int) -> tuple[str, int]:
     """Parse the peer's (`end` = 0) or the broker's (1) host and port from a connection name."""
     host, _, port = name.split(" -> ")[end].rpartition(":")
     return host, int(port)
@@ -500,7 +504,9 @@ SENT: Final = 1
 
 
 def _byte_rate(client: Client, place: int) -> dict[str, object]:
-    return {"rate": rate(client.octets.history, int(client.broker.turn.moment), (place,))}
+    return {
+        "rate": rate(client.byte_counters.history, int(client.broker.turn.sample_number), (place,))
+    }
 
 
 CONNECTIONS: Final[Kind[Client]] = Kind(
@@ -509,11 +515,11 @@ CONNECTIONS: Final[Kind[Client]] = Kind(
     (
         Column("pid", connection_pid),
         Column("name", lambda client: client.name),
-        Column("user_provided_name", own_name),
-        Column("host", lambda client: address_in(client.name, 1)[0]),
-        Column("port", lambda client: address_in(client.name, 1)[1]),
-        Column("peer_host", lambda client: address_in(client.name, 0)[0]),
-        Column("peer_port", lambda client: address_in(client.name, 0)[1]),
+        Column("user_provided_name", client_provided_name),
+        Column("host", lambda client: parse_address(client.name, 1)[0]),
+        Column("port", lambda client: parse_address(client.name, 1)[1]),
+        Column("peer_host", lambda client: parse_address(client.name, 0)[0]),
+        Column("peer_port", lambda client: parse_address(client.name, 0)[1]),
         Column("ssl", lambda client: client.tls is not None),
         Column("ssl_protocol", lambda client: "" if client.tls is None else client.tls.version),
         Column("ssl_cipher", lambda client: "" if client.tls is None else client.tls.cipher),
@@ -531,13 +537,13 @@ CONNECTIONS: Final[Kind[Client]] = Kind(
         Column("channel_max", lambda client: client.channel_max),
         Column("client_properties", _properties),
         Column("send_pend", lambda client: int(client.output.size())),
-        Column("recv_oct", lambda client: int(client.octets.received)),
-        Column("recv_cnt", lambda client: int(client.octets.reads)),
-        Column("send_oct", lambda client: int(client.octets.sent)),
-        Column("send_cnt", lambda client: int(client.octets.writes)),
+        Column("recv_oct", lambda client: int(client.byte_counters.received)),
+        Column("recv_cnt", lambda client: int(client.byte_counters.reads)),
+        Column("send_oct", lambda client: int(client.byte_counters.sent)),
+        Column("send_cnt", lambda client: int(client.byte_counters.writes)),
         Column("recv_oct_details", lambda client: _byte_rate(client, RECEIVED)),
         Column("send_oct_details", lambda client: _byte_rate(client, SENT)),
-        Column("connected_at", lambda client: int(client.octets.since_ms)),
+        Column("connected_at", lambda client: int(client.byte_counters.since_ms)),
         Column("node", lambda client: client.broker.name),
     ),
     _connections,
@@ -571,7 +577,9 @@ CHANNELS: Final[Kind[Channel]] = Kind(
         ),
         Column(
             "acks_uncommitted",
-            lambda channel: 0 if channel.transaction is None else len(channel.transaction.taken()),
+            lambda channel: (
+                0 if channel.transaction is None else len(channel.transaction.settled_entries())
+            ),
         ),
         Column("prefetch_count", lambda channel: int(channel.prefetch_default)),
         Column("global_prefetch_count", lambda channel: int(channel.prefetch_global)),
@@ -580,7 +588,9 @@ CHANNELS: Final[Kind[Channel]] = Kind(
         Column(
             "message_stats",
             lambda channel: message_stats(
-                channel.counted_traffic(), int(channel.client.broker.turn.moment), OF_CHANNELS
+                channel.current_traffic(),
+                int(channel.client.broker.turn.sample_number),
+                CHANNEL_COUNTERS,
             ),
         ),
         Column("node", lambda channel: channel.client.broker.name),

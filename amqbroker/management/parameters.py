@@ -40,7 +40,7 @@ def set_parameter(broker: Broker, vhost: str, component: str, name: str, value: 
     if component not in COMPONENTS:
         raise ManagementError(BAD_ARGUMENT, f"Validation failed\n\ncomponent {component} not found")
     check_name("a parameter", name)
-    text = encoded(value)
+    text = encode_value(value)
     found.parameters[(component, name)] = text
     facts: Table = {"component": component, "name": name, "vhost": vhost}
     broker.events.emit("parameter.set", {**facts, "value": text})
@@ -73,7 +73,7 @@ def list_parameters(broker: Broker, vhost: str) -> list[dict[str, object]]:
 def set_global_parameter(broker: Broker, name: str, value: object) -> int:
     """Create or replace a global parameter. `value` is decoded JSON."""
     check_name("a global parameter", name)
-    text = encoded(value)
+    text = encode_value(value)
     broker.global_parameters[name] = text
     broker.events.emit("parameter.set", {"name": name, "value": text})
     return broker.journal.define(
@@ -97,7 +97,7 @@ def list_global_parameters(broker: Broker) -> list[dict[str, object]]:
     ]
 
 
-def encoded(value: object) -> str:
+def encode_value(value: object) -> str:
     """Encode a parameter value as JSON for storage, or raise `ManagementError`."""
     # A value that is nested too deeply could be stored, but not listed afterwards.
     if is_too_deep(value):

@@ -22,16 +22,16 @@ from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import BLOCKED, READY
 from amqbroker.queues.states import entries_in
-from amqbroker.store.backlog import SegmentPiece
+from amqbroker.store.backlog import SegmentSlice
 from amqbroker.store.records import FILE_HEADER_BYTES
 from amqbroker.store.segment import Segment
-from amqbroker.store.segments import REDELIVERED, SegmentReader
+from amqbroker.store.segments import FLAG_REDELIVERED, SegmentReader
 
 PIECE_BYTES: Final = 64 * 1024
 
 
 @final
-class Seen:
+class PeekedMessage:
     """A snapshot of one message and its delivery state."""
 
     __slots__ = ("deliveries", "index", "message", "redelivered")
@@ -53,7 +53,7 @@ class Peek:
         others = [entry for each in states for entry in entries_in(queue, each, count)]
         self._lines = [_LinePeek(line, count, READY in states, others) for line in queue.lines()]
 
-    def next_piece(self) -> SegmentPiece | None:
+    def next_piece(self) -> SegmentSlice | None:
         """Return the next piece to read, or None if finished or if `is_in_flight` is true."""
         found = 0
         for line in self._lines:
@@ -72,7 +72,7 @@ class Peek:
         """Accept the data of the piece that `next_piece` returned."""
         next(line for line in self._lines if line.wants_more()).piece_read(data)
 
-    def messages(self) -> list[Seen]:
+    def messages(self) -> list[PeekedMessage]:
         """Return the collected messages in delivery order."""
         return [seen for line in self._lines for seen in line.messages()][: self._count]
 
@@ -94,17 +94,18 @@ class _LinePeek:
         found = ready.first(count) if shows_ready else []
         found += [entry for entry in others if entry.line is line]
         self._memory = [
-            Seen(entry.index, entry.message, entry.redelivered, entry.deliveries) for entry in found
+            PeekedMessage(entry.index, entry.message, entry.redelivered, entry.deliveries)
+            for entry in found
         ]
         self._line = line
         self.absent = EvictedMessages()
         # Paged-out messages outside the ready list whose bodies must still be read, in reverse
         # order.
-        self._unread = [seen for seen in self._memory if seen.message.is_absent()]
+        self._unread = [seen for seen in self._memory if seen.message.is_evicted()]
         self._unread.sort(key=lambda seen: -seen.index)
-        self._unread_piece: SegmentPiece | None = None
+        self._unread_piece: SegmentSlice | None = None
         self._find_unread()
-        self._disk: list[Seen] = []
+        self._disk: list[PeekedMessage] = []
         before = sum(1 for seen in self._memory if seen.index < ready.disk_next)
         self._wanted = count - before if shows_ready and ready.on_disk > 0 else 0
         self._outbox = line.memory.outbox
@@ -142,7 +143,7 @@ class _LinePeek:
         """Return whether more data must be read."""
         return bool(self._unread) or (bool(self._segments) and len(self._disk) < self._wanted)
 
-    def next_piece(self) -> SegmentPiece | None:
+    def next_piece(self) -> SegmentSlice | None:
         """Return the next piece, or None if it is still being written. Requires `wants_more`."""
         if self._unread:
             return self._unread_piece
@@ -153,7 +154,7 @@ class _LinePeek:
             return None
         length = min(self._length, available)
         length = self._outbox.read_length(segment.name, self._offset, length)
-        return SegmentPiece(segment.name, self._offset, length, 0)
+        return SegmentSlice(segment.name, self._offset, length, 0)
 
     def piece_read(self, data: bytes) -> None:
         """Decode the messages in a piece."""
@@ -169,16 +170,16 @@ class _LinePeek:
             while (message := reader.next_record()) is not None:
                 if not segment.has_unread(reader.index, reader.flags):
                     continue
-                is_redelivered = bool(reader.flags & REDELIVERED) or redelivered.contains(
+                is_redelivered = bool(reader.flags & FLAG_REDELIVERED) or redelivered.contains(
                     reader.index
                 )
                 returns = self._requeue_count(reader.index, reader.deliveries)
-                self._disk.append(Seen(reader.index, message, is_redelivered, returns))
+                self._disk.append(PeekedMessage(reader.index, message, is_redelivered, returns))
         self.problems += [f"{segment.name}, offset {at}: {what}" for at, what in reader.problems]
-        stuck = reader.offset == self._offset and reader.wanted <= len(data)
+        stuck = reader.offset == self._offset and reader.needed_bytes <= len(data)
         self._offset = reader.offset
         self._searching = reader.searching
-        self._length = max(PIECE_BYTES, reader.wanted)
+        self._length = max(PIECE_BYTES, reader.needed_bytes)
         if self._offset >= segment.size or stuck:
             del self._segments[0]
             self._begin_segment()
@@ -186,16 +187,16 @@ class _LinePeek:
     def _requeue_count(self, index: int, written: int) -> int:
         """Return a stored message's requeue count, which may have grown since it was written."""
         line = self._line
-        counted = written if line.log is None else line.log.counts.of(index, written)
-        return line.came_back.get(index, counted)
+        counted = written if line.log is None else line.log.counts.current_count(index, written)
+        return line.requeue_counts.get(index, counted)
 
     def _begin_segment(self) -> None:
         self._offset = FILE_HEADER_BYTES
         self._length = PIECE_BYTES
         self._searching = False
 
-    def messages(self) -> list[Seen]:
+    def messages(self) -> list[PeekedMessage]:
         """Return the collected messages in queue order."""
-        found = [seen for seen in self._memory if not seen.message.is_absent()] + self._disk
+        found = [seen for seen in self._memory if not seen.message.is_evicted()] + self._disk
         found.sort(key=lambda seen: seen.index)
         return found[: self._count]

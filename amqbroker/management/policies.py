@@ -13,7 +13,7 @@ from typing import Final
 
 from amqbroker.core import policy_changes
 from amqbroker.core.broker import Broker
-from amqbroker.core.older_nodes import first_refused
+from amqbroker.core.older_nodes import first_unsupported_feature
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Exchange, Table
 from amqbroker.management.erlang import json_term
@@ -144,7 +144,7 @@ def _set(
     if policy is None:
         text = VALIDATION_FAILED + "\n".join([error.text for error in errors])
         raise ManagementError(BAD_ARGUMENT, text, "\n".join([error.plain for error in errors]))
-    setting, reason = first_refused(broker.others, checked)
+    setting, reason = first_unsupported_feature(broker.cluster, checked)
     if reason:
         raise ManagementError(REFUSED, f"{setting}: {reason}")
     return policy_changes.set_policy(broker, found, policy, operator)

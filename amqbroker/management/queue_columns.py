@@ -104,7 +104,7 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
     *_state_columns(DEAD_LETTERING, "being dead-lettered", count_since=4),
     Column(
         "deduplicated",
-        lambda row: 0 if row.queue.seen is None else row.queue.seen.dropped,
+        lambda row: 0 if row.queue.deduplication is None else row.queue.deduplication.dropped,
         since=3,
         leader_only=True,
     ),

@@ -13,9 +13,9 @@ from amqbroker.queues.queue import Queue
 
 def leader_of(broker: Broker, queue: Queue) -> str:
     """Return the name of the node that leads the queue."""
-    if broker.others is None or queue.role != ELSEWHERE:
+    if broker.cluster is None or queue.role != ELSEWHERE:
         return broker.name
-    return broker.others.name_of(queue.leader)
+    return broker.cluster.name_of(queue.leader)
 
 
 def in_sync(broker: Broker, queue: Queue) -> list[str]:
@@ -29,15 +29,15 @@ def members(broker: Broker, queue: Queue) -> list[str]:
         return []
     if queue.placement is None:
         return [leader_of(broker, queue)]
-    return _names(broker, queue.placement.copies)
+    return _names(broker, queue.placement.replicas)
 
 
 def online(broker: Broker, queue: Queue) -> list[str]:
     """Return the members of a quorum queue that are running."""
-    cluster = broker.others
+    cluster = broker.cluster
     if cluster is None or queue.placement is None or not queue.type.has_members:
         return members(broker, queue)
-    return _names(broker, [node for node in queue.placement.copies if cluster.is_up(node)])
+    return _names(broker, [node for node in queue.placement.replicas if cluster.is_up(node)])
 
 
 def mirrors(broker: Broker, queue: Queue) -> list[str]:
@@ -53,12 +53,12 @@ def mirrors_in_sync(broker: Broker, queue: Queue) -> list[str]:
 
 
 def _mirrors(broker: Broker, queue: Queue) -> list[str]:
-    cluster, placement = broker.others, queue.placement
+    cluster, placement = broker.cluster, queue.placement
     if cluster is None or placement is None or queue.type.has_members:
         return []
-    return [node for node in placement.copies if node != placement.leader and cluster.is_up(node)]
+    return [node for node in placement.replicas if node != placement.leader and cluster.is_up(node)]
 
 
 def _names(broker: Broker, nodes: list[str]) -> list[str]:
-    cluster = broker.others
+    cluster = broker.cluster
     return [] if cluster is None else sorted([cluster.name_of(node) for node in nodes])

@@ -13,10 +13,15 @@ from amqbroker.core.settings_changes import change_settings, decided_settings
 from amqbroker.errors import AmqpError
 from amqbroker.exchanges.base import Table
 from amqbroker.management.actions import find_queue
-from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError, declined
+from amqbroker.management.errors import (
+    BAD_ARGUMENT,
+    REFUSED,
+    ManagementError,
+    invalid_request_error,
+)
 from amqbroker.management.session import administrator
 from amqbroker.management.users import find_user
-from amqbroker.management.values import problem_of
+from amqbroker.management.values import field_value_error
 from amqbroker.queue_options import ARGUMENTS
 from amqbroker.queues.arguments import same_value
 from amqbroker.queues.queue import Queue
@@ -62,7 +67,7 @@ def _apply_changes(resource: str, before: Table, changes: Mapping[str, object]) 
         if key not in ARGUMENTS:
             text = f"unknown argument '{key}'{did_you_mean(key, ARGUMENTS)}"
             raise ManagementError(BAD_ARGUMENT, text)
-        problem = problem_of(value, key)
+        problem = field_value_error(value, key)
         if problem is not None:
             raise ManagementError(BAD_ARGUMENT, f"{problem[0]}: {problem[1]}")
         arguments.pop(key, None)
@@ -84,7 +89,7 @@ def _validate(broker: Broker, user: User, queue: Queue, arguments: Table) -> Non
     is_exclusive = queue.owner != 0
     try:
         check_new_queue(
-            broker.others,
+            broker.cluster,
             user,
             vhost,
             queue.name,
@@ -94,7 +99,7 @@ def _validate(broker: Broker, user: User, queue: Queue, arguments: Table) -> Non
             arguments,
         )
     except AmqpError as error:
-        raise declined(error) from None
+        raise invalid_request_error(error) from None
     old, new = queue.type, type_of(arguments)
     if new is not old and not (old.is_convertible and new.is_convertible):
         resource = queue_resource(queue.name, vhost.name)

@@ -18,7 +18,13 @@ from amqbroker.core.cluster_api import Redirect
 from amqbroker.core.names import queue_resource
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import AmqpError
-from amqbroker.management.errors import REFUSED, ManagementError, declined, led_elsewhere, refusal
+from amqbroker.management.errors import (
+    REFUSED,
+    ManagementError,
+    invalid_request_error,
+    leader_changed_text,
+    refused_error,
+)
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.placement import ELSEWHERE
@@ -39,17 +45,17 @@ NO_CONNECTION: Final = 0
 
 def why_down(broker: Broker, queue: Queue, vhost: VirtualHost) -> str:
     """Return an error text if the queue's leader is down, or "" otherwise."""
-    cluster = broker.others
+    cluster = broker.cluster
     if cluster is None or queue.role != ELSEWHERE or cluster.is_up(queue.leader):
         return ""
     resource, node = queue_resource(queue.name, vhost.name), cluster.name_of(queue.leader)
     return f"{resource} is down: it is on node {node}, which is not running"
 
 
-def full_queue(broker: Broker) -> str:
+def queue_full_text(broker: Broker) -> str:
     """Return the error text for a message that a running queue has rejected."""
     what = "a queue is full and rejects the message"
-    if broker.others is not None:
+    if broker.cluster is not None:
         what = f"{what}, or too few of its replicas are running"
     return what
 
@@ -67,16 +73,16 @@ class Session:
     def __init__(self, broker: Broker, vhost: VirtualHost, user: User | None = None) -> None:
         client = Client(broker, NO_CONNECTION, NAME, "", broker.now)
         client.user = administrator(vhost.name) if user is None else user
-        client.opened(vhost)
+        client.on_opened(vhost)
         self._broker = broker
         self._client = client
         self._channel = Channel(client, 1, vhost)
         client.channels[1] = self._channel
         self._confirms = Confirms()
         self._channel.confirms = self._confirms
-        broker.own_channels.append(self._channel)
+        broker.internal_channels.append(self._channel)
 
-    def carry_out(self, frame: Frame, client_node: str = "") -> int:
+    def execute(self, frame: Frame, client_node: str = "") -> int:
         """Execute an AMQP method as if a client of `client_node` (default: this node) had sent it.
 
         Return the journal position to wait for (0 if none), or raise `ManagementError`.
@@ -88,7 +94,7 @@ class Session:
             # A redirect here means that the object already exists and is equivalent.
             return 0
         except AmqpError as error:
-            raise declined(error) from None
+            raise invalid_request_error(error) from None
         finally:
             self._client.proxy_for = ""
         return int(self._channel.waiting_position)
@@ -108,14 +114,14 @@ class Session:
         try:
             publish(self._channel, message)
         except AmqpError as error:
-            raise refusal(error) from None
-        if confirms.is_refused():
-            raise ManagementError(REFUSED, self.down_queue() or full_queue(self._broker))
+            raise refused_error(error) from None
+        if confirms.has_pending_nacks():
+            raise ManagementError(REFUSED, self.down_queue_text() or queue_full_text(self._broker))
         # Before the turn ends, the only possible output is a basic.return.
         is_returned = self._client.output.size() > 0
         return not is_returned, confirms.last_position()
 
-    def down_queue(self) -> str:
+    def down_queue_text(self) -> str:
         """Return an error text if a queue on the last message's route is down, or "" otherwise."""
         route = self._channel.last_route
         for queue in [] if route is None else route.queues:
@@ -123,11 +129,11 @@ class Session:
                 return why
         return ""
 
-    def awaits_answers(self) -> bool:
+    def has_unconfirmed(self) -> bool:
         """Return whether publishes are unconfirmed. The session must stay open while they are."""
-        return self._confirms.pending()
+        return self._confirms.has_pending()
 
-    def taken_count(self) -> int:
+    def accepted_count(self) -> int:
         """Return the number of messages that were published before the first rejected one."""
         refused = self._confirms.first_nacked
         return int(refused - 1 if refused > 0 else self._confirms.publish_seq)
@@ -138,23 +144,25 @@ class Session:
         try:
             consuming.get(self._channel, m.BasicGet(0, queue, False))
         except Redirect:
-            raise ManagementError(REFUSED, led_elsewhere(queue)) from None
+            raise ManagementError(REFUSED, leader_changed_text(queue)) from None
         except AmqpError as error:
-            raise refusal(error) from None
+            raise refused_error(error) from None
 
     def is_waiting(self) -> bool:
         """Return whether the last `get` is waiting for a message to be paged in."""
         return self._channel.waiting_get is not None
 
-    def taken(self) -> list[QueueEntry]:
+    def fetched(self) -> list[QueueEntry]:
         """Return the fetched, unsettled messages in order."""
         return self._channel.unacked.entries()
 
     def settle(self, count: int) -> None:
         """Acknowledge the first `count` fetched messages."""
         if count > 0:
-            tag = self.taken()[count - 1].delivery_tag
-            settling.finish(self._channel, settling.take(self._channel, tag, True), ACK)
+            tag = self.fetched()[count - 1].delivery_tag
+            settling.apply_outcome(
+                self._channel, settling.take_deliveries(self._channel, tag, True), ACK
+            )
 
     def close(self, *, ack: bool, reject: bool = False) -> None:
         """Close the session and settle the fetched messages.
@@ -164,7 +172,7 @@ class Session:
         """
         entries = self._channel.unacked.take_all()
         outcome = REJECT if reject else ACK
-        settling.finish(self._channel, entries, outcome if ack else REQUEUE)
+        settling.apply_outcome(self._channel, entries, outcome if ack else REQUEUE)
         self._client.output.take()
-        self._broker.own_channels.remove(self._channel)
-        self._client.lost()
+        self._broker.internal_channels.remove(self._channel)
+        self._client.on_socket_closed()

@@ -14,18 +14,18 @@ from typing import Final
 from amqbroker.management.state_columns import TOTALS
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.states import count_in
-from amqbroker.traffic import FIGURES, SAMPLE_S, History, Traffic
+from amqbroker.traffic import SAMPLE_S, TRAFFIC_COUNTERS, History, Traffic
 
-OF_QUEUES: Final = (
+QUEUE_COUNTERS: Final = (
     *("publish", "deliver", "deliver_no_ack", "get", "get_no_ack", "get_empty", "redeliver", "ack"),
 )
-OF_CHANNELS: Final = (*OF_QUEUES, "confirm", "return_unroutable", "drop_unroutable")
+CHANNEL_COUNTERS: Final = (*QUEUE_COUNTERS, "confirm", "return_unroutable", "drop_unroutable")
 # The API uses different counter names for exchanges.
-OF_EXCHANGES: Final = {"publish": "publish_in", "publish_out": "publish_out"}
+EXCHANGE_COUNTERS: Final = {"publish": "publish_in", "publish_out": "publish_out"}
 DELIVERIES: Final = ("deliver", "deliver_no_ack", "get", "get_no_ack")
-PLACES: Final = {name: index for index, name in enumerate(FIGURES)}
+COUNTER_INDEXES: Final = {name: index for index, name in enumerate(TRAFFIC_COUNTERS)}
 # In the history of a queue, virtual host or node, these two values follow the traffic counters.
-READY: Final = len(FIGURES)
+READY: Final = len(TRAFFIC_COUNTERS)
 UNACKED: Final = READY + 1
 LENGTHS: Final = {
     "messages": (READY, UNACKED),
@@ -44,17 +44,17 @@ def rate(history: History, moment: int, places: tuple[int, ...]) -> float:
     return increase / SAMPLE_S
 
 
-def message_stats(traffic: Traffic, moment: int, names: tuple[str, ...] = OF_QUEUES) -> Stats:
+def message_stats(traffic: Traffic, moment: int, names: tuple[str, ...] = QUEUE_COUNTERS) -> Stats:
     """Return the counters and rates of a queue, channel or total; empty if there was no traffic."""
-    counters = traffic.figures()
+    counters = traffic.counters()
     if not any(counters):
         return {}
     stats: Stats = {}
     for name in names:
-        index = PLACES[name]
+        index = COUNTER_INDEXES[name]
         stats[name] = counters[index]
         stats[f"{name}_details"] = {"rate": rate(traffic.history, moment, (index,))}
-    places = tuple(PLACES[name] for name in DELIVERIES)
+    places = tuple(COUNTER_INDEXES[name] for name in DELIVERIES)
     stats["deliver_get"] = sum(counters[index] for index in places)
     stats["deliver_get_details"] = {"rate": rate(traffic.history, moment, places)}
     return stats
@@ -64,10 +64,10 @@ def exchange_stats(traffic: Traffic, moment: int) -> Stats:
     """Return the counters and rates of an exchange; empty if there was no traffic."""
     if traffic.published == 0:
         return {}
-    counters = traffic.figures()
+    counters = traffic.counters()
     stats: Stats = {}
-    for name, shown in OF_EXCHANGES.items():
-        index = PLACES[name]
+    for name, shown in EXCHANGE_COUNTERS.items():
+        index = COUNTER_INDEXES[name]
         stats[shown] = counters[index]
         stats[f"{shown}_details"] = {"rate": rate(traffic.history, moment, (index,))}
     return stats

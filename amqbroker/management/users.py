@@ -25,10 +25,10 @@ from amqbroker.exchanges.base import Table
 from amqbroker.management.errors import BAD_ARGUMENT, NO_SUCH_USER, REFUSED, ManagementError
 from amqbroker.management.limits import (
     ALL,
-    check_nodes,
+    active_limits,
+    check_limits_supported,
     checked_limits,
     publish_rates,
-    shown_limits,
 )
 from amqbroker.management.lookup import check_name, check_tags, find_vhost
 from amqbroker.releases import PUBLISH_LIMITS
@@ -38,7 +38,7 @@ MAX_CHANNELS: Final = "max-channels"
 LIMITS: Final = (MAX_CONNECTIONS, MAX_CHANNELS, *PUBLISH_LIMITS)
 
 
-def note(broker: Broker, name: str) -> str:
+def config_warning(broker: Broker, name: str) -> str:
     """Return a warning if the next start will reset this user from the configuration, else ""."""
     if not is_configured_user(broker, name):
         return ""
@@ -270,7 +270,7 @@ def set_user_limits(broker: Broker, name: str, limits: Mapping[str, object]) -> 
     """Set the given limits and leave the others unchanged. A negative value removes a limit."""
     user = _internal_user(broker, name)
     checked = checked_limits("user-limits", limits, LIMITS)
-    check_nodes(broker, shown_limits(checked))
+    check_limits_supported(broker, active_limits(checked))
     user.max_connections = checked.get(MAX_CONNECTIONS, user.max_connections)
     user.max_channels = checked.get(MAX_CHANNELS, user.max_channels)
     rates = publish_rates(user.publish_limit) | checked
@@ -301,7 +301,7 @@ def list_user_limits(broker: Broker, name: str | None = None) -> list[dict[str, 
 def limits_of(user: User) -> dict[str, int]:
     """Return a user's limits under rabbitmqctl's names."""
     limits = {MAX_CONNECTIONS: user.max_connections, MAX_CHANNELS: user.max_channels}
-    return shown_limits(limits | publish_rates(user.publish_limit))
+    return active_limits(limits | publish_rates(user.publish_limit))
 
 
 # Helpers.
@@ -320,5 +320,5 @@ def _record_change(broker: Broker, user: User, what: str) -> int:
 
 
 def _report(broker: Broker, name: str, what: str) -> None:
-    warning = note(broker, name)
+    warning = config_warning(broker, name)
     broker.log(log.INFO, f"user '{name}' {what}" + (f"; {warning}" if warning else ""), user=name)

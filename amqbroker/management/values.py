@@ -58,7 +58,7 @@ def is_too_deep(value: object, depth: int = 0) -> bool:
     return depth >= DEPTH_MAX or any(is_too_deep(item, depth + 1) for item in value)
 
 
-def problem_of(value: object, path: str, depth: int = 0) -> tuple[str, str] | None:
+def field_value_error(value: object, path: str, depth: int = 0) -> tuple[str, str] | None:
     """Return the path and reason if a JSON value is not a valid field value, or else None."""
     if depth > DEPTH_MAX:
         return path, f"nested deeper than {DEPTH_MAX}"
@@ -68,12 +68,12 @@ def problem_of(value: object, path: str, depth: int = 0) -> tuple[str, str] | No
         for name, item in value.items():
             if len(name.encode("utf-8", "surrogateescape")) > FIELD_NAME_BYTES_MAX:
                 return path, f"a field's name is longer than {FIELD_NAME_BYTES_MAX} bytes"
-            found = problem_of(item, f"{path}.{name}", depth + 1)
+            found = field_value_error(item, f"{path}.{name}", depth + 1)
             if found is not None:
                 return found
     if isinstance(value, list):
         for index, item in enumerate(value):
-            found = problem_of(item, f"{path}[{index}]", depth + 1)
+            found = field_value_error(item, f"{path}[{index}]", depth + 1)
             if found is not None:
                 return found
     return None

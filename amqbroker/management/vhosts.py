@@ -17,10 +17,15 @@ from amqbroker.core import definitions
 from amqbroker.core.apply_config import is_configured_user, is_configured_vhost
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
-from amqbroker.core.work import TurnOver
+from amqbroker.core.work import TurnExhausted
 from amqbroker.exchanges.base import Table
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
-from amqbroker.management.limits import check_nodes, checked_limits, publish_rates, shown_limits
+from amqbroker.management.limits import (
+    active_limits,
+    check_limits_supported,
+    checked_limits,
+    publish_rates,
+)
 from amqbroker.management.lookup import check_name, check_tags, check_text, find_vhost
 from amqbroker.queue_options import QUEUE_TYPES
 from amqbroker.releases import PUBLISH_LIMITS
@@ -30,14 +35,14 @@ MAX_QUEUES: Final = "max-queues"
 LIMITS: Final = (MAX_CONNECTIONS, MAX_QUEUES, *PUBLISH_LIMITS)
 TEXT_BYTES_MAX: Final = 4096
 # The kinds of policy and parameter records, which are deleted with their virtual host.
-RULES: Final = (
+RULE_RECORD_KINDS: Final = (
     definitions.POLICY_KIND,
     definitions.OPERATOR_POLICY_KIND,
     definitions.PARAMETER_KIND,
 )
 
 
-def note(broker: Broker, name: str) -> str:
+def config_warning(broker: Broker, name: str) -> str:
     """Return a warning if the next start will reset this vhost from the configuration, else ""."""
     if not is_configured_vhost(broker, name):
         return ""
@@ -115,15 +120,15 @@ def delete_vhost(broker: Broker, name: str) -> int:
     """
     vhost = find_vhost(broker, name)
     turn = broker.turn
-    work_max = turn.share()
+    work_max = turn.connection_work_limit()
     for client in list(broker.clients.values()):
         if client.vhost is vhost:
             client.force_close(f"vhost '{name}' is deleted")
             if turn.work >= work_max:
-                raise TurnOver
+                raise TurnExhausted
     for queue in list(vhost.queues.values()):
         if turn.work >= work_max:
-            raise TurnOver
+            raise TurnExhausted
         broker.delete_queue(vhost, queue)
     for exchange in list(vhost.exchanges.values()):
         vhost.remove_exchange(exchange)
@@ -133,7 +138,7 @@ def delete_vhost(broker: Broker, name: str) -> int:
         if had and not is_configured_user(broker, user.name):
             value = definitions.user_value(user)
             broker.journal.define(definitions.user_key(user.name), value)
-    for kind in RULES:
+    for kind in RULE_RECORD_KINDS:
         prefix = kind + definitions.short(name)
         for key in [key for key in broker.journal.definitions if key.startswith(prefix)]:
             broker.journal.undefine(key)
@@ -162,7 +167,7 @@ def set_vhost_limits(broker: Broker, name: str, limits: Mapping[str, object]) ->
     """Replace the limits of a virtual host. An omitted or negative limit means unlimited."""
     vhost = find_vhost(broker, name)
     checked = checked_limits("vhost-limits", limits, LIMITS)
-    check_nodes(broker, shown_limits(checked))
+    check_limits_supported(broker, active_limits(checked))
     vhost.max_connections = checked.get(MAX_CONNECTIONS, NO_LIMIT)
     vhost.max_queues = checked.get(MAX_QUEUES, NO_LIMIT)
     rates = [checked.get(each, NO_LIMIT) for each in PUBLISH_LIMITS]
@@ -189,7 +194,7 @@ def list_vhost_limits(broker: Broker, name: str | None = None) -> list[dict[str,
 
 def _limits_of(vhost: VirtualHost) -> dict[str, int]:
     limits = {MAX_CONNECTIONS: vhost.max_connections, MAX_QUEUES: vhost.max_queues}
-    return shown_limits(limits | publish_rates(vhost.publish_limit))
+    return active_limits(limits | publish_rates(vhost.publish_limit))
 
 
 def _record_change(broker: Broker, vhost: VirtualHost, what: str) -> int:
@@ -200,5 +205,5 @@ def _record_change(broker: Broker, vhost: VirtualHost, what: str) -> int:
 
 
 def _report(broker: Broker, name: str, what: str) -> None:
-    warning = note(broker, name)
+    warning = config_warning(broker, name)
     broker.log(log.INFO, f"vhost '{name}' {what}" + (f"; {warning}" if warning else ""), vhost=name)

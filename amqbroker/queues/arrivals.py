@@ -12,7 +12,7 @@ from typing import Final, final
 from mypy_extensions import i64
 
 # The maximum number of checkpoints. At the limit, every other checkpoint is dropped.
-MARKS_MAX: Final = 64
+CHECKPOINTS_MAX: Final = 64
 
 
 @final
@@ -28,7 +28,9 @@ class Arrivals:
         # separately so that one old message does not reduce the precision for the ready ones.
         self._all_states: Arrivals | None = None
 
-    def note_all(self, now: float, oldest_index: i64, first_index: i64, next_index: i64) -> None:
+    def record_all_states(
+        self, now: float, oldest_index: i64, first_index: i64, next_index: i64
+    ) -> None:
         """Record a checkpoint for a line whose oldest message in any state has `oldest_index`, and
         whose oldest ready message has `first_index`.
         """
@@ -39,10 +41,10 @@ class Arrivals:
                 self._all_states = Arrivals()
                 self._all_states._indexes = self._indexes.copy()
                 self._all_states._times = self._times.copy()
-            self._all_states.note(now, oldest_index, next_index)
-        self.note(now, first_index, next_index)
+            self._all_states.record(now, oldest_index, next_index)
+        self.record(now, first_index, next_index)
 
-    def note(self, now: float, first_index: i64, next_index: i64) -> None:
+    def record(self, now: float, first_index: i64, next_index: i64) -> None:
         """Record a checkpoint, given the indexes of the oldest message and of the next to
         arrive.
         """
@@ -53,10 +55,10 @@ class Arrivals:
         del self._times[:obsolete]
         if first_index == next_index or (self._indexes and self._indexes[-1] == next_index):
             return
-        if self._times and now - self._times[-1] < (now - self._times[0]) / MARKS_MAX:
+        if self._times and now - self._times[-1] < (now - self._times[0]) / CHECKPOINTS_MAX:
             # Space the checkpoints out, or new ones would soon displace those of old messages.
             return
-        if len(self._indexes) == MARKS_MAX:
+        if len(self._indexes) == CHECKPOINTS_MAX:
             # Keep the first checkpoint, which dates the oldest messages.
             del self._indexes[1::2]
             del self._times[1::2]

@@ -23,7 +23,7 @@ class Backoff:
     0 means that no maximum is set.
     """
 
-    __slots__ = ("delays_failed", "delays_returned", "longest_ms", "min_ms", "multiplier")
+    __slots__ = ("delays_failed", "delays_returned", "max_ms", "min_ms", "multiplier")
 
     def __init__(self, kind: str, min_ms: i64, max_ms: i64, multiplier: i64) -> None:
         self.delays_failed = kind in ("all", "failed")
@@ -34,15 +34,15 @@ class Backoff:
         longest = max_ms
         if longest == 0:
             longest = self.min_ms if multiplier == 0 else TIME_MS_MAX
-        self.longest_ms: i64 = min(max(longest, self.min_ms), TIME_MS_MAX)
+        self.max_ms: i64 = min(max(longest, self.min_ms), TIME_MS_MAX)
 
-    def wait_ms(self, returns: i64, failed: bool) -> i64:
+    def delay_ms(self, returns: i64, failed: bool) -> i64:
         """Return the delay for a message that has been requeued `returns` times, or 0 for no
         delay.
         """
         if not (self.delays_failed if failed else self.delays_returned):
             return 0
-        longest = self.longest_ms
+        longest = self.max_ms
         wait = self.min_ms
         if self.multiplier == 0:
             return longest if returns > longest // wait else wait * returns

@@ -88,7 +88,7 @@ class Consumer:
         """
         raise NotImplementedError
 
-    def pass_on(self, message: Message) -> None:
+    def send_direct(self, message: Message) -> None:
         """Deliver a message that bypasses the queue and needs no settlement."""
         raise NotImplementedError
 
@@ -104,7 +104,7 @@ class Consumer:
         """Notify the consumer that the queue was deleted. The consumer must unsubscribe."""
         raise NotImplementedError
 
-    def room(self) -> i64:
+    def available_credit(self) -> i64:
         """Return how many messages the consumer can accept now."""
         if not self.can_take():
             return 0
@@ -114,50 +114,50 @@ class Consumer:
         """Return the consumer to the rotation, because it may have capacity again."""
         if self.blocked:
             self.blocked = False
-            self.queue.consumers.enter(self)
+            self.queue.consumers.add_to_rotation(self)
             self.queue.wake()
 
 
 class WaitingGet:
     """A request for a single message, waiting for the head of the queue to become available."""
 
-    def is_wanted(self) -> bool:
+    def is_active(self) -> bool:
         """Return whether the requester is still waiting."""
         raise NotImplementedError
 
-    def takes_all(self) -> bool:
+    def ignores_group_limits(self) -> bool:
         """Return whether this is an administrator's request, which ignores message group limits."""
         return False
 
-    def can_be_answered(self, queue: Queue) -> bool:
+    def can_complete(self, queue: Queue) -> bool:
         """Return whether the request can complete now."""
-        return queue.is_head_known(self.takes_all())
+        return queue.is_head_known(self.ignores_group_limits())
 
-    def answer(self) -> None:
+    def complete(self) -> None:
         """Complete the request. `queue.take()` now returns the message, or None if the queue is
         empty.
         """
         raise NotImplementedError
 
-    def give_up(self) -> None:
+    def abandon(self) -> None:
         """Abandon the request, because another node now leads the queue."""
         raise NotImplementedError
 
 
 @final
-class Group:
+class PriorityGroup:
     """The unblocked consumers of one priority, served round-robin. `turn` indexes the next one."""
 
-    __slots__ = ("priority", "turn", "waiting")
+    __slots__ = ("cursor", "priority", "waiting")
 
     def __init__(self, priority: int) -> None:
         self.priority = priority
-        self.turn: i64 = 0
+        self.cursor: i64 = 0
         self.waiting: list[Consumer] = []
 
 
 @final
-class Capacity:
+class CapacityMeter:
     """Measures the fraction of a sampling period in which a message could be delivered immediately.
 
     For the rest of the period, a message was waiting and all consumers were busy.
@@ -172,13 +172,13 @@ class Capacity:
         self._busy_since = turn.now
         self._sampled_at = turn.sampled_at
 
-    def end(self, now: float) -> None:
+    def end_busy(self, now: float) -> None:
         """End the busy interval, because a consumer has capacity again."""
         if self._busy_since >= 0.0:
             self._busy_s += now - self._busy_since
             self._busy_since = -1.0
 
-    def begin(self, now: float) -> None:
+    def start_busy(self, now: float) -> None:
         """Start a busy interval: a message is waiting and no consumer has capacity."""
         if self._busy_since < 0.0:
             self._busy_since = now
@@ -186,13 +186,13 @@ class Capacity:
     def sample(self, now: float) -> None:
         """Compute `share` for the period since the last sample, and start a new period."""
         is_busy = self._busy_since >= 0.0
-        self.end(now)
+        self.end_busy(now)
         if now > self._sampled_at:
             self.share = 1.0 - self._busy_s / (now - self._sampled_at)
             self._busy_s = 0.0
             self._sampled_at = now
         if is_busy:
-            self.begin(now)
+            self.start_busy(now)
 
 
 @final
@@ -222,12 +222,12 @@ class Consumers:
         self.active: Consumer | None = None
         # The unblocked consumers by priority, highest first. `_groups` is the same list, except
         # that it is empty while the queue is paused.
-        self._waiting: list[Group] = []
-        self._groups: list[Group] = [] if is_paused else self._waiting
+        self._waiting: list[PriorityGroup] = []
+        self._groups: list[PriorityGroup] = [] if is_paused else self._waiting
         # Fast path: the only unblocked consumer, if there is exactly one.
         self._sole: Consumer | None = None
         # Created when all consumers are busy for the first time.
-        self._capacity: Capacity | None = None
+        self._capacity: CapacityMeter | None = None
         # An auto-delete queue is deleted only after it has had a consumer.
         self.had_consumer = False
         # A published message went straight to a consumer since the queue was last served.
@@ -246,7 +246,7 @@ class Consumers:
         self.all.append(consumer)
         if self.active is None:
             self.active = consumer
-        self.enter(consumer)
+        self.add_to_rotation(consumer)
 
     def remove(self, consumer: Consumer) -> None:
         """Remove a cancelled consumer. If it was active, promote the oldest consumer of the highest
@@ -268,27 +268,27 @@ class Consumers:
             return self.active is not None and not self.active.blocked and not self.is_paused
         return bool(self._groups)
 
-    def room(self, wanted: i64) -> i64:
+    def available_credit(self, wanted: i64) -> i64:
         """Return how many messages the consumers can accept now, up to `wanted`."""
         if self.single_active:
             active = self.active
             if active is None or active.blocked or self.is_paused:
                 return 0
-            return min(wanted, active.room())
+            return min(wanted, active.available_credit())
         room: i64 = 0
         for group in self._groups:
             for consumer in group.waiting:
-                room += consumer.room()
+                room += consumer.available_credit()
                 if room >= wanted:
                     return wanted
         return room
 
-    def are_busy(self, turn: Turn) -> None:
+    def mark_busy(self, turn: Turn) -> None:
         """Record that a message is waiting and no consumer can accept it."""
         if self._capacity is not None:
-            self._capacity.begin(turn.now)
+            self._capacity.start_busy(turn.now)
         elif self.all:
-            self._capacity = Capacity(turn)
+            self._capacity = CapacityMeter(turn)
 
     def sample(self, now: float) -> None:
         """End the current sampling period of `capacity`."""
@@ -307,7 +307,7 @@ class Consumers:
         """Return whether the queue has an exclusive consumer."""
         return bool(self.all) and self.all[0].exclusive
 
-    def first(self) -> Consumer | None:
+    def next_consumer(self) -> Consumer | None:
         """Return the next consumer in the rotation, or None if none can accept a message. Consumers
         found to have no capacity are marked as blocked.
         """
@@ -324,9 +324,9 @@ class Consumers:
             return None
         while self._groups:
             group = self._groups[0]
-            if group.turn >= len(group.waiting):
-                group.turn = 0
-            consumer = group.waiting[group.turn]
+            if group.cursor >= len(group.waiting):
+                group.cursor = 0
+            consumer = group.waiting[group.cursor]
             if consumer.can_take():
                 return consumer
             # Blocking the last consumer of a priority removes its group, exposing the next
@@ -334,15 +334,15 @@ class Consumers:
             self._block(consumer)
         return None
 
-    def pass_turn(self) -> None:
-        """Advance the rotation past the consumer that `first` returned."""
+    def rotate(self) -> None:
+        """Advance the rotation past the consumer that `next_consumer` returned."""
         if self._sole is None and not self.single_active:
-            self._groups[0].turn += 1
+            self._groups[0].cursor += 1
 
-    def enter(self, consumer: Consumer) -> None:
+    def add_to_rotation(self, consumer: Consumer) -> None:
         """Add a consumer at the end of the rotation for its priority."""
         if self._capacity is not None:
-            self._capacity.end(consumer.queue.turn.now)
+            self._capacity.end_busy(consumer.queue.turn.now)
         self._join(consumer)
         self._find_sole()
 
@@ -351,13 +351,13 @@ class Consumers:
         for group in self._waiting:
             if group.priority == consumer.priority:
                 # The list is circular, so its end is just before the next consumer to be served.
-                group.waiting.insert(group.turn, consumer)
-                group.turn += 1
+                group.waiting.insert(group.cursor, consumer)
+                group.cursor += 1
                 return
             if group.priority < consumer.priority:
                 break
             position += 1
-        group = Group(consumer.priority)
+        group = PriorityGroup(consumer.priority)
         group.waiting.append(consumer)
         self._waiting.insert(position, group)
 
@@ -373,8 +373,8 @@ class Consumers:
             if consumer in group.waiting:
                 position = group.waiting.index(consumer)
                 del group.waiting[position]
-                if position < group.turn:
-                    group.turn -= 1
+                if position < group.cursor:
+                    group.cursor -= 1
                 if not group.waiting:
                     self._waiting.remove(group)
             self._find_sole()

@@ -18,7 +18,7 @@ from mypy_extensions import i64
 
 from amqbroker.queues.discard import Discard
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.page_in import DeadLetterLoader, has_absent
+from amqbroker.queues.page_in import DeadLetterLoader, any_paged_out
 
 if TYPE_CHECKING:
     from amqbroker.message import Message
@@ -50,7 +50,7 @@ class DeadLetterBacklog:
         """Dead-letter entries in order, after any that are still being read from disk."""
         for entry in entries:
             entry.line.add_dead_letter(entry)
-        if self.loader is None and has_absent(entries):
+        if self.loader is None and any_paged_out(entries):
             self.loader = DeadLetterLoader(self)
         if self.loader is not None:
             self.loader.add(entries, reason)
@@ -64,7 +64,7 @@ class DeadLetterBacklog:
         turn.discards.append(Discard(queue, entries, reason))
         turn.discarded += len(entries)
         turn.deaths[reason] += len(entries)
-        queue.traffic.died += len(entries)
+        queue.traffic.dead_lettered += len(entries)
         self.unrouted += len(entries)
         for entry in entries:
             self.unrouted_bytes += entry.message.cost
@@ -72,7 +72,7 @@ class DeadLetterBacklog:
     def is_full(self) -> bool:
         """Return whether the unrouted dead letters have reached their count or size limit."""
         turn = self.queue.turn
-        return self.unrouted >= turn.dying_max or self.unrouted_bytes >= turn.dying_bytes_max
+        return self.unrouted >= turn.unrouted_max or self.unrouted_bytes >= turn.unrouted_bytes_max
 
     def mark_routed(self, entry: QueueEntry) -> None:
         """Stop counting an entry as unrouted, and resume deliveries if that frees capacity."""
@@ -101,7 +101,7 @@ class DeadLetterBacklog:
         route them.
         """
         if self.loader is not None:
-            self.loader.let_go()
+            self.loader.close()
         self.unrouted = 0
         self.unrouted_bytes = 0
         self.blocked_dead_letters = 0

@@ -43,12 +43,12 @@ if TYPE_CHECKING:
 
 REJECTED_REASON: Final = "rejected"
 
-DEATHS: Final = "x-death"
+X_DEATH: Final = "x-death"
 # The first header of every dead letter.
-MARK: Final = "x-last-death-reason"
-MARK_OCTETS: Final = bytes([len(MARK)]) + MARK.encode()
+MARKER_HEADER: Final = "x-last-death-reason"
+ENCODED_MARKER: Final = bytes([len(MARKER_HEADER)]) + MARKER_HEADER.encode()
 FIRST_HEADERS: Final = ("x-first-death-exchange", "x-first-death-queue", "x-first-death-reason")
-LAST_HEADERS: Final = ("x-last-death-exchange", "x-last-death-queue", MARK)
+LAST_HEADERS: Final = ("x-last-death-exchange", "x-last-death-queue", MARKER_HEADER)
 
 SHORT_STRING_MAX: Final = 255
 # The largest death count that can be incremented without overflowing a signed 64-bit integer.
@@ -59,7 +59,7 @@ BCC_FIELD: Final = b"\x03BCC"
 
 
 @final
-class Deaths:
+class DeathHistory:
     """The death history of a message: the encoded entries of its `x-death`, newest first."""
 
     __slots__ = ("entries",)
@@ -90,7 +90,7 @@ class Deaths:
         """Return whether the message has died in this queue before and has not been rejected
         since.
         """
-        queue = as_text(queue_name)
+        queue = name_to_field(queue_name)
         octets = queue_name.encode("utf-8", "surrogateescape")
         rejected = REJECTED_REASON.encode()
         for entry in self.entries:
@@ -103,10 +103,10 @@ class Deaths:
                 return True
         return False
 
-    def octets(self) -> bytes:
+    def encode(self) -> bytes:
         """Encode the `x-death` header, including its key, as a field of a headers table."""
         entries = b"".join(self.entries)
-        key = bytes([len(DEATHS)]) + DEATHS.encode()
+        key = bytes([len(X_DEATH)]) + X_DEATH.encode()
         return key + bytes([ARRAY]) + len(entries).to_bytes(4, "big") + entries
 
     def queues(self) -> list[str]:
@@ -130,14 +130,16 @@ class Origin:
 
 
 @final
-class Letter:
+class DeadLetter:
     """A dead letter with its routing keys and death history. `has_bcc` is true if the keys include
     BCC keys.
     """
 
     __slots__ = ("deaths", "has_bcc", "keys", "message")
 
-    def __init__(self, message: Message, keys: list[str], deaths: Deaths, has_bcc: bool) -> None:
+    def __init__(
+        self, message: Message, keys: list[str], deaths: DeathHistory, has_bcc: bool
+    ) -> None:
         self.message = message
         self.keys = keys
         self.deaths = deaths
@@ -149,10 +151,11 @@ class Death:
     """The circumstances of a message's death. `seconds` is a Unix timestamp.
 
     `exchange` is the dead-letter exchange. `key` is the dead-letter routing key, or None to keep
-    the message's own keys, including CC. `believe` is true if a publisher's `x-death` is trusted.
+    the message's own keys, including CC. `trust_publisher` is true if a publisher's `x-death` is
+    trusted.
     """
 
-    __slots__ = ("believe", "exchange", "key", "queue", "reason", "seconds")
+    __slots__ = ("exchange", "key", "queue", "reason", "seconds", "trust_publisher")
 
     def __init__(
         self,
@@ -168,9 +171,9 @@ class Death:
         self.seconds: i64 = seconds
         self.exchange = exchange
         self.key = key
-        self.believe = trust_publisher
+        self.trust_publisher = trust_publisher
 
-    def is_like(self, other: Death) -> bool:
+    def equals(self, other: Death) -> bool:
         """Return whether all fields are equal."""
         return (
             self.seconds == other.seconds
@@ -178,37 +181,37 @@ class Death:
             and self.reason == other.reason
             and self.exchange == other.exchange
             and self.key == other.key
-            and self.believe == other.believe
+            and self.trust_publisher == other.trust_publisher
         )
 
 
-def make_letter(message: Message, circumstances: Death) -> Letter:
+def build_dead_letter(message: Message, circumstances: Death) -> DeadLetter:
     """Build the dead letter for a message."""
     reason = circumstances.reason
     header = message.header
     source, own_key = split_address(message.address)
-    own_keys = [own_key, *copies_in(header, CC_FIELD)]
-    bcc_keys = copies_in(header, BCC_FIELD)
+    own_keys = [own_key, *extra_routing_keys(header, CC_FIELD)]
+    bcc_keys = extra_routing_keys(header, BCC_FIELD)
     death: FieldTable = {}
     expiration = properties.property_text(header, properties.EXPIRATION)
     if expiration is not None:
         death["original-expiration"] = expiration
         header = properties.without_property(header, properties.EXPIRATION)
-    name = as_text(circumstances.queue)
-    from_exchange = as_text(source)
+    name = name_to_field(circumstances.queue)
+    from_exchange = name_to_field(source)
     death["count"] = 1
     death["reason"] = reason
     death["queue"] = name
     death["time"] = EPOCH + timedelta(seconds=int(circumstances.seconds))
     death["exchange"] = from_exchange
-    death["routing-keys"] = [as_text(each) for each in own_keys]
-    deaths = Deaths(history_of(header, circumstances.believe))
+    death["routing-keys"] = [name_to_field(each) for each in own_keys]
+    deaths = DeathHistory(history_of(header, circumstances.trust_publisher))
     written: FieldTable = {
-        MARK: reason,
+        MARKER_HEADER: reason,
         "x-last-death-queue": name,
         "x-last-death-exchange": from_exchange,
     }
-    removed = [DEATHS, *LAST_HEADERS]
+    removed = [X_DEATH, *LAST_HEADERS]
     if not deaths.entries:
         written["x-first-death-reason"] = reason
         written["x-first-death-queue"] = name
@@ -220,15 +223,15 @@ def make_letter(message: Message, circumstances: Death) -> Letter:
         keys = [circumstances.key]
         # The configured key replaces CC and BCC, for later deaths too.
         removed.extend(("CC", "BCC"))
-    first = encode_table(written)[4:] + deaths.octets()
+    first = encode_table(written)[4:] + deaths.encode()
     header = properties.with_first_entries(header, first, removed)
-    address = as_address(circumstances.exchange, keys[0])
+    address = encode_address(circumstances.exchange, keys[0])
     letter = Message(0, address, 0, header, message.body, message.persistent)
-    return Letter(letter, keys, deaths, bool(bcc_keys) and circumstances.key is None)
+    return DeadLetter(letter, keys, deaths, bool(bcc_keys) and circumstances.key is None)
 
 
 @final
-class LetterMaker:
+class DeadLetterBuilder:
     """Builds dead letters, caching the last result.
 
     Consecutive messages usually have the same properties and die in the same queue within the same
@@ -241,12 +244,12 @@ class LetterMaker:
         self._address = b""
         self._header = b""
         self._keys: list[str] = []
-        self._deaths = Deaths([])
+        self._deaths = DeathHistory([])
         self._has_bcc = False
         self._letter_address = b""
         self._letter_header = b""
 
-    def make(self, message: Message, death: Death) -> Letter:
+    def build(self, message: Message, death: Death) -> DeadLetter:
         """Build the dead letter for a message. Its keys and history are shared and must not be
         modified.
         """
@@ -254,10 +257,10 @@ class LetterMaker:
         if (
             not self._keys
             or message.address != self._address
-            or not death.is_like(self._death)
+            or not death.equals(self._death)
             or header[properties.FLAGS_AT :] != self._header[properties.FLAGS_AT :]
         ):
-            letter = make_letter(message, death)
+            letter = build_dead_letter(message, death)
             self._death = death
             self._address = message.address
             self._header = header
@@ -274,12 +277,12 @@ class LetterMaker:
         letter_message = Message(
             0, self._letter_address, 0, letter_header, message.body, message.persistent
         )
-        return Letter(letter_message, self._keys, self._deaths, self._has_bcc)
+        return DeadLetter(letter_message, self._keys, self._deaths, self._has_bcc)
 
 
-def copies_in(header: bytes, field: bytes) -> list[str]:
+def extra_routing_keys(header: bytes, field: bytes) -> list[str]:
     """Return the routing keys in the CC or BCC header."""
-    if not properties.may_have(header, field):
+    if not properties.may_contain_field(header, field):
         return []
     copies = (properties.headers_of(header) or {}).get(field[1:].decode())
     return [each for each in copies if isinstance(each, str)] if isinstance(copies, list) else []
@@ -287,29 +290,29 @@ def copies_in(header: bytes, field: bytes) -> list[str]:
 
 def has_bcc(header: bytes) -> bool:
     """Return whether the header may contain BCC keys. False positives are possible."""
-    return properties.may_have(header, BCC_FIELD)
+    return properties.may_contain_field(header, BCC_FIELD)
 
 
-def shown(header: bytes) -> bytes:
+def without_bcc(header: bytes) -> bytes:
     """Return the header without its BCC keys."""
     if has_bcc(header) and properties.find_header(header, "BCC") >= 0:
         return properties.with_edited_headers(header, {}, ["BCC"])
     return header
 
 
-def is_marked(header: bytes) -> bool:
+def has_dead_letter_marker(header: bytes) -> bool:
     """Return whether the broker wrote this message's `x-death`."""
     position = properties.find(header, properties.HEADERS)
-    return position >= 0 and header.startswith(MARK_OCTETS, int(position) + 4)
+    return position >= 0 and header.startswith(ENCODED_MARKER, int(position) + 4)
 
 
-def unmarked(header: bytes) -> bytes:
+def demote_marker(header: bytes) -> bytes:
     """Move MARK to the end of a published message's headers, so that it does not pass for a dead
     letter.
 
     If MARK is the only header it stays first, which is harmless because there is no `x-death`.
     """
-    return properties.with_last_entries(header, [MARK])
+    return properties.with_last_entries(header, [MARKER_HEADER])
 
 
 def history_of(header: bytes, trust_publisher: bool) -> list[bytes]:
@@ -318,10 +321,10 @@ def history_of(header: bytes, trust_publisher: bool) -> list[bytes]:
     Entries sent by a publisher are kept only if they are trusted and well-formed, and at most one
     per queue and reason.
     """
-    if is_marked(header):
-        return entries_of(header)
+    if has_dead_letter_marker(header):
+        return x_death_entries(header)
     found: dict[tuple[object, str], bytes] = {}
-    for entry in entries_of(header) if trust_publisher else []:
+    for entry in x_death_entries(header) if trust_publisher else []:
         death = decode_checked_table(entry, 1)
         queue, reason = death.get("queue"), death.get("reason")
         is_name = isinstance(queue, (str, bytes)) and isinstance(reason, str)
@@ -334,7 +337,7 @@ def origin_of(header: bytes) -> Origin | None:
     """Return the last death that the broker recorded, or None if the message is not a dead
     letter.
     """
-    entries = entries_of(header) if is_marked(header) else []
+    entries = x_death_entries(header) if has_dead_letter_marker(header) else []
     if not entries:
         return None
     death = decode_checked_table(entries[0], 1)
@@ -347,10 +350,10 @@ def origin_of(header: bytes) -> Origin | None:
     )
 
 
-def entries_of(header: bytes) -> list[bytes]:
+def x_death_entries(header: bytes) -> list[bytes]:
     """Return the encoded tables in the `x-death` array, skipping values of other types."""
     found: list[bytes] = []
-    position = properties.find_header(header, DEATHS)
+    position = properties.find_header(header, X_DEATH)
     if position < 0 or i64(header[position]) != ARRAY:
         return found
     position += 1
@@ -373,7 +376,7 @@ def split_address(address: bytes) -> tuple[str, str]:
     )
 
 
-def as_text(name: str) -> str | bytes:
+def name_to_field(name: str) -> str | bytes:
     """Convert a name to a table value: a string, or bytes if it is not valid UTF-8."""
     return text_or_bytes(name.encode("utf-8", "surrogateescape"))
 
@@ -385,7 +388,7 @@ def _as_name(value: object) -> str:
     return value if isinstance(value, str) else ""
 
 
-def as_address(exchange: str, routing_key: str) -> bytes:
+def encode_address(exchange: str, routing_key: str) -> bytes:
     """Encode an exchange and a routing key as a message address."""
     return _short_string(exchange) + _short_string(routing_key)
 

@@ -30,7 +30,7 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, MOVED, VOLATILE, Entry, Message
-from amqbroker.queues.dead_letters import is_marked
+from amqbroker.queues.dead_letters import has_dead_letter_marker
 from amqbroker.queues.message_ids import (
     NO_ID,
     NUMBER_TYPES,
@@ -49,23 +49,23 @@ if TYPE_CHECKING:
     from amqbroker.store.journal import Journal
     from amqbroker.store.queue_log import QueueLog
 
-INDEX_AT: Final = 8
-PRIORITY_AT: Final = 16
-DIGEST_AT: Final = 17
+INDEX_OFFSET: Final = 8
+PRIORITY_OFFSET: Final = 16
+DIGEST_OFFSET: Final = 17
 RECORD_BYTES: Final = 32
 # The ids are sharded across this many dictionaries, because resizing a large one stalls the broker.
-PARTS: Final = 16
+SHARD_COUNT: Final = 16
 # The memory for one digest and its deadline on CPython 3.11, including allocator overhead.
 ID_OBJECTS_BYTES: Final = 88
 # Dictionaries never shrink, so a shard that uses more than this many bytes per id is rebuilt.
 SPARSE_BYTES: Final = 256
 # The number of small log entries that are merged at a time.
-MERGED: Final = 256
+MERGE_COUNT: Final = 256
 # The maximum number of ids evicted in one pass, the delay before the next pass if more are due, and
 # the minimum delay otherwise.
-FORGOTTEN_AT_ONCE: Final = 4096
-GO_ON_S: Final = 0.01
-FORGET_S: Final = 1.0
+EVICTION_BATCH_SIZE: Final = 4096
+EVICTION_PAUSE_S: Final = 0.01
+EVICTION_INTERVAL_S: Final = 1.0
 # A log's first index is the wall-clock time shifted left by this many bits. If deduplication is
 # switched off and on again, the new indexes thus exceed all earlier ones.
 TIME_BITS: Final = 10
@@ -76,19 +76,19 @@ ADDRESS: Final = b"\0\0"
 HEADER: Final = b"\0\x3c" + bytes(12)
 
 
-def see_ids(queue: Queue, journal: Journal | None) -> SeenIds | None:
+def create_deduplication_cache(queue: Queue, journal: Journal | None) -> DeduplicationCache | None:
     """Create the deduplication cache of a queue, or return None if deduplication is off."""
     wanted = queue.rules.deduplication_header
     if wanted is None:
         return None
-    seen = SeenIds(queue, wanted)
+    seen = DeduplicationCache(queue, wanted)
     if journal is not None:
         seen.open_log(journal)
     return seen
 
 
 @final
-class SeenIds(TimerTarget):
+class DeduplicationCache(TimerTarget):
     """The deduplication cache of one queue: its recent message ids and their log."""
 
     __slots__ = (
@@ -124,7 +124,7 @@ class SeenIds(TimerTarget):
         self._header_names = wanted
         self._log: QueueLog | None = None
         # Maps each digest to its deadline, sharded by the digest's first byte.
-        self._deadlines: list[dict[bytes, int]] = [{} for _ in range(PARTS)]
+        self._deadlines: list[dict[bytes, int]] = [{} for _ in range(SHARD_COUNT)]
         # The log entries, oldest first. In the first entry, the records before `_offset` have been
         # evicted.
         self._entries: deque[Entry] = deque()
@@ -209,9 +209,9 @@ class SeenIds(TimerTarget):
         return False
 
     def _contains(self, digest: bytes, wall_ms: i64) -> bool:
-        return self._deadlines[digest[0] % PARTS].get(digest, 0) > wall_ms
+        return self._deadlines[digest[0] % SHARD_COUNT].get(digest, 0) > wall_ms
 
-    def drops(self, message: Message) -> bool:
+    def drop_if_duplicate(self, message: Message) -> bool:
         """Return whether an incoming message is a duplicate, and if so count it as dropped."""
         if not self.is_duplicate(message):
             return False
@@ -232,13 +232,13 @@ class SeenIds(TimerTarget):
             "ms ago. This is logged at most once a minute",
         )
 
-    def covered(self) -> i64:
+    def confirm_position(self) -> i64:
         """Return the journal position at which the originals of all dropped duplicates are on
         disk.
         """
-        return 0 if self._log is None else self._log.journal.covers()
+        return 0 if self._log is None else self._log.journal.barrier_position()
 
-    def note(self, message: Message, priority: i64, index: i64) -> None:
+    def record(self, message: Message, priority: i64, index: i64) -> None:
         """Record the id of a message that was enqueued with this priority and index."""
         message_id = self._read_id(message.header)
         if not message_id:
@@ -248,8 +248,8 @@ class SeenIds(TimerTarget):
         digest = self._header_digest
         queue = self._queue
         deadline = int(queue.turn.wall_ms() + queue.rules.cache_ttl_ms)
-        self._deadlines[digest[0] % PARTS][digest] = deadline
-        is_persistent = message.persistent or queue.line.keeps_all
+        self._deadlines[digest[0] % SHARD_COUNT][digest] = deadline
+        is_persistent = message.persistent or queue.line.stores_transient
         out = self._pending if is_persistent else self._pending_transient
         write_i64_be(out, deadline)
         write_i64_be(out, index)
@@ -260,7 +260,7 @@ class SeenIds(TimerTarget):
     def _schedule_write(self) -> None:
         if not self._is_write_scheduled:
             self._is_write_scheduled = True
-            self._queue.turn.remembering.append(self)
+            self._queue.turn.dirty_caches.append(self)
 
     def _read_id(self, header: bytes) -> bytes:
         """Return the id in a header, and store its digest in `_header_digest`."""
@@ -284,7 +284,7 @@ class SeenIds(TimerTarget):
         if len(self._pending_transient) > 0:
             self._append(self._pending_transient.getvalue(), False)
             self._pending_transient.truncate(0)
-        if self._unmerged >= MERGED and len(self._entries) > MERGED:
+        if self._unmerged >= MERGE_COUNT and len(self._entries) > MERGE_COUNT:
             self._merge()
         self._evict_batch()
 
@@ -296,14 +296,14 @@ class SeenIds(TimerTarget):
         self._track_entry(entry)
         self._unmerged += 1
         if self._log is not None and is_persistent:
-            self._log.journal.be_whole()
+            self._log.journal.make_atomic()
             self._log.append(entry)
 
     def _merge(self) -> None:
         """Merge the newest entries into one for persistent and one for transient messages."""
         kept: list[Entry] = []
         transient: list[Entry] = []
-        for _ in range(MERGED):
+        for _ in range(MERGE_COUNT):
             entry = self._entries.pop()
             (kept if entry.message.persistent else transient).append(entry)
         for part in (transient, kept):
@@ -318,11 +318,11 @@ class SeenIds(TimerTarget):
         if records:
             self._append(records, old[0].message.persistent)
         if self._log is not None:
-            self._log.journal.replaces = True
+            self._log.journal.is_replacing = True
         for entry in old:
             self._settle(entry)
         if self._log is not None:
-            self._log.journal.replaces = False
+            self._log.journal.is_replacing = False
 
     def _track_entry(self, entry: Entry) -> None:
         self._queue.turn.memory.hold(entry.message)
@@ -342,25 +342,25 @@ class SeenIds(TimerTarget):
             body = entry.message.body
             offset: i64 = 0
             while offset < len(body):
-                digest = body[offset + DIGEST_AT : offset + RECORD_BYTES]
+                digest = body[offset + DIGEST_OFFSET : offset + RECORD_BYTES]
                 self._load_digest(digest, read_i64_be(body, offset))
                 offset += RECORD_BYTES
         self._evict_batch()
 
     def _load_digest(self, digest: bytes, deadline: i64) -> None:
         """Cache a digest that was read from disk or received from another node."""
-        self._deadlines[digest[0] % PARTS][digest] = int(deadline)
+        self._deadlines[digest[0] % SHARD_COUNT][digest] = int(deadline)
         self._unknown_types_until = max(self._unknown_types_until, deadline)
 
     def clear(self) -> None:
         """Remove all ids."""
-        self.keep_old()
+        self.abort_sync()
         self._cancel_timer()
         for entry in self._entries:
             self._settle(entry)
         self._entries = deque()
         self._offset = 0
-        self._deadlines = [{} for _ in range(PARTS)]
+        self._deadlines = [{} for _ in range(SHARD_COUNT)]
         self._pending.truncate(0)
         self._pending_transient.truncate(0)
 
@@ -384,7 +384,7 @@ class SeenIds(TimerTarget):
     def rules_changed(self) -> None:
         """Schedule an eviction if the cache exceeds the queue's new size limit."""
         if self.count() > self._queue.rules.cache_size:
-            self._set_timer(GO_ON_S)
+            self._set_timer(EVICTION_PAUSE_S)
 
     def _set_timer(self, wait_s: float) -> None:
         turn = self._queue.turn
@@ -400,7 +400,7 @@ class SeenIds(TimerTarget):
         """Evict a batch of the oldest ids that have expired or exceed the size limit."""
         wall_ms = self._queue.turn.wall_ms()
         surplus = self.count() - self._queue.rules.cache_size
-        left = FORGOTTEN_AT_ONCE
+        left = EVICTION_BATCH_SIZE
         while self._entries and left > 0:
             deadline = read_i64_be(self._entries[0].message.body, self._offset)
             if deadline > wall_ms:
@@ -411,10 +411,10 @@ class SeenIds(TimerTarget):
                 surplus -= 1
             left -= 1
         if self._entries and left == 0:
-            self._set_timer(GO_ON_S)
+            self._set_timer(EVICTION_PAUSE_S)
         elif self._entries and self._timer is None:
             wait_ms = read_i64_be(self._entries[0].message.body, self._offset) - wall_ms
-            self._set_timer(max(float(wait_ms) / 1000, FORGET_S))
+            self._set_timer(max(float(wait_ms) / 1000, EVICTION_INTERVAL_S))
 
     def _evict_oldest(self, deadline: i64) -> bool:
         """Evict the oldest record. Return whether its id was evicted too, that is, has no newer
@@ -422,8 +422,8 @@ class SeenIds(TimerTarget):
         """
         entry = self._entries[0]
         body = entry.message.body
-        digest = body[self._offset + DIGEST_AT : self._offset + RECORD_BYTES]
-        known = self._deadlines[digest[0] % PARTS]
+        digest = body[self._offset + DIGEST_OFFSET : self._offset + RECORD_BYTES]
+        known = self._deadlines[digest[0] % SHARD_COUNT]
         is_last = known.get(digest) == deadline
         if is_last:
             del known[digest]
@@ -447,22 +447,24 @@ class SeenIds(TimerTarget):
 
     # Replication.
 
-    def unknown_among(self, priority: i64, ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
+    def ranges_without_ids(
+        self, priority: i64, ranges: list[tuple[int, int]]
+    ) -> list[tuple[int, int]]:
         """Return the parts of these index ranges that have no cached id at this priority."""
         self.write()
         wanted = _ranges_of(ranges)
         found = Ranges()
         for entry in self._entries:
             for offset in _record_offsets(entry.message.body, priority, wanted):
-                index = read_i64_be(entry.message.body, offset + INDEX_AT)
+                index = read_i64_be(entry.message.body, offset + INDEX_OFFSET)
                 found.add(index, index)
         return wanted.without(found)
 
-    def forget(self, priority: i64, first: i64, last: i64) -> None:
+    def remove_range(self, priority: i64, first: i64, last: i64) -> None:
         """Remove the ids of this priority's messages with indexes from `first` to `last`."""
-        self.forget_among(priority, [(first, last)])
+        self.remove_ranges(priority, [(first, last)])
 
-    def forget_among(self, priority: i64, ranges: list[tuple[int, int]]) -> list[int]:
+    def remove_ranges(self, priority: i64, ranges: list[tuple[int, int]]) -> list[int]:
         """Remove the ids of this priority's messages in these index ranges, and return the indexes
         that had an id.
 
@@ -482,8 +484,8 @@ class SeenIds(TimerTarget):
             offsets = dict.fromkeys(_record_offsets(body, priority, wanted), True)
             if offsets:
                 for offset in offsets:
-                    indexes.append(read_i64_be(body, offset + INDEX_AT))
-                    digests[body[offset + DIGEST_AT : offset + RECORD_BYTES]] = True
+                    indexes.append(read_i64_be(body, offset + INDEX_OFFSET))
+                    digests[body[offset + DIGEST_OFFSET : offset + RECORD_BYTES]] = True
                 left = [at for at in range(start, len(body), RECORD_BYTES) if at not in offsets]
                 changed.append((entry, [body[at : at + RECORD_BYTES] for at in left]))
                 if not others:
@@ -503,7 +505,7 @@ class SeenIds(TimerTarget):
         records.
         """
         for digest in digests:
-            self._deadlines[digest[0] % PARTS].pop(digest, None)
+            self._deadlines[digest[0] % SHARD_COUNT].pop(digest, None)
         # An id can have another record, from a dead letter that returned to the queue. That record
         # keeps the id in the cache.
         for entry in self._entries:
@@ -516,46 +518,46 @@ class SeenIds(TimerTarget):
             current = [each for each in records if self._is_current(each)]
             self._replace([entry], b"".join(current))
         if self._log is not None:
-            self._log.journal.be_whole()
+            self._log.journal.make_atomic()
 
     def _load_matching(self, records: bytes, digests: dict[bytes, bool]) -> None:
         offset: i64 = 0
         while offset < len(records):
-            digest = records[offset + DIGEST_AT : offset + RECORD_BYTES]
+            digest = records[offset + DIGEST_OFFSET : offset + RECORD_BYTES]
             if digest in digests and not self._contains(digest, read_i64_be(records, offset)):
                 self._load_digest(digest, read_i64_be(records, offset))
             offset += RECORD_BYTES
 
     def _is_current(self, record: bytes) -> bool:
         """Return whether this record has the current deadline of its id."""
-        known = self._deadlines[record[DIGEST_AT] % PARTS]
-        return known.get(record[DIGEST_AT:], 0) == read_i64_be(record, 0)
+        known = self._deadlines[record[DIGEST_OFFSET] % SHARD_COUNT]
+        return known.get(record[DIGEST_OFFSET:], 0) == read_i64_be(record, 0)
 
     def records(self) -> list[bytes]:
         """Return all records in chunks, for sending to another node."""
         self.write()
         return [entry.message.body for entry in self._entries]
 
-    def begin_anew(self) -> None:
+    def begin_sync(self) -> None:
         """Set the current ids aside, because a new leader is about to send its complete cache."""
-        self.keep_old()
+        self.abort_sync()
         self.write()
         self._old_deadlines = self._deadlines
         self._old_entries = self._entries
         self._old_offset = self._offset
-        self._deadlines = [{} for _ in range(PARTS)]
+        self._deadlines = [{} for _ in range(SHARD_COUNT)]
         self._entries = deque()
         self._offset = 0
         self._unmerged = 0
 
-    def drop_old(self) -> None:
+    def finish_sync(self) -> None:
         """Discard the ids that were set aside, because the leader has sent all of its own."""
         for entry in self._old_entries:
             self._settle(entry)
         self._old_entries = deque()
         self._old_deadlines = []
 
-    def keep_old(self) -> None:
+    def abort_sync(self) -> None:
         """Restore the ids that were set aside, keeping those received since: the leader failed
         before it had sent them all.
         """
@@ -569,15 +571,15 @@ class SeenIds(TimerTarget):
             self._old_entries = deque()
             self._old_deadlines = []
 
-    def learn(self, records: bytes) -> None:
+    def add_records(self, records: bytes) -> None:
         """Add records received from the leader."""
         offset: i64 = 0
         while offset < len(records):
             record = records[offset : offset + RECORD_BYTES]
             deadline = read_i64_be(record, 0)
             # An id that was reused after it expired has two records.
-            if not self._contains(record[DIGEST_AT:], deadline - 1):
-                self._load_digest(record[DIGEST_AT:], deadline)
+            if not self._contains(record[DIGEST_OFFSET:], deadline - 1):
+                self._load_digest(record[DIGEST_OFFSET:], deadline)
                 self._pending.write(record)
                 self._schedule_write()
             offset += RECORD_BYTES
@@ -585,7 +587,7 @@ class SeenIds(TimerTarget):
 
 def _is_exempt(message: Message) -> bool:
     """Return whether this is a dead letter or a message moved by an administrator."""
-    return message.bits & MOVED != 0 or is_marked(message.header)
+    return message.bits & MOVED != 0 or has_dead_letter_marker(message.header)
 
 
 def _ranges_of(ranges: list[tuple[int, int]]) -> Ranges:
@@ -603,8 +605,8 @@ def _record_offsets(records: bytes, priority: i64, indexes: Ranges) -> list[int]
     lowest = indexes.first()
     offset: i64 = 0
     while offset < len(records):
-        index = read_i64_be(records, offset + INDEX_AT)
-        is_wanted = index >= lowest and i64(records[offset + PRIORITY_AT]) == priority
+        index = read_i64_be(records, offset + INDEX_OFFSET)
+        is_wanted = index >= lowest and i64(records[offset + PRIORITY_OFFSET]) == priority
         if is_wanted and indexes.contains(index):
             found.append(offset)
         offset += RECORD_BYTES

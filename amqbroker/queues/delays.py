@@ -21,7 +21,7 @@ from mypy_extensions import i64
 
 from amqbroker.exchanges.delayed import DELAY, delay_ms
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters import is_marked
+from amqbroker.queues.dead_letters import has_dead_letter_marker
 from amqbroker.wire.properties import headers_of, with_edited_headers, with_last_entries
 
 if TYPE_CHECKING:
@@ -31,17 +31,17 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
 
 # The internal header with the end of the delay, in Unix milliseconds. Clients never see it.
-UNTIL: Final = "x-delayed-until"
+DEADLINE_HEADER: Final = "x-delayed-until"
 
 
 def round_delay(left_ms: int) -> int:
     """Return the TTL of the queue for a message with this remaining delay."""
-    upper_bound = rounded_up(left_ms)
+    upper_bound = with_jitter_margin(left_ms)
     power = int("1" + "0" * (len(str(upper_bound)) - 1))
     return upper_bound // power * power
 
 
-def rounded_up(left_ms: int) -> int:
+def with_jitter_margin(left_ms: int) -> int:
     """Add a small margin to a delay, so that timing jitter does not cause extra hops."""
     return left_ms + left_ms // 64 + 1
 
@@ -51,28 +51,28 @@ def enqueue(queue: Queue, message: Message) -> i64:
     wall_ms = queue.turn.wall_ms()
     headers: Table = dict(headers_of(message.header) or {})
     delay = delay_ms(headers)
-    until = _number(headers.get(UNTIL))
+    until = _number(headers.get(DEADLINE_HEADER))
     if delay > 0:
         # The message is newly published, so any deadline header in it is untrusted.
         until = int(wall_ms) + delay
-        changes: FieldTable = {DELAY: -delay, UNTIL: until}
+        changes: FieldTable = {DELAY: -delay, DEADLINE_HEADER: until}
         header = with_edited_headers(message.header, changes, [])
-        if is_marked(message.header):
+        if has_dead_letter_marker(message.header):
             # Keep the header that identifies a dead letter in first position.
-            header = with_last_entries(header, [DELAY, UNTIL])
+            header = with_last_entries(header, [DELAY, DEADLINE_HEADER])
         message = _with_header(message, header)
     return queue.line.append(message, max(min(wall_ms + queue.rules.message_ttl_ms, until), 1))
 
 
-def left_ms(message: Message, wall_ms: int) -> int:
+def remaining_delay_ms(message: Message, wall_ms: int) -> int:
     """Return the remaining delay in milliseconds, which is 0 or negative once it has elapsed."""
     headers: Table = dict(headers_of(message.header) or {})
-    return _number(headers.get(UNTIL)) - wall_ms
+    return _number(headers.get(DEADLINE_HEADER)) - wall_ms
 
 
-def delayed(message: Message) -> Message:
+def without_deadline_header(message: Message) -> Message:
     """Return the message without its internal deadline header, ready for routing."""
-    return _with_header(message, with_edited_headers(message.header, {}, [UNTIL]))
+    return _with_header(message, with_edited_headers(message.header, {}, [DEADLINE_HEADER]))
 
 
 def _with_header(message: Message, header: bytes) -> Message:

@@ -19,24 +19,24 @@ DELIVERY_LIMIT: Final = 3
 REASONS: Final = ("expired", "maxlen", "rejected", "delivery_limit")
 
 # The maximum number of dead letters routed in one turn. Each target queue counts separately.
-DEAD_LETTERS_A_TURN: Final = 1024
+DEAD_LETTERS_PER_TURN: Final = 1024
 # With this many unrouted dead letters on a node, queues postpone drops that would create more.
 DISCARDED_MAX: Final = 2048
 # A queue suspends deliveries when its blocked or unrouted dead letters reach this count or size.
-HELD_MAX: Final = 10_000
-HELD_BYTES_MAX: Final = 64 * 1024 * 1024
+PENDING_DEAD_LETTERS_MAX: Final = 10_000
+PENDING_DEAD_LETTER_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 @final
 class Discard:
-    """Entries of one queue that are discarded for the same reason. Those before `place` have been
-    processed.
+    """Entries of one queue that are discarded for the same reason. Those before `position` have
+    been processed.
     """
 
-    __slots__ = ("entries", "place", "queue", "reason")
+    __slots__ = ("entries", "position", "queue", "reason")
 
     def __init__(self, queue: Queue, entries: list[QueueEntry], reason: int) -> None:
         self.queue = queue
         self.entries = entries
         self.reason = reason
-        self.place = 0
+        self.position = 0

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64, mypyc_attr
 
 from amqbroker.message import TERM_BITS, Entry, Message
-from amqbroker.queues.dead_letters import shown
+from amqbroker.queues.dead_letters import without_bcc
 from amqbroker.wire.properties import with_edited_headers
 
 if TYPE_CHECKING:
@@ -31,10 +31,10 @@ class QueueEntry(Entry):
     """A message in a line, with its delivery state.
 
     While the entry is unacknowledged, `delivery_tag` is its tag on the channel and `consumer` is
-    its recipient, or None for `basic.get`. `limited` is true if it counts towards the channel's
-    global prefetch limit. `outstanding` is cleared when it is settled or requeued. `counted_bytes`
-    is its contribution to the line's `unacked_bytes` or `dead_letter_bytes`, stored because the
-    message may no longer be in memory when it is subtracted.
+    its recipient, or None for `basic.get`. `counts_in_global_prefetch` is true if it counts towards
+    the channel's global prefetch limit. `outstanding` is cleared when it is settled or requeued.
+    `counted_bytes` is its contribution to the line's `unacked_bytes` or `dead_letter_bytes`, stored
+    because the message may no longer be in memory when it is subtracted.
 
     Outside a channel, `delivery_tag` is reused: it holds the group number of a blocked entry and
     the due time of a delayed one. `is_dead` marks an entry that is being dead-lettered.
@@ -46,9 +46,9 @@ class QueueEntry(Entry):
     __slots__ = (
         "consumer",
         "counted_bytes",
+        "counts_in_global_prefetch",
         "delivery_tag",
         "is_dead",
-        "limited",
         "line",
         "outstanding",
     )
@@ -59,11 +59,11 @@ class QueueEntry(Entry):
         self.delivery_tag: i64 = 0
         self.consumer: Consumer | None = None
         self.counted_bytes: i64 = 0
-        self.limited = False
+        self.counts_in_global_prefetch = False
         self.outstanding = False
         self.is_dead = False
 
-    def is_of_earlier_term(self) -> bool:
+    def is_from_earlier_term(self) -> bool:
         """Return whether the message was enqueued under an earlier leader of its replicated
         queue.
         """
@@ -77,7 +77,7 @@ class QueueEntry(Entry):
         header = message.header
         queue = self.line.queue
         if queue.has_bcc:
-            header = shown(header)
+            header = without_bcc(header)
         if self.deliveries != 0 and queue.rules.counts_deliveries:
             returns = int(self.deliveries)
             counts: FieldTable = {DELIVERY_COUNT: returns, ACQUIRED_COUNT: returns}

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, final
 from mypy_extensions import i64
 
 from amqbroker.queues.memory import SMALL_READ_BYTES
-from amqbroker.store.backlog import SegmentPiece
+from amqbroker.store.backlog import SegmentSlice
 from amqbroker.store.segments import SegmentReader
 
 if TYPE_CHECKING:
@@ -48,11 +48,11 @@ class EvictedMessages:
             return None
         return self._messages.get(index)
 
-    def next_piece(self, line: Line, index: i64) -> SegmentPiece | None:
+    def next_piece(self, line: Line, index: i64) -> SegmentSlice | None:
         """Return the next piece to read in search of a message, or None if the message no longer
         exists or is unreadable.
         """
-        segment = None if line.backlog is None else line.backlog.copy_of(index)
+        segment = None if line.backlog is None else line.backlog.segment_with_copy(index)
         if segment is None:
             return None
         if segment is self._segment and index == self._index and self._has_failed:
@@ -70,7 +70,7 @@ class EvictedMessages:
         if length <= 0:
             return None
         length = line.memory.outbox.read_length(segment.name, self._offset, length)
-        return SegmentPiece(segment.name, self._offset, length, 0)
+        return SegmentSlice(segment.name, self._offset, length, 0)
 
     def piece_read(self, data: bytes) -> None:
         """Decode the messages in the piece that `next_piece` returned."""
@@ -85,9 +85,9 @@ class EvictedMessages:
         self.problems += [
             f"{segment.name}, offset {at}: {problem}" for at, problem in reader.problems
         ]
-        needs_more = reader.wanted > self._length and len(data) > 0
+        needs_more = reader.needed_bytes > self._length and len(data) > 0
         is_stuck = reader.offset == self._offset and not needs_more
         is_passed = self._last >= self._index and self._index not in self._messages
         self._has_failed = is_stuck or is_passed
         self._offset = reader.offset
-        self._length = max(reader.wanted, SMALL_READ_BYTES)
+        self._length = max(reader.needed_bytes, SMALL_READ_BYTES)

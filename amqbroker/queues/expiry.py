@@ -74,7 +74,7 @@ def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
             entry = ready.head()
             if entry.expires_at == 0 or entry.expires_at > wall_ms:
                 break
-            if not include_new and entry.index >= line.seen_index:
+            if not include_new and entry.index >= line.offered_index:
                 break
         if drops == drops_max:
             queue.ensure_pruner().is_overdue = True
@@ -128,7 +128,7 @@ def _segment_has_expired(queue: Queue, line: Line, wall_ms: i64, include_new: bo
         queue.rules.dead_letter_exchange is None
         and segment.expires_until != 0
         and segment.expires_until <= wall_ms
-        and (include_new or segment.last < line.seen_index)
+        and (include_new or segment.last < line.offered_index)
     ):
         return True
     queue.ensure_pruner().wants_head = True
@@ -159,9 +159,9 @@ def next_expiry(queue: Queue) -> i64:
     return expires_at
 
 
-def clock_was_set(queue: Queue, step_s: float) -> None:
+def handle_clock_jump(queue: Queue, step_s: float) -> None:
     """Re-evaluate a queue's timers after the wall clock has jumped by `step_s` seconds."""
     if queue.retries is not None and step_s > 0:
-        queue.retries.pass_time(step_s)
+        queue.retries.advance_clock(step_s)
     if queue.pruner is not None and queue.pruner.cancel_timer():
         queue.wake()

@@ -25,11 +25,11 @@ from mypy_extensions import i64
 
 from amqbroker.exchanges.terms import term
 from amqbroker.log import WARNING
-from amqbroker.message import LET_GO, Message
+from amqbroker.message import RELEASED_MESSAGE, Message
 from amqbroker.queues.entry import NEVER_ENQUEUED
 from amqbroker.queues.message_ids import find_value
 from amqbroker.queues.sorted_entries import BY_EXPIRY, SortedEntries
-from amqbroker.queues.waiting import Waiting
+from amqbroker.queues.waiting import WaitingMessages
 from amqbroker.wire.properties import headers_of
 from amqbroker.wire.tables import LONG_STRING, checked_value_end
 
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 # blocked.
 NO_KEY: Final = b""
 # The maximum number of messages blocked in one turn on behalf of a get request.
-AT_ONCE: Final = 4096
+BLOCK_BATCH_SIZE: Final = 4096
 
 
 def key_of(message: Message, name: str) -> bytes:
@@ -60,13 +60,13 @@ def key_of(message: Message, name: str) -> bytes:
     return term(headers[name]).encode("utf-8", "surrogateescape")
 
 
-def key_text(key: bytes) -> str:
+def format_key(key: bytes) -> str:
     """Format a group key for display."""
     # Skip the type byte and length that precede a string.
     return (key[5:] if key[0] == LONG_STRING else key).decode("utf-8", "replace")
 
 
-def groups_for(queue: Queue, groups: Groups | None) -> Groups | None:
+def groups_for(queue: Queue, groups: MessageGroups | None) -> MessageGroups | None:
     """Return the group state that a queue's current rules require, reusing `groups` if the header
     is unchanged.
     """
@@ -79,32 +79,32 @@ def groups_for(queue: Queue, groups: Groups | None) -> Groups | None:
     if header and queue.retries is not None:
         # Delayed messages hold no slots for the new keys, and may be paged out, so end their
         # delays.
-        queue.come_back(queue.retries.take_all())
-    return Groups(queue, header) if header else None
+        queue.make_ready(queue.retries.take_all())
+    return MessageGroups(queue, header) if header else None
 
 
-def only_key(key: bytes) -> Message:
+def key_placeholder(key: bytes) -> Message:
     """Create the placeholder for a message that a local client received from another node.
 
     It stores only the group key, in its address, because the queue's next leader will need it.
     """
-    return LET_GO if key == NO_KEY else Message(0, key, 0, b"", b"", False)
+    return RELEASED_MESSAGE if key == NO_KEY else Message(0, key, 0, b"", b"", False)
 
 
 @final
-class Group:
+class MessageGroup:
     """The state of one group key.
 
-    `out` counts the messages that hold a slot. `released` counts those that are ready and expected
-    to take one; their indexes are at most `last_released`. Blocked entries refer to the group by
-    its `number`.
+    `in_flight` counts the messages that hold a slot. `released` counts those that are ready and
+    expected to take one; their indexes are at most `last_released`. Blocked entries refer to the
+    group by its `number`.
     """
 
-    __slots__ = ("blocked", "key", "last_released", "number", "out", "released")
+    __slots__ = ("blocked", "in_flight", "key", "last_released", "number", "released")
 
     def __init__(self, key: bytes) -> None:
         self.key = key
-        self.out: i64 = 0
+        self.in_flight: i64 = 0
         self.released: i64 = 0
         self.last_released: i64 = 0
         self.number: i64 = 0
@@ -117,7 +117,7 @@ class Group:
 
 
 @final
-class Groups(Waiting):
+class MessageGroups(WaitingMessages):
     """The active message groups of one queue. `entries` holds the blocked messages of all
     groups.
     """
@@ -135,9 +135,9 @@ class Groups(Waiting):
         "_released",
         "_released_indexes",
         "_slot_holders",
-        "can_go",
         "expiring",
         "header",
+        "is_head_deliverable",
     )
 
     def __init__(self, queue: Queue, header: str) -> None:
@@ -147,32 +147,32 @@ class Groups(Waiting):
         self._line: Line = queue.line
         # Messages below this index may have been delivered before the current grouping took effect.
         self._first_grouped_index: i64 = queue.line.next_index if queue.unacked_count > 0 else 0
-        self._by_key: dict[bytes, Group] = {}
+        self._by_key: dict[bytes, MessageGroup] = {}
         # The groups with blocked messages.
-        self._by_number: dict[int, Group] = {}
+        self._by_number: dict[int, MessageGroup] = {}
         self._last_number: i64 = 0
         # The blocked messages that have a TTL.
         self.expiring = SortedEntries(BY_EXPIRY)
         # The group of each message that holds a slot and of each released message, by index, and a
         # min-heap of the released indexes.
-        self._slot_holders: dict[int, Group] = {}
-        self._released: dict[int, Group] = {}
+        self._slot_holders: dict[int, MessageGroup] = {}
+        self._released: dict[int, MessageGroup] = {}
         self._released_indexes: list[int] = []
         # The most recently parsed key, and the index of its message.
         self._head_key = NO_KEY
         self._head_index: i64 = -1
         # Whether the last search found the first ready message to be deliverable.
-        self.can_go = True
+        self.is_head_deliverable = True
         self._has_warned = False
 
     @property
-    def parked_count(self) -> i64:
+    def blocked_count(self) -> i64:
         """The number of blocked messages."""
         return self.entries.count
 
     # Slots.
 
-    def pass_over(self, count_max: i64) -> i64:
+    def block_busy_heads(self, count_max: i64) -> i64:
         """Block up to `count_max` messages at the head of the ready list whose keys have no free
         slot.
 
@@ -181,7 +181,7 @@ class Groups(Waiting):
         """
         queue = self._queue
         ready = self._line.ready
-        self.can_go = True
+        self.is_head_deliverable = True
         work = self.sweep()
         while True:
             if queue.restore_skipped():
@@ -192,14 +192,14 @@ class Groups(Waiting):
             group = self._released.get(entry.index) or self._by_key.get(self._key_of(entry))
             if group is None:
                 return work
-            if group.out < queue.rules.group_limit:
+            if group.in_flight < queue.rules.group_limit:
                 earlier = None if group.blocked is None else group.blocked.first()
                 if earlier is None or earlier.index > entry.index:
                     return work
                 self._release([earlier])
                 return work + 1
             if work >= count_max or not self._may_block():
-                self.can_go = False
+                self.is_head_deliverable = False
                 return work
             self._block(group, ready.take())
             work += 1
@@ -208,9 +208,9 @@ class Groups(Waiting):
         """Bring the next deliverable message to the head for a get request. Return False if that
         needs more than one turn.
         """
-        left: i64 = AT_ONCE
+        left: i64 = BLOCK_BATCH_SIZE
         while left > 0 and self._queue.catch_up():
-            work = self.pass_over(left)
+            work = self.block_busy_heads(left)
             if work == 0:
                 return True
             left -= work
@@ -224,12 +224,12 @@ class Groups(Waiting):
         if oldest is not None and oldest.index < self._line.first_index():
             self._release([oldest])
 
-    def goes_out(self, entry: QueueEntry) -> None:
+    def acquire_slot(self, entry: QueueEntry) -> None:
         """Assign a slot to a message that is being taken from the ready list."""
         is_released = entry.index in self._released
-        self.hold(entry, NO_KEY if is_released else self._key_of(entry))
+        self.assign_slot(entry, NO_KEY if is_released else self._key_of(entry))
 
-    def hold(self, entry: QueueEntry, key: bytes) -> None:
+    def assign_slot(self, entry: QueueEntry, key: bytes) -> None:
         """Assign a slot of this key to a message, unless it already has one. This also covers
         messages that clients received from an earlier leader.
         """
@@ -241,12 +241,12 @@ class Groups(Waiting):
                 return
             group = self._by_key.get(key)
             if group is None:
-                group = Group(key)
+                group = MessageGroup(key)
                 self._by_key[key] = group
-        group.out += 1
+        group.in_flight += 1
         self._slot_holders[entry.index] = group
 
-    def keeps(self, entry: QueueEntry) -> bool:
+    def retain_slot(self, entry: QueueEntry) -> bool:
         """Ensure that a message holds a slot while it is delayed.
 
         Return False if its key is unknown, because an earlier leader delivered it and it is paged
@@ -254,18 +254,18 @@ class Groups(Waiting):
         """
         if entry.index in self._slot_holders:
             return True
-        if entry.message.is_absent():
+        if entry.message.is_evicted():
             # A message delivered under the current grouping lacks a slot only if it has no key.
-            return entry.index >= self._first_grouped_index and not entry.is_of_earlier_term()
-        self.hold(entry, key_of(entry.message, self.header))
+            return entry.index >= self._first_grouped_index and not entry.is_from_earlier_term()
+        self.assign_slot(entry, key_of(entry.message, self.header))
         return True
 
-    def came_back(self, entries: list[QueueEntry]) -> None:
+    def mark_requeued(self, entries: list[QueueEntry]) -> None:
         """Free the slots of messages that are ready again. They count as released."""
         for entry in entries:
             group = self._slot_holders.pop(entry.index, None)
             if group is not None:
-                group.out -= 1
+                group.in_flight -= 1
                 self._add_released(group, entry.index)
                 if group.blocks_before(entry.index):
                     self._fill_slots(group, 1)
@@ -278,9 +278,9 @@ class Groups(Waiting):
             return
         group = self._slot_holders.pop(entry.index, None)
         if group is not None:
-            group.out -= 1
+            group.in_flight -= 1
             self._fill_slots(group, 1)
-        if not self.can_go or entry.index in self._released:
+        if not self.is_head_deliverable or entry.index in self._released:
             self._queue.wake()
 
     def sweep(self) -> i64:
@@ -315,7 +315,7 @@ class Groups(Waiting):
             return True
         taken: i64 = claimed.get(key, 0)
         group = self._by_key.get(key)
-        in_use = taken if group is None else taken + group.out + group.released
+        in_use = taken if group is None else taken + group.in_flight + group.released
         if in_use >= self._queue.rules.group_limit:
             return False
         claimed[key] = taken + 1
@@ -333,7 +333,7 @@ class Groups(Waiting):
             for group in self._by_number.values()
             if group.blocked is not None
         ]
-        return [(key_text(key), -size) for size, key in heapq.nsmallest(count_max, sizes)]
+        return [(format_key(key), -size) for size, key in heapq.nsmallest(count_max, sizes)]
 
     def _key_of(self, entry: QueueEntry) -> bytes:
         if entry.index != self._head_index:
@@ -350,20 +350,20 @@ class Groups(Waiting):
 
     # Released messages.
 
-    def _fill_slots(self, group: Group, freed: i64) -> None:
+    def _fill_slots(self, group: MessageGroup, freed: i64) -> None:
         """Release a blocked message for each free slot of a group, after up to `freed` slots have
         become available."""
         if group.blocked is None:
             self._remove_if_idle(group)
             return
-        unused = self._queue.rules.group_limit - group.out
+        unused = self._queue.rules.group_limit - group.in_flight
         free = unused - group.released
         if group.released > 0 and group.blocks_before(group.last_released):
             # A released message must not reserve a slot ahead of an older blocked one. Releasing
             # too many is harmless, because the excess is blocked again.
             free = max(free, min(freed, unused))
         if free > 0:
-            self._release(group.blocked.some(free))
+            self._release(group.blocked.first_n(free))
 
     def _release(self, entries: list[QueueEntry]) -> None:
         for entry in entries:
@@ -371,14 +371,14 @@ class Groups(Waiting):
         self._line.put_back(entries)
         self._queue.wake()
 
-    def _add_released(self, group: Group, index: i64) -> None:
+    def _add_released(self, group: MessageGroup, index: i64) -> None:
         if group.released == 0 or index > group.last_released:
             group.last_released = index
         group.released += 1
         self._released[index] = group
         heapq.heappush(self._released_indexes, int(index))
 
-    def _remove_released(self, index: i64) -> Group | None:
+    def _remove_released(self, index: i64) -> MessageGroup | None:
         """Stop counting a message as released. Return its group, or None if it was not released."""
         group = self._released.pop(index, None)
         if group is not None:
@@ -387,8 +387,8 @@ class Groups(Waiting):
                 self._released_indexes = []
         return group
 
-    def _remove_if_idle(self, group: Group) -> None:
-        if group.out == 0 and group.released == 0 and group.blocked is None:
+    def _remove_if_idle(self, group: MessageGroup) -> None:
+        if group.in_flight == 0 and group.released == 0 and group.blocked is None:
             del self._by_key[group.key]
 
     # Blocked messages.
@@ -408,7 +408,7 @@ class Groups(Waiting):
             )
         return False
 
-    def _block(self, group: Group, entry: QueueEntry) -> None:
+    def _block(self, group: MessageGroup, entry: QueueEntry) -> None:
         self._remove_released(entry.index)
         blocked = group.blocked
         if blocked is None:
@@ -419,15 +419,15 @@ class Groups(Waiting):
             self._by_number[group.number] = group
         turn = self._queue.turn
         if self.entries.count == 0:
-            turn.parking[self._queue.id] = self
+            turn.blocked_groups[self._queue.id] = self
         turn.blocked_quota.count += 1
         entry.delivery_tag = group.number
         blocked.add(entry)
-        self.enter(entry)
+        self.add_entry(entry)
         if entry.expires_at != 0:
             self.expiring.add(entry)
 
-    def _unblock(self, entry: QueueEntry) -> Group:
+    def _unblock(self, entry: QueueEntry) -> MessageGroup:
         """Remove a message from the blocked ones, and return its group."""
         group = self._by_number[entry.delivery_tag]
         blocked = group.blocked
@@ -436,18 +436,18 @@ class Groups(Waiting):
         if blocked.count == 0:
             group.blocked = None
             del self._by_number[group.number]
-        self.leave(entry)
+        self.remove_entry(entry)
         if entry.expires_at != 0:
             self.expiring.remove(entry)
         turn = self._queue.turn
         if self.entries.count == 0:
-            del turn.parking[self._queue.id]
+            del turn.blocked_groups[self._queue.id]
         turn.blocked_quota.release(1)
         return group
 
     def take(self, entry: QueueEntry) -> None:
         """Remove a blocked message for a move, and assign it a slot."""
-        self.hold(entry, self._unblock(entry).key)
+        self.assign_slot(entry, self._unblock(entry).key)
 
     def drop(self, entry: QueueEntry) -> None:
         """Remove a blocked message that has expired."""
@@ -461,11 +461,11 @@ class Groups(Waiting):
         self._by_number = {}
         self.expiring = SortedEntries(BY_EXPIRY)
         turn = self._queue.turn
-        turn.parking.pop(self._queue.id, None)
+        turn.blocked_groups.pop(self._queue.id, None)
         turn.blocked_quota.release(self.entries.count)
-        return self.leave_all()
+        return self.remove_all_entries()
 
-    def let_go(self) -> None:
+    def release_entries(self) -> None:
         self.take_all()
         self._by_key = {}
         self._slot_holders = {}

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, final
 
-from amqbroker.queues.memory import Reader, ReadRequest
+from amqbroker.queues.memory import ReadHandler, ReadRequest
 from amqbroker.queues.placement import ELSEWHERE
-from amqbroker.store.backlog import SegmentPiece
+from amqbroker.store.backlog import SegmentSlice
 from amqbroker.store.records import FILE_HEADER_BYTES
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 @final
-class HoleReader(Reader):
+class HoleReader(ReadHandler):
     """Reads the segments of one queue whose holes are unknown, one at a time."""
 
     __slots__ = ("_is_reading", "_log", "_queue", "_segment")
@@ -51,14 +51,14 @@ class HoleReader(Reader):
                 if is_on_disk and not self._is_reading:
                     self._is_reading = True
                     self._log, self._segment = log, segment
-                    piece = SegmentPiece(segment.name, FILE_HEADER_BYTES, length, 0)
+                    piece = SegmentSlice(segment.name, FILE_HEADER_BYTES, length, 0)
                     request = ReadRequest(line, piece)
                     request.reader = self
                     line.memory.reads.append(request)
                 return False
         return True
 
-    def wants(self, request: ReadRequest) -> bool:
+    def should_retry(self, request: ReadRequest) -> bool:
         """Return whether a failed read should be retried."""
         return self._queue.role == ELSEWHERE
 
@@ -71,5 +71,5 @@ class HoleReader(Reader):
         if self._queue.deleted or self._queue.role != ELSEWHERE or log is None or segment is None:
             return
         if log.backlog.segment_of(segment.first) is segment and not segment.knows_holes():
-            log.learn_holes(segment, data or b"")
+            log.scan_holes(segment, data or b"")
         self.is_done()

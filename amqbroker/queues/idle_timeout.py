@@ -31,14 +31,14 @@ class IdleTimeout(TimerTarget):
     def cancel(self) -> None:
         """Stop the timer and detach the timeout from its queue."""
         self.queue.turn.timers.cancel(self._timer)
-        self.queue.expiry = None
+        self.queue.idle_timeout = None
 
     def on_timer(self, kind: int, now: float) -> None:
         """Expire the queue, or set the timer for the earliest time at which it can expire."""
         queue = self.queue
         if queue.role == ELSEWHERE:
             # Only the leader sees every use of the queue.
-            queue.expiry = None
+            queue.idle_timeout = None
             return
         if queue.consumers.all or queue.consumers.is_paused:
             self.used_at = now

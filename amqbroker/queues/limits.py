@@ -41,11 +41,11 @@ REFUSED: Final = -1
 
 def enqueue(queue: Queue, line: Line, message: Message) -> i64:
     """Enqueue a message, applying the queue's rules. The result is as for `Queue.enqueue`."""
-    if queue.delays:
+    if queue.is_delay_queue:
         return delays.enqueue(queue, message)
-    if queue.seen is not None and queue.seen.drops(message):
-        return queue.seen.covered()
-    if not queue.turn.room_is_known and refuses(queue, message):
+    if queue.deduplication is not None and queue.deduplication.drop_if_duplicate(message):
+        return queue.deduplication.confirm_position()
+    if not queue.turn.limits_checked and refuses(queue, message):
         # Pending deliveries and expiry may free enough capacity.
         queue.catch_up()
         if refuses(queue, message):
@@ -60,8 +60,8 @@ def append(queue: Queue, line: Line, message: Message) -> i64:
     """
     index = line.next_index
     position = line.append(message, deadline_of(queue, message))
-    if queue.seen is not None:
-        queue.seen.note(message, line.id - queue.id, index)
+    if queue.deduplication is not None:
+        queue.deduplication.record(message, line.id - queue.id, index)
     return position
 
 
@@ -88,9 +88,9 @@ def _deliverable_count(queue: Queue) -> i64:
     In a queue with message groups they do count, because they may still become blocked.
     """
     watermark = queue.watermark
-    if watermark is None or watermark.count == 0 or queue.holds_back or queue.groups is not None:
+    if watermark is None or watermark.count == 0 or queue.is_suspended or queue.groups is not None:
         return 0
-    return queue.consumers.room(min(watermark.count, queue.ready_count()))
+    return queue.consumers.available_credit(min(watermark.count, queue.ready_count()))
 
 
 def _deliverable_bytes(queue: Queue, deliverable: i64) -> i64:
@@ -114,7 +114,7 @@ def _committed_bytes(queue: Queue) -> i64:
     return queue.ready_bytes() if watermark is None else queue.ready_bytes() - watermark.body_bytes
 
 
-def have_room(queue: Queue, messages: list[Message]) -> bool:
+def has_capacity_for(queue: Queue, messages: list[Message]) -> bool:
     """Return whether the queue would accept all of these messages in sequence."""
     rules = queue.rules
     if rules.overflow == DROP_HEAD:
@@ -127,8 +127,8 @@ def have_room(queue: Queue, messages: list[Message]) -> bool:
     groups = queue.groups
     claimed: dict[bytes, int] = {}
     room: i64 = 0
-    if count == (0 if groups is None else groups.entries.count) and not queue.holds_back:
-        room = queue.consumers.room(deliverable + len(messages)) - deliverable
+    if count == (0 if groups is None else groups.entries.count) and not queue.is_suspended:
+        room = queue.consumers.available_credit(deliverable + len(messages)) - deliverable
     for message in messages:
         body_bytes: i64 = len(message.body)
         if rules.max_length != NO_LIMIT and count >= rules.max_length:
@@ -168,7 +168,7 @@ def drop_head(queue: Queue, drops_max: i64, one_by_one: bool) -> i64:
     return _drop_down_to(queue, rules.max_length, rules.max_length_bytes, drops_max, one_by_one)
 
 
-def came_back(queue: Queue, entries: list[QueueEntry], drops_max: i64) -> i64:
+def enforce_after_requeue(queue: Queue, entries: list[QueueEntry], drops_max: i64) -> i64:
     """Apply the length limits after a requeue, dropping at most as much as was requeued. Return the
     number of drops.
     """
@@ -242,7 +242,7 @@ def _drop_down_to(
                 reason = EXPIRED if has_expired else MAXLEN
             dropped.append(entry)
         if reason == MAXLEN:
-            line.pushed_out += before - ready.count
+            line.overflow_drops += before - ready.count
         drops += 1
     if dropped:
         _discard_displaced(queue, dropped, reason)
@@ -255,9 +255,9 @@ def _discard_displaced(queue: Queue, dropped: list[QueueEntry], reason: int) -> 
     if log is None:
         queue.discard(dropped, reason)
         return
-    log.journal.replaces = True
+    log.journal.is_replacing = True
     queue.discard(dropped, reason)
-    log.journal.replaces = False
+    log.journal.is_replacing = False
 
 
 def _excess(present: i64, limit: i64) -> i64:
@@ -274,7 +274,7 @@ def _drop_whole_segment(queue: Queue, line: Line, excess: i64, excess_bytes: i64
     fits = segment.unread <= excess or (excess_bytes > 0 and segment.unread_bytes <= excess_bytes)
     if not fits or queue.rules.dead_letter_exchange is not None:
         return False
-    if segment.again.total > 0:
+    if segment.evicted.total > 0:
         # Messages that were paged out again after a read must be settled individually.
         return False
     line.memory.outbox.replaced[segment.name] = True
@@ -283,7 +283,7 @@ def _drop_whole_segment(queue: Queue, line: Line, excess: i64, excess_bytes: i64
         return True
     # Mirrors too must keep the segment until its replacements are written.
     journal = line.log.journal
-    journal.replaces = True
+    journal.is_replacing = True
     line.drop_segment()
-    journal.replaces = False
+    journal.is_replacing = False
     return True

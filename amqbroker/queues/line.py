@@ -21,8 +21,8 @@ from mypy_extensions import i64
 from amqbroker.message import (
     ENTRY_OVERHEAD_BYTES,
     IN_SEGMENT,
-    LET_GO,
     PENDING,
+    RELEASED_MESSAGE,
     SETTLED,
     TERM_BITS,
     VOLATILE,
@@ -33,8 +33,8 @@ from amqbroker.message import (
 )
 from amqbroker.queues.arrivals import Arrivals
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.memory import NOTHING, READ_BYTES, SMALL_READ_BYTES, ReadRequest
-from amqbroker.queues.ready import Ready
+from amqbroker.queues.memory import NOTHING_TO_SPILL, READ_BYTES, SMALL_READ_BYTES, ReadRequest
+from amqbroker.queues.ready import ReadyList
 from amqbroker.queues.sorted_entries import SortedEntries
 from amqbroker.queues.watermark import ALL_COMMITTED
 from amqbroker.store.backlog import Backlog
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 # Queueing latency is sampled one message at a time: the `timed_index` while no message is being
 # timed, and the minimum interval between samples.
 NOT_TIMED: Final = -1
-TIMED_EVERY_S: Final = 1.0
+LATENCY_SAMPLE_INTERVAL_S: Final = 1.0
 # The number of messages at the head that stay in memory when a line with consumers is paged out.
 KEPT_FOR_CONSUMERS: Final = 4096
 
@@ -62,28 +62,28 @@ class Line:
     __slots__ = (
         "arrivals",
         "backlog",
-        "came_back",
         "dead_letter_bytes",
         "dead_letters",
-        "flying_out",
-        "flying_out_bytes",
         "id",
-        "is_leaving",
-        "keeps_all",
+        "is_in_next_batch",
         "log",
         "memory",
         "next_index",
+        "offered_index",
         "oldest_unacked",
-        "pushed_out",
+        "overflow_drops",
         "queue",
+        "read_window",
         "ready",
-        "seen_index",
+        "requeue_counts",
         "spill_down_to",
+        "stores_transient",
         "timed_at",
         "timed_index",
         "unacked_bytes",
+        "unacked_writing",
+        "unacked_writing_bytes",
         "uncommitted_from",
-        "window",
     )
 
     def __init__(self, queue: Queue, line_id: i64, memory: Memory) -> None:
@@ -92,24 +92,24 @@ class Line:
         self.memory = memory
         self.log: QueueLog | None = None
         # Whether transient messages are persisted too.
-        self.keeps_all = False
+        self.stores_transient = False
         # The line's segments, or None if it has never been paged out.
         self.backlog: Backlog | None = None
         # The target size of the tail in bytes while it is being paged out, or else -1.
         self.spill_down_to: i64 = -1
         # The requeue counts, by index, of paged-out messages that the log does not track.
-        self.came_back: dict[int, int] = {}
+        self.requeue_counts: dict[int, int] = {}
         # Whether the next batch contains paged-out messages of this line.
-        self.is_leaving = False
+        self.is_in_next_batch = False
         # Outstanding entries whose messages are being written to segments.
-        self.flying_out: list[QueueEntry] = []
-        self.flying_out_bytes: i64 = 0
+        self.unacked_writing: list[QueueEntry] = []
+        self.unacked_writing_bytes: i64 = 0
         # The size of the next read in bytes.
-        self.window: i64 = SMALL_READ_BYTES
-        self.ready = Ready()
+        self.read_window: i64 = SMALL_READ_BYTES
+        self.ready = ReadyList()
         self.next_index: i64 = 0
         # All messages below this index have been offered to consumers.
-        self.seen_index: i64 = 0
+        self.offered_index: i64 = 0
         # The high watermark: messages from this index on are not delivered yet (watermark.py).
         self.uncommitted_from: i64 = ALL_COMMITTED
         # The index of the message being timed, and the time at which the latest sample started.
@@ -123,7 +123,7 @@ class Line:
         self.dead_letters: SortedEntries | None = None
         self.dead_letter_bytes: i64 = 0
         # The number of messages that a length limit has dropped.
-        self.pushed_out: i64 = 0
+        self.overflow_drops: i64 = 0
 
     def append(self, message: Message, expires_at: i64) -> i64:
         """Append a message. Return the journal position at which it is durable, or 0 if it is not
@@ -133,7 +133,10 @@ class Line:
         entry.expires_at = expires_at
         queue = self.queue
         queue.traffic.published += 1
-        if self.timed_index == NOT_TIMED and queue.turn.now >= self.timed_at + TIMED_EVERY_S:
+        if (
+            self.timed_index == NOT_TIMED
+            and queue.turn.now >= self.timed_at + LATENCY_SAMPLE_INTERVAL_S
+        ):
             self.timed_index = self.next_index
             self.timed_at = queue.turn.now
         self.next_index += 1
@@ -141,7 +144,7 @@ class Line:
         self.ready.append(entry)
         log = self.log
         position: i64 = 0
-        if log is not None and (message.persistent or self.keeps_all):
+        if log is not None and (message.persistent or self.stores_transient):
             position = log.append(entry)
         if queue.watermark is not None:
             queue.watermark.appended(entry, position)
@@ -154,17 +157,20 @@ class Line:
         first = self.ready.head().index if self.is_loaded() else self.ready.disk_next
         return first >= self.uncommitted_from
 
-    def pass_on(self, message: Message, consumer: Consumer) -> i64:
+    def deliver_direct(self, message: Message, consumer: Consumer) -> i64:
         """Deliver a new message directly to a consumer. The result is as for `append`."""
         queue = self.queue
         queue.traffic.published += 1
-        if self.timed_index == NOT_TIMED and queue.turn.now >= self.timed_at + TIMED_EVERY_S:
+        if (
+            self.timed_index == NOT_TIMED
+            and queue.turn.now >= self.timed_at + LATENCY_SAMPLE_INTERVAL_S
+        ):
             self.timed_at = queue.turn.now
             queue.turn.waits.add(0.0)
         log = self.log
-        is_logged = log is not None and (message.persistent or self.keeps_all)
-        if consumer.no_ack and not is_logged and not queue.edits:
-            consumer.pass_on(message)
+        is_logged = log is not None and (message.persistent or self.stores_transient)
+        if consumer.no_ack and not is_logged and not queue.rewrites_headers:
+            consumer.send_direct(message)
             return 0
         entry = QueueEntry(message, self, self.next_index)
         self.next_index += 1
@@ -175,14 +181,14 @@ class Line:
         consumer.send(entry)
         return position
 
-    def is_taken(self, entry: QueueEntry) -> None:
+    def record_latency(self, entry: QueueEntry) -> None:
         """Record the queueing latency of an entry that leaves the queue, if it was being timed."""
         if entry.index == self.timed_index:
             self.timed_index = NOT_TIMED
             turn = self.queue.turn
             turn.waits.add(turn.now - self.timed_at)
 
-    def look_at_arrivals(self, now: float, oldest: i64) -> None:
+    def sample_arrivals(self, now: float, oldest: i64) -> None:
         """Record an arrival-time checkpoint. `oldest` is the lowest index of a message in any
         state.
         """
@@ -190,7 +196,7 @@ class Line:
         if self.timed_index < first:
             # The timed message left the queue without being delivered.
             self.timed_index = NOT_TIMED
-        self.arrivals.note_all(now, oldest, first, self.next_index)
+        self.arrivals.record_all_states(now, oldest, first, self.next_index)
 
     def first_index(self) -> i64:
         """Return the index of the oldest ready message, or `next_index` if there is none."""
@@ -205,7 +211,7 @@ class Line:
         """Remove an entry permanently, releasing its memory and its storage."""
         if entry.is_dead:
             self._remove_dead_letter(entry)
-        if entry.file == IN_SEGMENT and entry.message.is_absent():
+        if entry.file == IN_SEGMENT and entry.message.is_evicted():
             self._settle_paged_out(entry)
         else:
             self.memory.release(entry.message)
@@ -231,7 +237,7 @@ class Line:
         self.dead_letter_bytes -= entry.counted_bytes
         self.dead_letters.remove(entry)
 
-    def forget_states(self) -> None:
+    def reset_accounting(self) -> None:
         """Reset the accounting of unacknowledged and dead-lettered messages, because this node no
         longer serves the queue.
         """
@@ -245,13 +251,13 @@ class Line:
     def _settle_paged_out(self, entry: QueueEntry) -> None:
         self.memory.unloaded -= 1
         if entry.state == VOLATILE and self.backlog is not None:
-            self.backlog.hold_out(entry.index, -1)
+            self.backlog.adjust_unacked_transient(entry.index, -1)
 
-    def mark_all(self) -> None:
+    def mark_all_redelivered(self) -> None:
         """Mark all ready messages as redelivered: they may have been delivered before, or their
         publishers may have been told that they were lost.
         """
-        self.ready.mark_all()
+        self.ready.mark_all_redelivered()
         if self.backlog is not None and self.backlog.unread > 0:
             self.backlog.redelivered.add(0, self.next_index - 1)
 
@@ -260,27 +266,27 @@ class Line:
         until they are needed.
         """
         if self.queue.groups is not None:
-            self.queue.groups.came_back(entries)
-        absent = [entry for entry in entries if entry.message.is_absent()]
+            self.queue.groups.mark_requeued(entries)
+        absent = [entry for entry in entries if entry.message.is_evicted()]
         if not absent:
             self.ready.put_back(entries)
             return
         if len(absent) < len(entries):
-            self.ready.put_back([entry for entry in entries if not entry.message.is_absent()])
+            self.ready.put_back([entry for entry in entries if not entry.message.is_evicted()])
         absent.sort(key=index_of)
         backlog = self._ensure_backlog()
         # Close the open segment, whose index range must not grow to cover messages that were
         # delivered from memory.
         backlog.seal()
-        left = backlog.give_back([cast("Entry", entry) for entry in absent])
+        left = backlog.evict([cast("Entry", entry) for entry in absent])
         assert not left, left[0].index
         for entry in absent:
             if entry.state == VOLATILE:
                 if self.queue.rules.counts_deliveries:
-                    self.came_back[entry.index] = entry.deliveries
-                backlog.hold_out(entry.index, -1)
+                    self.requeue_counts[entry.index] = entry.deliveries
+                backlog.adjust_unacked_transient(entry.index, -1)
         self.memory.unloaded -= len(absent)
-        self.ready.went_back(len(absent), backlog.next_index, absent[-1].index)
+        self.ready.add_paged_out(len(absent), backlog.next_index, absent[-1].index)
 
     def purge(self) -> None:
         """Drop every ready message."""
@@ -291,7 +297,7 @@ class Line:
                 self._notify_unread_settled(segment)
             self.backlog.drop_unread()
             self._settle_dropped(self.backlog)
-            self.came_back = {}
+            self.requeue_counts = {}
 
     def close(self) -> None:
         """Release all ready messages and the line's storage, because the queue is deleted."""
@@ -303,15 +309,15 @@ class Line:
         elif self.backlog is not None:
             self.backlog.close()
 
-    def forget(self) -> None:
+    def release_entries(self) -> None:
         """Drop all references to entries at shutdown, without settling them."""
         self.ready.take_all()
-        self.forget_states()
-        self.flying_out = []
+        self.reset_accounting()
+        self.unacked_writing = []
 
     def _notify_unread_settled(self, segment: Segment) -> None:
         """Notify the log's observer that the unread messages of a segment are settled."""
-        witness = None if self.log is None else self.log.witness
+        witness = None if self.log is None else self.log.observer
         if witness is not None and segment.read_to <= segment.last:
             witness.settled(segment.read_to, segment.last)
 
@@ -343,10 +349,10 @@ class Line:
         # Keep the oldest messages in memory if there are consumers, which will need them next.
         keep: i64 = KEPT_FOR_CONSUMERS if self.queue.consumers.all and not ready.paged else 0
         if ready.tail_count() <= keep:
-            return NOTHING
+            return NOTHING_TO_SPILL
         left = ready.tail_cost() - self.spill_down_to
         if left <= 0:
-            return NOTHING
+            return NOTHING_TO_SPILL
         if not ready.paged:
             # Close the open segment, whose index range must not grow to cover messages that were
             # delivered from memory.
@@ -367,7 +373,7 @@ class Line:
         """
         ready = self.ready
         cost = ready.tail_cost()
-        has_room = cost + self.memory.flying_bytes <= self.memory.disk_room
+        has_room = cost + self.memory.writing_bytes <= self.memory.disk_budget
         if has_room and ready.paged and cost > 0 and self.is_far_behind():
             self._append_to_backlog(ready.cut_tail(0, cost, cost, ready.tail_count()))
 
@@ -381,9 +387,9 @@ class Line:
         holes = backlog.append(self.memory.writer, entries)
         self.ready.disk_next = backlog.next_index
         if self.log is not None:
-            self.log.stored(entries)
+            self.log.moved_to_segment(entries)
             self.log.settle_ranges(holes)
-        self.memory.leaves(self, self.memory.writer.size)
+        self.memory.add_to_next_batch(self, self.memory.writer.size)
         self._release_messages(entries)
 
     def _segment_run_length(self, entries: list[Entry]) -> i64:
@@ -396,7 +402,7 @@ class Line:
         before = entries[0].index
         if entries[count - 1].index - before + 1 == count:
             return count
-        witness = None if self.log is None else self.log.witness
+        witness = None if self.log is None else self.log.observer
         for position in range(1, count):
             index = entries[position].index
             if index >> TERM_BITS != before >> TERM_BITS:
@@ -417,9 +423,9 @@ class Line:
         memory = self.memory
         for entry in entries:
             memory.release(entry.message)
-            entry.message = LET_GO
+            entry.message = RELEASED_MESSAGE
 
-    def give_back(self, bounds: list[int], can_write: bool) -> i64:
+    def page_out_head(self, bounds: list[int], can_write: bool) -> i64:
         """Page out read-ahead and requeued messages, and return the number of bytes freed.
 
         Messages that are already in a segment are simply evicted. Other requeued messages are
@@ -432,10 +438,10 @@ class Line:
             # Close the open segment, whose index range must not grow to cover messages that were
             # delivered from memory.
             backlog.seal()
-        self.window = SMALL_READ_BYTES
+        self.read_window = SMALL_READ_BYTES
         before = ready.head_cost()
         taken = ready.cut_head()
-        left = backlog.give_back(taken)
+        left = backlog.evict(taken)
         counts = self.queue.rules.counts_deliveries
         position: i64 = 0
         for entry in taken:
@@ -443,7 +449,7 @@ class Line:
                 position += 1
             else:
                 if counts and entry.deliveries > 0 and entry.state == VOLATILE:
-                    self.came_back[entry.index] = entry.deliveries
+                    self.requeue_counts[entry.index] = entry.deliveries
                 self.memory.release(entry.message)
         kept = self._page_out_requeued(left, bounds) if can_write else left
         ready.keep(kept, backlog.next_index)
@@ -456,21 +462,21 @@ class Line:
         limits = sorted(bounds + self.ready.indexes())
         start: i64 = 0
         while start < len(entries):
-            group = self.group(entries, start, limits)
+            group = self.segment_run(entries, start, limits)
             start += len(group)
-            if len(group) < self.memory.back_count_min:
+            if len(group) < self.memory.segment_count_min:
                 kept.extend(group)
                 continue
             holes = backlog.insert(self.memory.writer, group)
             size = self.memory.writer.size
             if self.log is not None:
-                self.log.stored(group)
+                self.log.moved_to_segment(group)
                 self.log.settle_ranges(holes)
-            self.memory.leaves(self, size)
+            self.memory.add_to_next_batch(self, size)
             self._release_messages(group)
         return kept
 
-    def group(self, entries: list[Entry], start: i64, limits: list[int]) -> list[Entry]:
+    def segment_run(self, entries: list[Entry], start: i64, limits: list[int]) -> list[Entry]:
         """Return the longest run of entries from `start` that can share a segment.
 
         A segment accounts for every index in its range, so it must not span another segment, an
@@ -478,7 +484,7 @@ class Line:
         """
         first = entries[start].index
         end_of_term = ((first >> TERM_BITS) + 1) << TERM_BITS
-        bound = min(self._ensure_backlog().gap(first), end_of_term)
+        bound = min(self._ensure_backlog().next_stored_index(first), end_of_term)
         position = bisect_left(limits, first)
         if position < len(limits):
             bound = min(bound, limits[position])
@@ -501,18 +507,18 @@ class Line:
         covers its index.
         """
         backlog = self.backlog
-        segment = backlog.copy_of(entry.index) if backlog is not None else None
+        segment = backlog.segment_with_copy(entry.index) if backlog is not None else None
         if backlog is None or segment is None:
             return False
         # A mirror may have settled the message in this segment and received it again since.
         is_in_segment = entry.state == VOLATILE or not segment.settled.contains(entry.index)
-        if is_in_segment and segment.can_read_again():
+        if is_in_segment and segment.can_reread():
             if entry.state == VOLATILE:
-                backlog.hold_out(entry.index, 1)
+                backlog.adjust_unacked_transient(entry.index, 1)
             self.memory.unload(entry)
         return True
 
-    def store_out(self, entries: list[Entry], bounds: list[int], bytes_max: i64) -> i64:
+    def page_out_unacked(self, entries: list[Entry], bounds: list[int], bytes_max: i64) -> i64:
         """Write about `bytes_max` bytes of outstanding messages to new segments, and return the
         bytes written.
 
@@ -524,28 +530,28 @@ class Line:
         stored: i64 = 0
         start: i64 = 0
         while start < len(entries) and stored < bytes_max:
-            group = self.group(entries, start, limits)
+            group = self.segment_run(entries, start, limits)
             start += len(group)
-            if len(group) < self.memory.back_count_min:
+            if len(group) < self.memory.segment_count_min:
                 continue
-            holes = backlog.insert_out(self.memory.writer, group)
+            holes = backlog.insert_unacked(self.memory.writer, group)
             if self.log is not None:
-                self.log.stored(group)
+                self.log.moved_to_segment(group)
                 self.log.settle_ranges(holes)
-            self.memory.leaves(self, self.memory.writer.size)
+            self.memory.add_to_next_batch(self, self.memory.writer.size)
             for entry in group:
                 # The log has settled only the journal's copy; the entry is still live in its
                 # segment.
                 if entry.state == SETTLED:
                     entry.state = WRITTEN
                 entry.file = IN_SEGMENT
-                self.flying_out.append(cast("QueueEntry", entry))
+                self.unacked_writing.append(cast("QueueEntry", entry))
                 stored += entry.message.cost + ENTRY_OVERHEAD_BYTES
-        self.flying_out_bytes += stored
-        self.memory.flying_out_bytes += stored
+        self.unacked_writing_bytes += stored
+        self.memory.unacked_writing_bytes += stored
         return stored
 
-    def out_landed(self) -> None:
+    def finish_unacked_writes(self) -> None:
         """Evict the outstanding messages whose segment write has completed."""
         out = self._take_pending_writes()
         if self.queue.deleted:
@@ -553,18 +559,18 @@ class Line:
         backlog = self._ensure_backlog()
         for entry in out:
             # On a full disk, the message may have been written and evicted ahead of its batch.
-            if entry.outstanding and not entry.message.is_absent():
+            if entry.outstanding and not entry.message.is_evicted():
                 self.unload(entry)
         for entry in out:
             if entry.state == VOLATILE:
                 # Delete the segment if none of its messages is needed any more.
-                backlog.hold_out(entry.index, 0)
+                backlog.adjust_unacked_transient(entry.index, 0)
 
     def _take_pending_writes(self) -> list[QueueEntry]:
-        out = self.flying_out
-        self.flying_out = []
-        self.memory.flying_out_bytes -= self.flying_out_bytes
-        self.flying_out_bytes = 0
+        out = self.unacked_writing
+        self.unacked_writing = []
+        self.memory.unacked_writing_bytes -= self.unacked_writing_bytes
+        self.unacked_writing_bytes = 0
         return out
 
     def _ensure_backlog(self) -> Backlog:
@@ -618,7 +624,7 @@ class Line:
         assert backlog is not None, self.id
         ready = self.ready
         queue = self.queue
-        length = min(self.memory.read_length(), self.window)
+        length = min(self.memory.read_length(), self.read_window)
         if not queue.consumers.waiting_gets and not queue.consumers.can_any_take():
             if not head_only:
                 return
@@ -628,5 +634,5 @@ class Line:
             return
         piece = backlog.next_read(length)
         if piece is not None:
-            self.window = min(self.window * 2, READ_BYTES)
+            self.read_window = min(self.read_window * 2, READ_BYTES)
             self.memory.reads.append(ReadRequest(self, piece))

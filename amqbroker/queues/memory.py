@@ -22,8 +22,8 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.message import ENTRY_OVERHEAD_BYTES, Message, absent_message
-from amqbroker.store.backlog import SegmentPiece
+from amqbroker.message import ENTRY_OVERHEAD_BYTES, Message, evicted_message
+from amqbroker.store.backlog import SegmentSlice
 from amqbroker.store.segment_outbox import (
     SEGMENT_MESSAGES_MAX,
     SEGMENT_SIZE_MAX,
@@ -46,8 +46,8 @@ EAGER_BYTES: Final = 256 * 1024
 # Under memory pressure, read-ahead and requeued messages beyond this size are evicted even if they
 # are about to be used.
 HEAD_BYTES_MAX: Final = 16 * MIB
-BACK_MIN: Final = 64 * 1024
-COPY_BYTES_MAX: Final = 8 * MIB
+HEAD_EVICTION_MIN_BYTES: Final = 64 * 1024
+REPLICA_JOURNAL_BYTES_MAX: Final = 8 * MIB
 # The minimum number of requeued or unacknowledged messages that justifies a new segment.
 SEGMENT_COUNT_MIN: Final = 256
 # The base budget for paging in one batch, not counting messages that it would contain anyway.
@@ -57,8 +57,8 @@ SPILL_BYTES: Final = 4 * MIB
 SPILL_BYTES_MIN: Final = 64 * 1024
 # Paging uses at most half of the free disk space, because journal files are deleted only after
 # their messages have been copied.
-ROOM_DIVISOR: Final = 2
-UNKNOWN_ROOM: Final = 1 << 60
+FREE_SPACE_DIVISOR: Final = 2
+UNKNOWN_FREE_SPACE: Final = 1 << 60
 SPILL_WRITES_MAX: Final = 32
 # The maximum number of messages paged out in one batch, which takes a few milliseconds.
 SPILL_COUNT_MAX: Final = 8_192
@@ -75,15 +75,15 @@ READ_AHEAD_BYTES: Final = 2 * MIB
 SMALL_READ_BYTES: Final = 64 * 1024
 # Paged-out messages up to this body size share one placeholder object per size.
 SHARED_SIZE_MAX: Final = 16 * 1024
-LOOKED_AT_MAX: Final = 16_384
+UNACKED_SCAN_MAX: Final = 16_384
 # Returned by `Line.spill` when there is nothing left to page out.
-NOTHING: Final = -1
+NOTHING_TO_SPILL: Final = -1
 
 
-class Reader:
+class ReadHandler:
     """The recipient of a segment read that is not for the head of a queue."""
 
-    def wants(self, request: ReadRequest) -> bool:
+    def should_retry(self, request: ReadRequest) -> bool:
         """Return whether a failed read should be retried."""
         raise NotImplementedError
 
@@ -98,7 +98,7 @@ class Reader:
 class ReadRequest:
     """A request to read part of a segment. The result is passed to `Node.messages_read`."""
 
-    def __init__(self, line: Line, piece: SegmentPiece) -> None:
+    def __init__(self, line: Line, piece: SegmentSlice) -> None:
         self.line = line
         self.name = piece.name
         self.offset: i64 = piece.offset
@@ -106,7 +106,7 @@ class ReadRequest:
         self.generation: i64 = piece.generation
         self.attempts = 1
         # The recipient of the data, or None if the read is for the head of the queue.
-        self.reader: Reader | None = None
+        self.reader: ReadHandler | None = None
 
 
 @final
@@ -120,22 +120,22 @@ class Memory:
         self.bytes_max: i64 = bytes_max
         # The minimum size worth evicting from a line's head, and the minimum number of messages
         # worth a new segment.
-        self.back_min: i64 = BACK_MIN
-        self.back_count_min: i64 = SEGMENT_COUNT_MIN
+        self.head_eviction_min_bytes: i64 = HEAD_EVICTION_MIN_BYTES
+        self.segment_count_min: i64 = SEGMENT_COUNT_MIN
         # The maximum number of a line's unacknowledged messages examined in one paging pass, oldest
         # first.
-        self.looked_at_max: i64 = LOOKED_AT_MAX
+        self.unacked_scan_max: i64 = UNACKED_SCAN_MAX
         # The size at which a mirror moves a line's messages from the journal to segments.
-        self.copy_bytes_max: i64 = COPY_BYTES_MAX
+        self.replica_journal_bytes_max: i64 = REPLICA_JOURNAL_BYTES_MAX
         # The minimum tail size worth appending to a backlog on disk.
         self.eager_bytes: i64 = EAGER_BYTES
         # The maximum number of bytes that may be paged out at once, given the free disk space.
-        self.disk_room: i64 = UNKNOWN_ROOM
+        self.disk_budget: i64 = UNKNOWN_FREE_SPACE
         # Parts of `bytes`: encoded segment data not yet on disk; the part of it not yet in a batch;
         # and unacknowledged messages that will be evicted once they are written.
-        self.flying_bytes: i64 = 0
-        self.leaving_bytes: i64 = 0
-        self.flying_out_bytes: i64 = 0
+        self.writing_bytes: i64 = 0
+        self.next_batch_bytes: i64 = 0
+        self.unacked_writing_bytes: i64 = 0
         self.read_bytes: i64 = READ_BYTES
         self.outbox = outbox
         self.writer = SegmentWriter()
@@ -143,10 +143,10 @@ class Memory:
         self.spilling: list[Line] = []
         self.reads: list[ReadRequest] = []
         # Lines with a long backlog on disk and a tail that is worth writing.
-        self.behind: list[Line] = []
+        self.backlogged_lines: list[Line] = []
         # Lines with segment data in the next batch, and in the batch being written.
-        self.leaving: list[Line] = []
-        self.stored: list[Line] = []
+        self.next_batch_lines: list[Line] = []
+        self.writing_lines: list[Line] = []
         # The number of outstanding entries that are paged out, and whether more are to follow.
         self.unloaded: i64 = 0
         self.unloading = False
@@ -178,7 +178,7 @@ class Memory:
         size: i64 = len(message.body)
         absent = self._placeholders.get(size)
         if absent is None:
-            absent = absent_message(size)
+            absent = evicted_message(size)
             if size <= SHARED_SIZE_MAX:
                 self._placeholders[size] = absent
         self.release(message)
@@ -187,11 +187,11 @@ class Memory:
 
     # Choosing what to page out.
 
-    def disk_measured(self, free_bytes: i64) -> None:
+    def set_free_space(self, free_bytes: i64) -> None:
         """Derive the paging budget from the free disk space."""
-        self.disk_room = max(free_bytes // ROOM_DIVISOR, SPILL_BYTES_MIN)
+        self.disk_budget = max(free_bytes // FREE_SPACE_DIVISOR, SPILL_BYTES_MIN)
 
-    def look_at(self, line: Line) -> None:
+    def check_tail(self, line: Line) -> None:
         """Schedule a line's tail for paging if it has grown too long."""
         ready = line.ready
         cost = ready.tail_cost()
@@ -202,7 +202,7 @@ class Memory:
             elif cost > LARGE_TAIL_BYTES_MAX and cost > count * LARGE_COST:
                 self.spill(line, 0)
             if ready.paged and line.is_far_behind():
-                self.behind.append(line)
+                self.backlogged_lines.append(line)
 
     def spill(self, line: Line, left_bytes: i64) -> None:
         """Schedule a line's tail to be paged out until at most `left_bytes` remain."""
@@ -214,26 +214,26 @@ class Memory:
 
     def _resident_bytes(self) -> i64:
         """Return the size of the messages that are not being written to segments."""
-        return self.bytes - self.flying_bytes - self.flying_out_bytes
+        return self.bytes - self.writing_bytes - self.unacked_writing_bytes
 
-    def is_short(self) -> bool:
+    def needs_paging(self) -> bool:
         """Return whether memory is over the limit and a new round of paging should start."""
         resident = self._resident_bytes()
         if resident <= self.bytes_max or resident <= self._retry_above_bytes:
             return False
         return not self.spilling and not self.unloading
 
-    def must_wait(self) -> bool:
+    def blocks_publishers(self) -> bool:
         """Return whether publishers must be blocked because paging cannot keep up with them."""
         if self.bytes <= self.bytes_max:
             return False
-        return self.flying_bytes > 0 or bool(self.spilling) or self.unloading
+        return self.writing_bytes > 0 or bool(self.spilling) or self.unloading
 
     def excess(self) -> i64:
         """Return the number of bytes to free under memory pressure."""
         return self._resident_bytes() - self.bytes_max + self.bytes_max // SPARE_DIVISOR
 
-    def relieve(self, lines: list[Line]) -> i64:
+    def spill_longest_tails(self, lines: list[Line]) -> i64:
         """Schedule the longest tails for paging. Return how many more bytes must be freed
         elsewhere.
         """
@@ -247,7 +247,7 @@ class Memory:
             excess -= cost
         return excess
 
-    def give_back(
+    def page_out_heads(
         self, lines: list[Line], excess: i64, bounds: dict[int, list[int]], can_write: bool
     ) -> None:
         """Page out requeued messages, and messages read ahead for busy consumers, to free `excess`
@@ -255,13 +255,13 @@ class Memory:
 
         `bounds` maps each line's id to the indexes that its new segments must not span.
         """
-        lines.sort(key=idle_cost, reverse=True)
+        lines.sort(key=evictable_head_cost, reverse=True)
         for line in lines:
-            if excess <= 0 or idle_cost(line) < self.back_min:
+            if excess <= 0 or evictable_head_cost(line) < self.head_eviction_min_bytes:
                 break
-            excess -= line.give_back(bounds.get(line.id, []), can_write)
+            excess -= line.page_out_head(bounds.get(line.id, []), can_write)
 
-    def relieved(self) -> None:
+    def end_paging_round(self) -> None:
         """End a round of paging. If it found nothing to do, postpone the next until usage has
         grown.
         """
@@ -269,71 +269,71 @@ class Memory:
         is_paging = bool(self.spilling) or self.unloading
         self._retry_above_bytes = 0 if is_paging else resident + self.bytes_max // IDLE_DIVISOR
 
-    def write_some(self) -> None:
+    def write_spills(self) -> None:
         """Add scheduled tails to the next batch, within its budget."""
         resident = self._resident_bytes()
         left = max(SPILL_BYTES, (resident - self.bytes_max) // SPARE_DIVISOR)
-        left = min(left, self.disk_room)
+        left = min(left, self.disk_budget)
         writes = SPILL_WRITES_MAX
         count: i64 = SPILL_COUNT_MAX
-        for line in self.leaving:
+        for line in self.next_batch_lines:
             line.write_tail()
         while self.spilling and left > 0 and writes > 0 and count > 0:
             line = self.spilling[0]
-            extra: i64 = NOTHING
+            extra: i64 = NOTHING_TO_SPILL
             if not line.queue.deleted:
                 before = line.ready.on_disk
                 extra = line.spill(min(left, SPILL_BYTES), count)
                 count -= line.ready.on_disk - before
-            if extra == NOTHING:
+            if extra == NOTHING_TO_SPILL:
                 line.spill_down_to = -1
                 del self.spilling[0]
             else:
                 left -= extra
                 writes -= 1
 
-    def write_behind(self, can_write: bool) -> None:
+    def write_backlogged_tails(self, can_write: bool) -> None:
         """At the end of a turn, page out the tails of lines with a long backlog, or schedule them
         if they cannot be written now.
         """
-        lines = self.behind
-        self.behind = []
+        lines = self.backlogged_lines
+        self.backlogged_lines = []
         for line in lines:
             if can_write:
                 line.write_tail()
             if line.ready.tail_cost() > self.eager_bytes:
                 self.spill(line, 0)
 
-    def leaves(self, line: Line, size: i64) -> None:
+    def add_to_next_batch(self, line: Line, size: i64) -> None:
         """Account for `size` bytes of a line's segment data that were added to the next batch."""
         self.bytes += size
-        self.flying_bytes += size
-        self.leaving_bytes += size
-        if not line.is_leaving:
-            line.is_leaving = True
-            self.leaving.append(line)
+        self.writing_bytes += size
+        self.next_batch_bytes += size
+        if not line.is_in_next_batch:
+            line.is_in_next_batch = True
+            self.next_batch_lines.append(line)
 
     def batch_taken(self) -> None:
         """Record that the pending segment data is now in the batch being written."""
-        for line in self.leaving:
-            line.is_leaving = False
-        self.stored.extend(self.leaving)
-        self.leaving = []
-        self.leaving_bytes = 0
+        for line in self.next_batch_lines:
+            line.is_in_next_batch = False
+        self.writing_lines.extend(self.next_batch_lines)
+        self.next_batch_lines = []
+        self.next_batch_bytes = 0
 
-    def stored_ended(self, is_on_disk: bool) -> None:
+    def batch_finished(self, is_on_disk: bool) -> None:
         """Handle the end of a batch write. If the disk has failed permanently, the segment data
         stays in memory and is read from there.
         """
         if is_on_disk:
-            self.bytes -= self.flying_bytes - self.leaving_bytes
+            self.bytes -= self.writing_bytes - self.next_batch_bytes
         else:
             self.batch_taken()
-        self.flying_bytes = self.leaving_bytes
-        stored = self.stored
-        self.stored = []
+        self.writing_bytes = self.next_batch_bytes
+        stored = self.writing_lines
+        self.writing_lines = []
         for line in stored:
-            line.out_landed()
+            line.finish_unacked_writes()
             line.queue.wake()
 
     def read_length(self) -> i64:
@@ -350,7 +350,7 @@ def tail_cost(line: Line) -> int:
     return line.ready.tail_cost()
 
 
-def idle_cost(line: Line) -> int:
+def evictable_head_cost(line: Line) -> int:
     """Return the size of the read-ahead and requeued messages that are worth evicting from a line.
 
     A small head that consumers or rules are using counts as 0, because it would be read again at

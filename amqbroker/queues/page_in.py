@@ -16,10 +16,10 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.message import VOLATILE
-from amqbroker.queues.discard import DEAD_LETTERS_A_TURN, DISCARDED_MAX, Discard
+from amqbroker.queues.discard import DEAD_LETTERS_PER_TURN, DISCARDED_MAX, Discard
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.memory import SMALL_READ_BYTES, Reader, ReadRequest
-from amqbroker.store.backlog import SegmentPiece
+from amqbroker.queues.memory import SMALL_READ_BYTES, ReadHandler, ReadRequest
+from amqbroker.store.backlog import SegmentSlice
 from amqbroker.store.segments import SegmentReader
 
 if TYPE_CHECKING:
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from amqbroker.store.segment import Segment
 
 # The maximum number of entries looked up in the data of one read.
-WANTED_MAX: Final = 4096
+LOOKUP_BATCH_SIZE: Final = 4096
 
 
 @final
-class DeadLetterLoader(Reader):
+class DeadLetterLoader(ReadHandler):
     """Loads the paged-out dead letters of one queue, holding back later ones to preserve their
     order.
     """
@@ -48,19 +48,19 @@ class DeadLetterLoader(Reader):
     def add(self, entries: list[QueueEntry], reason: int) -> None:
         """Add discarded entries after the earlier ones."""
         self._discards.append(Discard(self._queue, entries, reason))
-        self.go_on()
+        self.resume()
 
     def entries(self) -> list[QueueEntry]:
         """Return all waiting entries in order."""
-        return [entry for each in self._discards for entry in each.entries[each.place :]]
+        return [entry for each in self._discards for entry in each.entries[each.position :]]
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Schedule loaded entries for routing and request the next read, until the backlog is
         full.
         """
         queue = self._queue
         while self._discards and not self._is_reading:
-            if queue.holds_back or self._backlog.is_full():
+            if queue.is_suspended or self._backlog.is_full():
                 return
             if queue.turn.discarded >= DISCARDED_MAX:
                 queue.turn.stalled[queue.id] = queue
@@ -69,16 +69,16 @@ class DeadLetterLoader(Reader):
             loaded = self._take_loaded(first)
             if loaded:
                 self._backlog.schedule(loaded, first.reason)
-            elif first.place == len(first.entries):
+            elif first.position == len(first.entries):
                 del self._discards[0]
             else:
-                entry = first.entries[first.place]
+                entry = first.entries[first.position]
                 segment = self._segment_of(entry)
                 self._request_read(entry, segment, segment.offset_of(entry.index), SMALL_READ_BYTES)
         if not self._discards:
-            self.let_go()
+            self.close()
 
-    def let_go(self) -> None:
+    def close(self) -> None:
         """Stop loading, because all entries are done or another node now leads the queue."""
         for segment in self._pinned.values():
             self._queue.turn.memory.outbox.unpin(segment)
@@ -90,7 +90,7 @@ class DeadLetterLoader(Reader):
         """Prepare for the deletion of the queue: keep the segments that are still to be read."""
         queue = self._queue
         for entry in self.entries():
-            if entry.message.is_absent():
+            if entry.message.is_evicted():
                 segment = self._segment_of(entry)
                 self._pinned[(entry.line.id, entry.index)] = segment
                 queue.turn.memory.outbox.pin(segment)
@@ -102,18 +102,18 @@ class DeadLetterLoader(Reader):
         if segment is None:
             backlog = entry.line.backlog
             assert backlog is not None, entry.index
-            segment = backlog.copy_of(entry.index)
+            segment = backlog.segment_with_copy(entry.index)
             assert segment is not None, entry.index
         return segment
 
     def _take_loaded(self, discard: Discard) -> list[QueueEntry]:
         loaded: list[QueueEntry] = []
-        while discard.place < len(discard.entries) and len(loaded) < DEAD_LETTERS_A_TURN:
-            entry = discard.entries[discard.place]
-            if entry.message.is_absent():
+        while discard.position < len(discard.entries) and len(loaded) < DEAD_LETTERS_PER_TURN:
+            entry = discard.entries[discard.position]
+            if entry.message.is_evicted():
                 break
             loaded.append(entry)
-            discard.place += 1
+            discard.position += 1
         return loaded
 
     # Disk reads.
@@ -123,12 +123,12 @@ class DeadLetterLoader(Reader):
         memory = entry.line.memory
         length = min(length, segment.offset - offset)
         length = memory.outbox.read_length(segment.name, offset, length)
-        request = ReadRequest(entry.line, SegmentPiece(segment.name, offset, length, 0))
+        request = ReadRequest(entry.line, SegmentSlice(segment.name, offset, length, 0))
         request.reader = self
         memory.reads.append(request)
         self._is_reading = True
 
-    def wants(self, request: ReadRequest) -> bool:
+    def should_retry(self, request: ReadRequest) -> bool:
         return bool(self._discards)
 
     def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
@@ -136,7 +136,7 @@ class DeadLetterLoader(Reader):
             return
         self._is_reading = False
         first = self._discards[0]
-        entry = first.entries[first.place]
+        entry = first.entries[first.position]
         if data is None:
             self._drop_unreadable(turn, request, reason)
         else:
@@ -147,23 +147,25 @@ class DeadLetterLoader(Reader):
                 name = self._queue.name
                 text = f"queue '{name}': {request.name}, offset {offset}: {problem}"
                 turn.log(log.ERROR, text, queue=name)
-            if entry.message.is_absent():
+            if entry.message.is_evicted():
                 # The message is later in the file, unless the file is truncated.
                 is_complete = len(data) == request.length and reader.offset < segment.offset
-                if is_complete and (reader.offset > request.offset or reader.wanted > len(data)):
-                    length = max(reader.wanted, SMALL_READ_BYTES)
+                if is_complete and (
+                    reader.offset > request.offset or reader.needed_bytes > len(data)
+                ):
+                    length = max(reader.needed_bytes, SMALL_READ_BYTES)
                     self._request_read(entry, segment, reader.offset, length)
                     return
                 self._drop_unreadable(turn, request, "the message is missing from its segment")
-        self.go_on()
+        self.resume()
 
     def _load(self, discard: Discard, reader: SegmentReader) -> None:
         """Attach the messages in the data that was read to their entries."""
-        line = discard.entries[discard.place].line
+        line = discard.entries[discard.position].line
         wanted = {
             entry.index: entry
-            for entry in discard.entries[discard.place : discard.place + WANTED_MAX]
-            if entry.line is line and entry.message.is_absent()
+            for entry in discard.entries[discard.position : discard.position + LOOKUP_BATCH_SIZE]
+            if entry.line is line and entry.message.is_evicted()
         }
         transient: list[QueueEntry] = []
         while wanted and reader.next_block():
@@ -178,13 +180,13 @@ class DeadLetterLoader(Reader):
                     transient.append(entry)
         assert line.backlog is not None, line.id
         for entry in transient:
-            line.backlog.hold_out(entry.index, -1)
+            line.backlog.adjust_unacked_transient(entry.index, -1)
 
     def _drop_unreadable(self, turn: Turn, request: ReadRequest, reason: str) -> None:
         """Drop the first entry, whose message is unreadable, and log the loss."""
         first = self._discards[0]
-        entry = first.entries[first.place]
-        first.place += 1
+        entry = first.entries[first.position]
+        first.position += 1
         entry.line.settle(entry)
         turn.messages_lost += 1
         turn.log(
@@ -195,6 +197,6 @@ class DeadLetterLoader(Reader):
         )
 
 
-def has_absent(entries: list[QueueEntry]) -> bool:
+def any_paged_out(entries: list[QueueEntry]) -> bool:
     """Return whether any of these entries is paged out."""
-    return any(entry.message.is_absent() for entry in entries)
+    return any(entry.message.is_evicted() for entry in entries)

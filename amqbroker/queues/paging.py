@@ -16,7 +16,7 @@ from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_SEGMENT, WRITTEN
 from amqbroker.queues.dead_letters import has_bcc
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.memory import ReadRequest
-from amqbroker.store.segments import KEPT, REDELIVERED
+from amqbroker.store.segments import FLAG_DURABLE, FLAG_REDELIVERED
 from amqbroker.timers import TimerTarget
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: 
     """
     reader = request.reader
     if reader is not None:
-        if data is None and request.attempts < READ_ATTEMPTS_MAX and reader.wants(request):
+        if data is None and request.attempts < READ_ATTEMPTS_MAX and reader.should_retry(request):
             turn.timers.set(turn.now + RETRY_S, ReadRetry(turn, request), 0)
         else:
             reader.piece_read(turn, request, data, reason)
@@ -91,7 +91,7 @@ def _load(turn: Turn, line: Line, name: str, data: bytes) -> None:
     counts = line.log.counts if line.log is not None else None
     if counts is not None and not counts.in_segments:
         counts = None
-    came_back = line.came_back
+    came_back = line.requeue_counts
     is_counted = counts is not None or bool(came_back)
     entries: list[QueueEntry | None] = []
     size: i64 = 0
@@ -103,10 +103,10 @@ def _load(turn: Turn, line: Line, name: str, data: bytes) -> None:
         if not backlog.wants_block(reader):
             continue
         wanted_flags = backlog.wanted_flags
-        is_cut_up = backlog.is_cut_up
+        is_cut_up = backlog.is_partial_block
         # Usually all messages in a block are redelivered or none are, which avoids per-index
         # lookups.
-        some_redelivered = redelivered.touches(reader.first, reader.last)
+        some_redelivered = redelivered.overlaps(reader.first, reader.last)
         all_redelivered = some_redelivered and redelivered.covers(reader.first, reader.last)
         while True:
             message = reader.next_record()
@@ -122,13 +122,13 @@ def _load(turn: Turn, line: Line, name: str, data: bytes) -> None:
             entry.deliveries = reader.deliveries
             if is_counted:
                 if counts is not None:
-                    entry.deliveries = counts.of(index, entry.deliveries)
+                    entry.deliveries = counts.current_count(index, entry.deliveries)
                 entry.deliveries = came_back.pop(index, entry.deliveries)
-            if flags & KEPT != 0:
+            if flags & FLAG_DURABLE != 0:
                 entry.state = WRITTEN
                 kept += 1
             entry.redelivered = (
-                flags & REDELIVERED != 0
+                flags & FLAG_REDELIVERED != 0
                 or all_redelivered
                 or (some_redelivered and redelivered.contains(index))
             )

@@ -15,22 +15,22 @@ ELSEWHERE: Final = 2  # another node is the leader, or is about to be
 
 # The steps by which the version and the term jump after a forced recovery. A queue uses fewer than
 # this between two such recoveries.
-VERSIONS: Final = 1 << 32
-TERMS: Final = 1 << 13
+RECOVERY_VERSION_STEP: Final = 1 << 32
+RECOVERY_TERM_STEP: Final = 1 << 13
 
 
 @final
 class Placement:
     """One version of a queue's placement.
 
-    `leader` leads during `term`, but only in the incarnation `life`: a restarted leader needs a new
-    term. `copies` lists the nodes that should have a replica, including the leader. The nodes in
-    `in_sync` have every confirmed message, so any of them can become the leader. `most_in_sync` is
-    the largest number of replicas that have been in sync at once; for a queue replicated since its
-    declaration, it starts at the number of replicas.
+    `leader` leads during `term`, but only in the incarnation `incarnation`: a restarted leader
+    needs a new term. `replicas` lists the nodes that should have a replica, including the leader.
+    The nodes in `in_sync` have every confirmed message, so any of them can become the leader.
+    `peak_in_sync` is the largest number of replicas that have been in sync at once; for a queue
+    replicated since its declaration, it starts at the number of replicas.
     """
 
-    __slots__ = ("copies", "in_sync", "leader", "life", "most_in_sync", "term", "version")
+    __slots__ = ("in_sync", "incarnation", "leader", "peak_in_sync", "replicas", "term", "version")
 
     def __init__(
         self,
@@ -45,10 +45,10 @@ class Placement:
         self.version: i64 = version
         self.term: i64 = term
         self.leader = leader
-        self.life: i64 = incarnation
+        self.incarnation: i64 = incarnation
         self.in_sync = in_sync
-        self.copies = replicas
-        self.most_in_sync: i64 = max(peak_in_sync, len(in_sync))
+        self.replicas = replicas
+        self.peak_in_sync: i64 = max(peak_in_sync, len(in_sync))
 
     def next(
         self, in_sync: list[str], replicas: list[str], leader: str = "", incarnation: i64 = 0
@@ -59,12 +59,12 @@ class Placement:
             term += 1
         else:
             leader = self.leader
-            incarnation = int(self.life)
+            incarnation = int(self.incarnation)
         return Placement(
-            self.version + 1, term, leader, incarnation, in_sync, replicas, self.most_in_sync
+            self.version + 1, term, leader, incarnation, in_sync, replicas, self.peak_in_sync
         )
 
-    def leap(self, era: i64) -> Placement:
+    def after_forced_recovery(self, era: i64) -> Placement:
         """Return the placement to use after an operator has forced a recovery that discards
         definitions.
 
@@ -72,13 +72,13 @@ class Placement:
         `era` increases with each such recovery.
         """
         return Placement(
-            max(self.version + VERSIONS, era * VERSIONS),
-            max(self.term + TERMS, era * TERMS),
+            max(self.version + RECOVERY_VERSION_STEP, era * RECOVERY_VERSION_STEP),
+            max(self.term + RECOVERY_TERM_STEP, era * RECOVERY_TERM_STEP),
             self.leader,
-            self.life,
+            self.incarnation,
             self.in_sync,
-            self.copies,
-            self.most_in_sync,
+            self.replicas,
+            self.peak_in_sync,
         )
 
     def table(self) -> Table:
@@ -86,10 +86,10 @@ class Placement:
         return {
             "version": int(self.version),
             "term": int(self.term),
-            "life": int(self.life),
+            "life": int(self.incarnation),
             "in_sync": list(self.in_sync),
-            "copies": list(self.copies),
-            "most": int(self.most_in_sync),
+            "copies": list(self.replicas),
+            "most": int(self.peak_in_sync),
         }
 
 

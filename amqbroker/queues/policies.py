@@ -74,12 +74,12 @@ class Policy:
         return (
             self.apply_to in (ALL, QUEUES, queue_type.policy_target)
             and self._known_keys <= queue_type.policy_keys
-            and self._pattern.is_in(name)
+            and self._pattern.matches(name)
         )
 
     def matches_exchange(self, name: str) -> bool:
         """Return whether this policy is a candidate for an exchange with this name."""
-        return self._for_exchanges and self._pattern.is_in(name)
+        return self._for_exchanges and self._pattern.matches(name)
 
     def precedes(self, other: Policy) -> bool:
         """Return whether this policy takes precedence when both match."""

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
 
 # Maximum number of messages that one queue expires or drops in a turn.
-DROPS_A_TURN: Final = 1024
+DROPS_PER_TURN: Final = 1024
 
 
 @final
@@ -43,8 +43,8 @@ class Pruner(TimerTarget):
         """Return how many messages may be dropped now without outrunning dead-letter routing."""
         queue = self._queue
         if queue.rules.dead_letter_exchange is None:
-            return DROPS_A_TURN
-        return max(0, min(DROPS_A_TURN, DISCARDED_MAX - queue.turn.discarded))
+            return DROPS_PER_TURN
+        return max(0, min(DROPS_PER_TURN, DISCARDED_MAX - queue.turn.discarded))
 
     def has_surplus(self) -> bool:
         """Return whether messages must be dropped before the next delivery."""
@@ -61,9 +61,9 @@ class Pruner(TimerTarget):
         queue = self._queue
         arrived: i64 = 0
         for line in queue.lines():
-            offered = max(line.seen_index, min(line.next_index, line.uncommitted_from))
-            arrived += offered - line.seen_index
-            line.seen_index = offered
+            offered = max(line.offered_index, min(line.next_index, line.uncommitted_from))
+            arrived += offered - line.offered_index
+            line.offered_index = offered
         drops: i64 = 0
         # Expire first, as if the messages had arrived one at a time: an expired message must not
         # push a live one out of the queue.

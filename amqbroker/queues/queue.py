@@ -20,16 +20,16 @@ from amqbroker.message import Message
 from amqbroker.queues import delays, limits
 from amqbroker.queues.consumers import Consumers
 from amqbroker.queues.dead_letter_backlog import DeadLetterBacklog
-from amqbroker.queues.deduplication import see_ids
+from amqbroker.queues.deduplication import create_deduplication_cache
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.expiry import drop_expired
 from amqbroker.queues.groups import groups_for
 from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.line import Line
 from amqbroker.queues.placement import ALONE, Placement
-from amqbroker.queues.pruner import DROPS_A_TURN, Pruner
+from amqbroker.queues.pruner import DROPS_PER_TURN, Pruner
 from amqbroker.queues.replicator import Replicator
-from amqbroker.queues.retries import count_returns, is_shorter
+from amqbroker.queues.retries import is_shorter, record_requeues
 from amqbroker.queues.rules import Rules
 from amqbroker.queues.settings import Settings
 from amqbroker.queues.types import QueueType, type_of
@@ -44,10 +44,10 @@ if TYPE_CHECKING:
     from amqbroker.queues.turn import Turn
 
 # Maximum deliveries from one queue in a turn, so that other queues and the sockets are not starved.
-DELIVERIES_A_TURN: Final = 4096
+DELIVERIES_PER_TURN: Final = 4096
 # Publishers are considered to outpace consumers if more than this many messages remain when all
 # consumers are at their limits.
-OUTRUN_MIN: Final = 1024
+OUTPACED_BACKLOG_MIN: Final = 1024
 
 
 class QueueHost:
@@ -70,30 +70,30 @@ class Queue:
         "_settings",
         "auto_delete",
         "consumers",
-        "copier",
         "dead_letters",
-        "delays",
+        "deduplication",
         "deleted",
         "dirty",
         "durable",
-        "edits",
-        "expiry",
         "groups",
         "has_bcc",
         "has_rules",
-        "holds_back",
         "id",
+        "idle_timeout",
+        "is_delay_queue",
+        "is_suspended",
         "leader",
-        "levels",
         "line",
         "name",
         "owner",
         "placement",
+        "priority_lines",
         "pruner",
+        "replicator",
         "retries",
+        "rewrites_headers",
         "role",
         "rules",
-        "seen",
         "served",
         "serving",
         "skipped",
@@ -125,7 +125,7 @@ class Queue:
         self._settings = Settings(arguments)
         self.rules = Rules(arguments)
         # True for the internal queues that store the messages of a delayed exchange (delays.py).
-        self.delays = False
+        self.is_delay_queue = False
         self.deleted = False
 
         # In a cluster: the leader's node id, this node's role (ALONE, LEADER or ELSEWHERE), the
@@ -133,13 +133,15 @@ class Queue:
         self.leader = ""
         self.role: i64 = ALONE
         self.placement: Placement | None = None
-        self.copier: Replicator | None = None
+        self.replicator: Replicator | None = None
 
         # The only line, or the line of priority 0.
         self.line = Line(self, queue_id, turn.memory)
-        self.line.keeps_all = self.rules.queue_type.stores_transient
+        self.line.stores_transient = self.rules.queue_type.stores_transient
         # All lines of a priority queue, highest priority first.
-        self.levels: list[Line] | None = [self.line] if self.rules.max_priority > 0 else None
+        self.priority_lines: list[Line] | None = (
+            [self.line] if self.rules.max_priority > 0 else None
+        )
         self.unacked_count: i64 = 0
         self.traffic = Traffic()
         self.consumers = Consumers(is_single_active(arguments))
@@ -152,23 +154,23 @@ class Queue:
 
         # Optional features.
         self.dead_letters: DeadLetterBacklog | None = None
-        self.expiry: IdleTimeout | None = None
+        self.idle_timeout: IdleTimeout | None = None
         self.pruner: Pruner | None = None
         self.retries: Retries | None = None
         self.skipped: Skipped | None = None
         self.watermark: Watermark | None = None
-        self.seen = see_ids(self, None)
+        self.deduplication = create_deduplication_cache(self, None)
         self.groups = groups_for(self, None)
 
         # Messages need individual checks: the rules require it, or one has its own expiration.
-        self.has_rules = self.rules.limit_messages()
+        self.has_rules = self.rules.needs_message_checks()
         # Deliveries are suspended because there are too many blocked dead letters or delayed
         # retries.
-        self.holds_back = False
+        self.is_suspended = False
         # Messages may have a BCC header.
         self.has_bcc = False
         # Headers may need rewriting on delivery, to remove BCC or to add the delivery count.
-        self.edits = self.rules.counts_deliveries
+        self.rewrites_headers = self.rules.counts_deliveries
 
     @property
     def arguments(self) -> Table:
@@ -203,22 +205,22 @@ class Queue:
         delays end.
         """
         if self.retries is not None and is_shorter(rules.backoff, self.rules.backoff):
-            self.retries.end()
+            self.retries.make_all_due()
         is_same_id = rules.deduplication_header == self.rules.deduplication_header
         self.rules = rules
         self.groups = groups_for(self, self.groups)
-        self.edits = rules.counts_deliveries or self.has_bcc
+        self.rewrites_headers = rules.counts_deliveries or self.has_bcc
         if not is_same_id:
-            if self.seen is not None:
-                self.seen.close()
-            self.seen = see_ids(self, self._journal())
-        elif self.seen is not None:
-            self.seen.rules_changed()
+            if self.deduplication is not None:
+                self.deduplication.close()
+            self.deduplication = create_deduplication_cache(self, self._journal())
+        elif self.deduplication is not None:
+            self.deduplication.rules_changed()
         update_watermark(self)
-        if rules.limit_messages() and not self.has_rules:
+        if rules.needs_message_checks() and not self.has_rules:
             self.has_rules = True
             for line in self.lines():
-                line.seen_index = line.next_index
+                line.offered_index = line.next_index
         self.wake()
 
     def settings(self) -> Settings:
@@ -234,7 +236,7 @@ class Queue:
         # A replicated queue also persists its transient messages.
         keeps_all = type_of(settings.arguments).stores_transient or self.placement is not None
         for line in self.lines():
-            line.keeps_all = keeps_all
+            line.stores_transient = keeps_all
 
     def expect_expiry(self) -> None:
         """Enable expiry checks, because a message with a deadline has arrived or was recovered."""
@@ -245,11 +247,11 @@ class Queue:
         from disk.
         """
         self.has_bcc = True
-        self.edits = True
+        self.rewrites_headers = True
 
     # Lines.
 
-    def ids(self) -> i64:
+    def id_count(self) -> i64:
         """Return the number of ids reserved for this queue: one for each of its possible lines."""
         return 1 + max(self.rules.max_priority, 0)
 
@@ -258,22 +260,22 @@ class Queue:
         startup.
         """
         self.line.log = journal.open_queue(self.id)
-        if self.seen is not None:
-            self.seen.open_log(journal)
+        if self.deduplication is not None:
+            self.deduplication.open_log(journal)
         update_watermark(self)
         priority: i64 = 1
-        while priority < self.ids():
+        while priority < self.id_count():
             if self.id + priority in journal.queue_states:
-                self.level(priority)
+                self.line_for_priority(priority)
             priority += 1
 
     def lines(self) -> list[Line]:
         """Return all lines, highest priority first."""
-        return [self.line] if self.levels is None else self.levels
+        return [self.line] if self.priority_lines is None else self.priority_lines
 
-    def level(self, priority: i64) -> Line:
+    def line_for_priority(self, priority: i64) -> Line:
         """Return the line for this priority, creating it on first use."""
-        levels = self.levels
+        levels = self.priority_lines
         assert levels is not None, self.name
         line_id = self.id + priority
         position = 0
@@ -284,12 +286,12 @@ class Queue:
                 break
             position += 1
         new_line = Line(self, line_id, self.line.memory)
-        new_line.keeps_all = self.line.keeps_all
+        new_line.stores_transient = self.line.stores_transient
         journal = self._journal()
         if journal is not None:
             new_line.log = journal.open_queue(line_id)
-        if self.copier is not None:
-            self.copier.line_made(new_line)
+        if self.replicator is not None:
+            self.replicator.line_created(new_line)
         levels.insert(position, new_line)
         return new_line
 
@@ -298,11 +300,11 @@ class Queue:
 
         Uncommitted messages of a high priority do not hold up committed ones of a lower priority.
         """
-        if self.levels is not None:
-            for line in self.levels:
+        if self.priority_lines is not None:
+            for line in self.priority_lines:
                 if line.ready.count > 0 and not line.is_head_uncommitted():
                     return line
-            for line in self.levels:
+            for line in self.priority_lines:
                 if line.ready.count > 0:
                     return line
         return self.line
@@ -310,26 +312,26 @@ class Queue:
     def ready_count(self) -> i64:
         """Return the number of ready and blocked messages."""
         count: i64 = 0 if self.skipped is None else self.skipped.entries.count
-        if self.levels is None:
+        if self.priority_lines is None:
             count += self.line.ready.count
             return count if self.groups is None else count + self.groups.entries.count
-        for line in self.levels:
+        for line in self.priority_lines:
             count += line.ready.count
         return count
 
     def ready_bytes(self) -> i64:
         """Return the total body size of the ready and blocked messages."""
         size: i64 = 0 if self.skipped is None else self.skipped.body_bytes
-        if self.levels is None:
+        if self.priority_lines is None:
             size += self.line.body_bytes()
             return size if self.groups is None else size + self.groups.body_bytes
-        for line in self.levels:
+        for line in self.priority_lines:
             size += line.body_bytes()
         return size
 
-    def pushed_out_count(self) -> int:
+    def overflow_drop_count(self) -> int:
         """Return the total number of messages that length limits have dropped from the head."""
-        return sum([int(line.pushed_out) for line in self.lines()])
+        return sum([int(line.overflow_drops) for line in self.lines()])
 
     def has_committed_head(self) -> bool:
         """Return whether the next message taken is certain to be committed.
@@ -337,7 +339,7 @@ class Queue:
         Priorities, rules and consumers can each change the head first, so the result is False with
         any of them.
         """
-        is_plain = self.levels is None and not self.has_rules and not self.consumers.all
+        is_plain = self.priority_lines is None and not self.has_rules and not self.consumers.all
         return is_plain and not self.line.is_head_uncommitted()
 
     # Enqueueing and delivery.
@@ -353,18 +355,18 @@ class Queue:
         if (
             line.ready.count == 0
             and not self.has_rules
-            and self.levels is None
+            and self.priority_lines is None
             and (self.dead_letters is None or self.dead_letters.unrouted == 0)
-            and not self.holds_back
+            and not self.is_suspended
             and self.watermark is None
         ):
-            consumer = self.consumers.first()
+            consumer = self.consumers.next_consumer()
             if consumer is not None and not consumer.must_wait(publisher):
-                self.consumers.pass_turn()
+                self.consumers.rotate()
                 self.turn.served += 1
                 self.served = self.turn.served
                 self.consumers.had_direct_delivery = True
-                return line.pass_on(message, consumer)
+                return line.deliver_direct(message, consumer)
         return self.admit(message)
 
     def enqueue(self, message: Message) -> i64:
@@ -378,13 +380,13 @@ class Queue:
 
     def line_for(self, message: Message) -> Line:
         """Return the line for this message's priority."""
-        if self.levels is None:
+        if self.priority_lines is None:
             return self.line
-        return self.level(min(priority_of(message.header), self.rules.max_priority))
+        return self.line_for_priority(min(priority_of(message.header), self.rules.max_priority))
 
     def mark_redelivered(self, message: Message) -> None:
         """Flag the message that was just enqueued as a possible duplicate."""
-        self.line_for(message).ready.mark_last()
+        self.line_for(message).ready.mark_last_redelivered()
 
     def admit(self, message: Message) -> i64:
         """Enqueue a message on the node that leads the queue."""
@@ -395,13 +397,13 @@ class Queue:
             return limits.enqueue(self, line, message)
         return line.append(message, 0)
 
-    def admit_any(self, message: Message) -> i64:
+    def admit_ignoring_limits(self, message: Message) -> i64:
         """Enqueue a message on the node that leads the queue, ignoring length limits."""
         self.wake()
-        if self.delays:
+        if self.is_delay_queue:
             return delays.enqueue(self, message)
-        if self.seen is not None and self.seen.drops(message):
-            return self.seen.covered()
+        if self.deduplication is not None and self.deduplication.drop_if_duplicate(message):
+            return self.deduplication.confirm_position()
         return limits.append(self, self.line_for(message), message)
 
     def wake(self) -> None:
@@ -414,8 +416,8 @@ class Queue:
         """Deliver messages and apply the rules. Return whether work remains for the next turn."""
         self.dirty = False
         if self.dead_letters is not None and self.dead_letters.loader is not None:
-            self.dead_letters.loader.go_on()
-        if self.holds_back and self.retries is not None:
+            self.dead_letters.loader.resume()
+        if self.is_suspended and self.retries is not None:
             self.retries.check_full()
         has_more_work = self._serve()
         pruner = self.pruner
@@ -432,7 +434,7 @@ class Queue:
         must_serve = self.has_rules or self.turn.is_cut_off or self.consumers.can_any_take()
         return not must_serve or self.serve()
 
-    def has_spare(self) -> bool:
+    def has_unclaimed(self) -> bool:
         """Return whether there are more messages than the consumers can accept.
 
         Messages that consumers have capacity for are reserved for them, although they are not sent
@@ -443,11 +445,11 @@ class Queue:
             self.serve()
             return self.ready_count() > 0
         count = self.ready_count()
-        return count > 0 and (self.holds_back or self.consumers.room(count) < count)
+        return count > 0 and (self.is_suspended or self.consumers.available_credit(count) < count)
 
-    def spare_count(self) -> i64:
+    def unclaimed_count(self) -> i64:
         """Return the number of messages that remain after consumers have taken all they can."""
-        if not self.has_spare():
+        if not self.has_unclaimed():
             return 0
         self.catch_up()
         return self.ready_count()
@@ -464,13 +466,13 @@ class Queue:
     def _serve(self) -> bool:
         """Run one pass of the delivery loop. Return whether work remains."""
         line = self.line
-        has_levels = self.levels is not None
+        has_levels = self.priority_lines is not None
         consumers = self.consumers
         groups = self.groups
         # A delivery can be rejected, so none is made while the dead-letter backlog is full.
         backlog = self.dead_letters
-        holds_back = self.holds_back or (backlog is not None and backlog.is_full())
-        limit: i64 = 0 if holds_back else DELIVERIES_A_TURN
+        holds_back = self.is_suspended or (backlog is not None and backlog.is_full())
+        limit: i64 = 0 if holds_back else DELIVERIES_PER_TURN
         self.serving = True
         if self.pruner is not None:
             self.pruner.wants_head = self.pruner.is_overdue = False
@@ -492,12 +494,12 @@ class Queue:
                 if groups is None:
                     if self.skipped is not None and self._restore_for_consumer():
                         continue
-                elif consumers.first() is not None:
-                    newly_blocked = groups.pass_over(limit - sent)
+                elif consumers.next_consumer() is not None:
+                    newly_blocked = groups.block_busy_heads(limit - sent)
                     if newly_blocked > 0:
                         sent += newly_blocked
                         continue
-                    if not groups.can_go:
+                    if not groups.is_head_deliverable:
                         break
             if has_levels:
                 line = self.first_line()
@@ -509,19 +511,21 @@ class Queue:
                 # dropped yet.
                 awaits_head = consumers.can_any_take()
                 break
-            consumer = consumers.first()
+            consumer = consumers.next_consumer()
             if consumer is None:
-                consumers.are_busy(self.turn)
-                if (sent > 0 or consumers.had_direct_delivery) and ready.count > OUTRUN_MIN:
-                    self.turn.outrun_at = self.turn.now
+                consumers.mark_busy(self.turn)
+                if (
+                    sent > 0 or consumers.had_direct_delivery
+                ) and ready.count > OUTPACED_BACKLOG_MIN:
+                    self.turn.outpaced_at = self.turn.now
                 break
-            consumers.pass_turn()
+            consumers.rotate()
             if pruner is not None and groups is not None:
-                groups.goes_out(ready.head())
+                groups.acquire_slot(ready.head())
             consumer.send(ready.take())
             sent += 1
         if pruner is not None:
-            if sent < DELIVERIES_A_TURN and not awaits_head and not pruner.has_surplus():
+            if sent < DELIVERIES_PER_TURN and not awaits_head and not pruner.has_surplus():
                 drops += pruner.drop_undelivered(drops_max - drops)
             self._prepare_next_pass(pruner)
         return self._finish_pass(sent, drops)
@@ -533,17 +537,17 @@ class Queue:
             self.turn.served += 1
             self.served = self.turn.served
         pruner = self.pruner
-        line = self.line if self.levels is None else self.first_line()
+        line = self.line if self.priority_lines is None else self.first_line()
         if line.ready.paged:
             line.read_ahead(pruner is not None and pruner.wants_head, drops > 0)
         self.turn.work += 1 + sent + drops
         self.serving = False
         if pruner is not None and pruner.is_overdue:
             return True
-        return sent >= DELIVERIES_A_TURN and self.ready_count() > 0
+        return sent >= DELIVERIES_PER_TURN and self.ready_count() > 0
 
     def _restore_for_consumer(self) -> bool:
-        return self.consumers.first() is not None and self.restore_skipped()
+        return self.consumers.next_consumer() is not None and self.restore_skipped()
 
     def restore_skipped(self) -> bool:
         """Restore skipped messages that precede the ready list, and return whether there were
@@ -553,7 +557,7 @@ class Queue:
 
     def _prepare_next_pass(self, pruner: Pruner) -> None:
         """Replace released group messages that the rules dropped, and set the expiry timer."""
-        if self.ready_count() == 0 and not self.rules.limit_messages():
+        if self.ready_count() == 0 and not self.rules.needs_message_checks():
             # The last message that could expire is gone.
             self.has_rules = False
         if self.groups is not None:
@@ -564,7 +568,7 @@ class Queue:
     def may_expire(self) -> bool:
         """Return whether messages may expire now. Too many blocked dead letters suspend expiry."""
         is_full_of_retries = self.retries is not None and self.retries.is_full
-        return not self.holds_back or (is_full_of_retries and self.blocked_dead_letters() == 0)
+        return not self.is_suspended or (is_full_of_retries and self.blocked_dead_letters() == 0)
 
     def blocked_dead_letters(self) -> i64:
         """Return how many of this queue's dead letters wait for a full or unreachable target."""
@@ -588,7 +592,7 @@ class Queue:
         """Return whether `take` can give a result now, without waiting for a disk read or pending
         drops.
         """
-        if not self.has_spare():
+        if not self.has_unclaimed():
             return True
         is_served = self._find_next(ignore_group_limits)
         line = self.first_line()
@@ -613,7 +617,7 @@ class Queue:
 
     def take(self, ignore_group_limits: bool = False) -> QueueEntry | None:
         """Remove and return the next message for a get request, or None if there is none."""
-        if self.holds_back or not self.has_spare():
+        if self.is_suspended or not self.has_unclaimed():
             return None
         groups = self.groups
         if (groups is not None or self.skipped is not None) and not self._find_next(
@@ -624,9 +628,9 @@ class Queue:
         if line.ready.count == 0 or not line.is_loaded() or line.is_head_uncommitted():
             return None
         if groups is not None:
-            if not (groups.can_go or ignore_group_limits):
+            if not (groups.is_head_deliverable or ignore_group_limits):
                 return None
-            groups.goes_out(line.ready.head())
+            groups.acquire_slot(line.ready.head())
         entry = line.ready.take()
         if self.has_rules:
             # Drop expired messages now, so that they are not included in the remaining count.
@@ -634,28 +638,28 @@ class Queue:
             self.wake()
         return entry
 
-    def hand_out(self, entry: QueueEntry) -> None:
+    def add_unacked(self, entry: QueueEntry) -> None:
         """Count an entry as unacknowledged."""
         self.unacked_count += 1
         entry.counted_bytes = entry.message.body_bytes()
         entry.line.unacked_bytes += entry.counted_bytes
 
-    def hand_in(self, entry: QueueEntry) -> None:
+    def remove_unacked(self, entry: QueueEntry) -> None:
         """Stop counting an entry as unacknowledged."""
         self.unacked_count -= 1
         entry.line.unacked_bytes -= entry.counted_bytes
 
-    def answer_gets(self) -> None:
+    def complete_gets(self) -> None:
         """Complete the waiting get requests for which the head has become available or the queue
         empty.
         """
         waiting = self.consumers.waiting_gets
         self.consumers.waiting_gets = []
         for get in waiting:
-            if not get.is_wanted():
+            if not get.is_active():
                 continue
-            if get.can_be_answered(self):
-                get.answer()
+            if get.can_complete(self):
+                get.complete()
             else:
                 self.consumers.waiting_gets.append(get)
 
@@ -680,10 +684,10 @@ class Queue:
             entry.deliveries += 1
             entry.consumer = None
         if self.rules.counts_deliveries:
-            entries = count_returns(self, entries, failed)
-        self.come_back(entries)
+            entries = record_requeues(self, entries, failed)
+        self.make_ready(entries)
 
-    def come_back(self, entries: list[QueueEntry]) -> None:
+    def make_ready(self, entries: list[QueueEntry]) -> None:
         """Return entries to their original positions, apply the length limits and wake the
         queue.
         """
@@ -691,7 +695,7 @@ class Queue:
         if self.has_rules:
             # Drop any excess before the next delivery, even if it includes the entries just
             # requeued.
-            limits.came_back(self, entries, DROPS_A_TURN)
+            limits.enforce_after_requeue(self, entries, DROPS_PER_TURN)
         self.wake()
 
     def put_back(self, entries: list[QueueEntry]) -> None:
@@ -699,29 +703,29 @@ class Queue:
         for entry in entries:
             if entry.expires_at != 0:
                 self.has_rules = True
-        if self.levels is None:
+        if self.priority_lines is None:
             self.line.put_back(entries)
         else:
-            for line in self.levels:
+            for line in self.priority_lines:
                 own_entries = [entry for entry in entries if entry.line is line]
                 if own_entries:
                     line.put_back(own_entries)
 
-    def lie_down(self) -> None:
+    def step_down(self) -> None:
         """Stop timers and abandon pending work, because another node now leads the queue."""
         if self.pruner is not None:
             self.pruner.reset()
-        if self.expiry is not None:
-            self.expiry.cancel()
+        if self.idle_timeout is not None:
+            self.idle_timeout.cancel()
         if self.dead_letters is not None:
             self.dead_letters.reset()
         if self.groups is not None:
-            self.groups.let_go()
+            self.groups.release_entries()
         for line in self.lines():
-            line.forget_states()
+            line.reset_accounting()
         if self.watermark is not None:
             self.watermark.reset()
-        self.holds_back = False
+        self.is_suspended = False
 
     def retrying_count(self) -> i64:
         """Return the number of messages waiting for a delayed retry."""
@@ -735,7 +739,7 @@ class Queue:
         """Drop all waiting messages except those that consumers can take now, and return their
         number.
         """
-        count = self.spare_count() + self.retrying_count()
+        count = self.unclaimed_count() + self.retrying_count()
         if count == 0:
             return 0
         if self.pruner is not None:
@@ -747,7 +751,7 @@ class Queue:
             self.wake()
         return count
 
-    def take_held_back(self) -> list[QueueEntry]:
+    def take_waiting(self) -> list[QueueEntry]:
         """Remove and return all delayed, blocked and skipped messages."""
         found: list[QueueEntry] = []
         if self.retries is not None:
@@ -759,7 +763,7 @@ class Queue:
         return found
 
     def _drop_waiting(self) -> None:
-        for entry in self.take_held_back():
+        for entry in self.take_waiting():
             entry.line.settle(entry)
 
     def delete(self) -> int:
@@ -769,8 +773,8 @@ class Queue:
         Unacknowledged messages are dropped when they are settled or requeued.
         """
         self.deleted = True
-        if self.expiry is not None:
-            self.expiry.cancel()
+        if self.idle_timeout is not None:
+            self.idle_timeout.cancel()
         if self.pruner is not None:
             self.pruner.cancel_timer()
         if self.dead_letters is not None and self.dead_letters.loader is not None:
@@ -781,8 +785,8 @@ class Queue:
         for line in self.lines():
             line.close()
         self._drop_waiting()
-        if self.seen is not None:
-            self.seen.close()
+        if self.deduplication is not None:
+            self.deduplication.close()
         if self.consumers.waiting_gets:
             self.wake()
         return count

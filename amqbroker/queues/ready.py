@@ -35,7 +35,7 @@ INSERTS_MAX: Final = 64
 
 
 @final
-class Ready:
+class ReadyList:
     """A FIFO queue of entries in which requeued entries regain their original position."""
 
     __slots__ = (
@@ -72,13 +72,13 @@ class Ready:
         self.on_disk: i64 = 0
         self.disk_next: i64 = 0
 
-    def mark_last(self) -> None:
+    def mark_last_redelivered(self) -> None:
         """Mark the newest message as redelivered."""
         last = self._tail[-1] if self._tail else None
         if last is not None:
             last.redelivered = True
 
-    def mark_all(self) -> None:
+    def mark_all_redelivered(self) -> None:
         """Mark all messages in memory as redelivered."""
         for entry in self.entries():
             entry.redelivered = True
@@ -300,7 +300,7 @@ class Ready:
         if self.on_disk == 0:
             self._end_paging()
 
-    def went_back(self, count: i64, disk_next: i64, last: i64) -> None:
+    def add_paged_out(self, count: i64, disk_next: i64, last: i64) -> None:
         """Account for `count` requeued messages that are paged out, of which `last` is the highest
         index.
 

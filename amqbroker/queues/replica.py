@@ -19,13 +19,13 @@ from mypy_extensions import i64
 from amqbroker.message import (
     ENTRY_OVERHEAD_BYTES,
     IN_SEGMENT,
-    LET_GO,
     PENDING,
+    RELEASED_MESSAGE,
     TERM_BITS,
     WRITTEN,
     Entry,
     Message,
-    absent_message,
+    evicted_message,
     index_of,
 )
 from amqbroker.queues.arrivals import Arrivals
@@ -48,14 +48,14 @@ class Replica(LogObserver):
     """One node's replica of a line."""
 
     __slots__ = (
-        "copier",
+        "caught_up_to",
         "cost",
         "entries",
-        "fed_until",
         "gap_at",
-        "had_until",
         "line",
         "missing_until",
+        "previous_term_end",
+        "replicator",
     )
 
     def __init__(self, line: Line) -> None:
@@ -64,14 +64,14 @@ class Replica(LogObserver):
         self.entries: dict[int, QueueEntry] = {}
         self.cost: i64 = 0
         # While a mirror is catching up, it lacks only the messages between these two indexes.
-        self.fed_until: i64 = -1
+        self.caught_up_to: i64 = -1
         self.missing_until: i64 = 0
         # The index from which messages were dropped because earlier ones never arrived.
         self.gap_at: i64 = NO_INDEX
         # When its term began, this leader had no messages from this index on.
-        self.had_until: i64 = NO_INDEX
+        self.previous_term_end: i64 = NO_INDEX
         # Set only on the leader.
-        self.copier: Replicator | None = None
+        self.replicator: Replicator | None = None
 
     # LogObserver callbacks.
 
@@ -79,21 +79,21 @@ class Replica(LogObserver):
         own = cast("QueueEntry", entry)
         self.entries[own.index] = own
         self.cost += own.message.cost + ENTRY_OVERHEAD_BYTES
-        if self.copier is not None:
-            self.copier.appended(self.line, own)
+        if self.replicator is not None:
+            self.replicator.appended(self.line, own)
 
     def settled(self, first: i64, last: i64) -> None:
         if first == last:
             self.entries.pop(first, None)
-        if self.copier is not None:
-            self.copier.settled(self.line, first, last)
+        if self.replicator is not None:
+            self.replicator.settled(self.line, first, last)
 
     def moved(self, entry: Entry) -> None:
         self.entries.pop(entry.index, None)
 
-    def returned(self, entry: Entry) -> None:
-        if self.copier is not None:
-            self.copier.returned(self.line, cast("QueueEntry", entry))
+    def requeued(self, entry: Entry) -> None:
+        if self.replicator is not None:
+            self.replicator.returned(self.line, cast("QueueEntry", entry))
 
     # Applying the leader's changes on a mirror.
 
@@ -110,7 +110,7 @@ class Replica(LogObserver):
         line.next_index = max(line.next_index, index + 1)
         line.memory.hold(message)
         position = log.append(entry)
-        limit = line.memory.copy_bytes_max
+        limit = line.memory.replica_journal_bytes_max
         if self.cost > limit:
             self.store(limit // KEEP_DIVISOR)
         return position
@@ -125,7 +125,7 @@ class Replica(LogObserver):
         for entry in self._entries_between(first, last):
             self.cost -= entry.message.cost + ENTRY_OVERHEAD_BYTES
             line.settle(entry)
-        parts = log.backlog.parts_of(first, last)
+        parts = log.backlog.stored_ranges(first, last)
         if parts:
             # Withdrawn messages must stay on disk as long as their deduplication ids do.
             log.settle_ranges(difference(parts, log.journal.replaced_in(line.id)))
@@ -135,12 +135,12 @@ class Replica(LogObserver):
         will resend them. Each message and its id are removed in one atomic batch.
         """
         line = self.line
-        log, seen = line.log, line.queue.seen
+        log, seen = line.log, line.queue.deduplication
         if seen is None or log is None:
             return
-        log.look_ahead()
-        indexes = seen.forget_among(line.id - line.queue.id, ranges)
-        log.journal.replaces = True
+        log.apply_pending_settlements()
+        indexes = seen.remove_ranges(line.id - line.queue.id, ranges)
+        log.journal.is_replacing = True
         for index in dict.fromkeys(indexes):
             segment = log.backlog.segment_of(index)
             entry = self.entries.get(index)
@@ -149,21 +149,21 @@ class Replica(LogObserver):
                 line.settle(entry)
             elif segment is not None and not segment.settled.contains(index):
                 line.settle(self._paged_out_entry(index))
-        log.journal.replaces = False
+        log.journal.is_replacing = False
 
-    def count(self, index: i64, deliveries: i64) -> None:
+    def set_delivery_count(self, index: i64, deliveries: i64) -> None:
         """Set the delivery count of a requeued message."""
         entry = self.entries.get(index)
         if entry is None:
             # The message is in a segment, but its count is written to the journal.
-            entry = QueueEntry(LET_GO, self.line, index)
+            entry = QueueEntry(RELEASED_MESSAGE, self.line, index)
             entry.state = WRITTEN
             entry.file = IN_SEGMENT
         entry.deliveries = deliveries
         if self.line.log is not None:
-            self.line.log.returned(entry)
+            self.line.log.record_requeue(entry)
 
-    def returned_among(self, ranges: list[tuple[int, int]]) -> list[int]:
+    def requeued_in(self, ranges: list[tuple[int, int]]) -> list[int]:
         """Return the indexes in these ranges whose messages have been requeued."""
         log = self.line.log
         assert log is not None, self.line.id
@@ -182,7 +182,7 @@ class Replica(LogObserver):
         log = self.line.log
         if entry is not None or log is None:
             return 0 if entry is None else entry.deliveries
-        return log.counts.of(index, 0)
+        return log.counts.current_count(index, 0)
 
     def has_any(self, first: i64, last: i64) -> bool:
         """Return whether the journal has a message in this index range."""
@@ -207,7 +207,7 @@ class Replica(LogObserver):
         """Return the indexes of all messages that would survive a restart, as sorted ranges."""
         log = self.line.log
         assert log is not None, self.line.id
-        log.look_ahead()
+        log.apply_pending_settlements()
         found = log.backlog.live_ranges()
         first: int = -2
         last: int = -2
@@ -239,7 +239,7 @@ class Replica(LogObserver):
             self._store(log, entries, keep_bytes)
             return
         # A segment must not span the missing messages, which could not be inserted later.
-        self._store(log, [each for each in entries if each.index <= self.fed_until], keep_bytes)
+        self._store(log, [each for each in entries if each.index <= self.caught_up_to], keep_bytes)
         self._store(log, [each for each in entries if each.index >= self.missing_until], keep_bytes)
 
     def _recompute_cost(self) -> None:
@@ -257,21 +257,21 @@ class Replica(LogObserver):
                 # in the journal.
                 start += 1
                 continue
-            group = line.group(entries, start, [])
+            group = line.segment_run(entries, start, [])
             start += len(group)
-            holes = log.backlog.insert_out(memory.writer, group)
+            holes = log.backlog.insert_unacked(memory.writer, group)
             size = memory.writer.size
-            log.stored(group)
+            log.moved_to_segment(group)
             log.settle_ranges(holes)
-            memory.leaves(line, size)
+            memory.add_to_next_batch(line, size)
             for stored in group:
                 self.cost -= stored.message.cost + ENTRY_OVERHEAD_BYTES
                 memory.release(stored.message)
-                stored.message = LET_GO
+                stored.message = RELEASED_MESSAGE
 
     # Changes of role.
 
-    def lie_down(self, held: list[QueueEntry]) -> None:
+    def step_down(self, held: list[QueueEntry]) -> None:
         """Become a mirror: discard the ready list and all delivery state. `held` lists the entries
         that were outstanding.
         """
@@ -281,18 +281,18 @@ class Replica(LogObserver):
         for entry in [*line.ready.take_all(), *held]:
             if entry.index in self.entries and entry.delivery_tag != NEVER_ENQUEUED:
                 continue
-            if entry.message.is_absent():
+            if entry.message.is_evicted():
                 line.memory.unloaded -= 1
             else:
                 line.memory.release(entry.message)
         self._recompute_cost()
-        log.look_ahead()
-        log.backlog.lie_still()
+        log.apply_pending_settlements()
+        log.backlog.mark_all_read()
         line.backlog = None
-        line.flying_out = []
+        line.unacked_writing = []
         line.spill_down_to = -1
 
-    def stand_up(self, term: i64, held: list[int]) -> dict[int, QueueEntry]:
+    def promote(self, term: i64, held: list[int]) -> dict[int, QueueEntry]:
         """Become the leader for `term`, and return the entries for the indexes in `held`, which
         clients still hold.
 
@@ -302,13 +302,13 @@ class Replica(LogObserver):
         log = line.log
         assert log is not None, line.id
         backlog = log.backlog
-        log.look_ahead()
-        backlog.begin_anew()
+        log.apply_pending_settlements()
+        backlog.reset_to_unread()
         found: dict[int, QueueEntry] = {}
         # Two nodes may report the same index.
         wanted = dict.fromkeys(held, True)
         on_disk = [index for index in wanted if index not in self.entries]
-        unknown = dict.fromkeys(backlog.hand(on_disk), True) if on_disk else {}
+        unknown = dict.fromkeys(backlog.mark_unacked(on_disk), True) if on_disk else {}
         for index in on_disk:
             if index not in unknown:
                 found[index] = self._paged_out_entry(index)
@@ -319,16 +319,16 @@ class Replica(LogObserver):
             entry.redelivered = True
             entry.consumer = None
             entry.outstanding = False
-            entry.limited = False
+            entry.counts_in_global_prefetch = False
             if entry.index in wanted:
                 found[entry.index] = entry
             else:
                 ready.append(entry)
         self.begin_term(term)
-        put_ready(line, ready, max(held, default=-1))
+        restore_ready(line, ready, max(held, default=-1))
         return found
 
-    def close_gap(self) -> None:
+    def truncate_at_gap(self) -> None:
         """Drop all messages after the gap, because the leader failed before filling it.
 
         None of them was confirmed, and their publishers will resend them, starting with the missing
@@ -343,35 +343,38 @@ class Replica(LogObserver):
     def begin_term(self, term: i64) -> None:
         """Start a term, so that new messages get indexes that no other leader has used."""
         line = self.line
-        self.fed_until = -1
+        self.caught_up_to = -1
         self.missing_until = 0
         if line.next_index < term << TERM_BITS:
-            self.had_until = min(line.next_index, self.gap_at)
+            self.previous_term_end = min(line.next_index, self.gap_at)
             line.next_index = term << TERM_BITS
         self.gap_at = NO_INDEX
-        line.seen_index = line.next_index
+        line.offered_index = line.next_index
         line.arrivals = Arrivals()
 
-    def never_had(self, ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
+    def missed_ranges(self, ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
         """Return the parts of these ranges that an earlier leader accepted but this node never
         received.
         """
         term_start = self.line.next_index >> TERM_BITS << TERM_BITS
         return [
-            (max(first, int(self.had_until)), min(last, int(term_start) - 1))
+            (max(first, int(self.previous_term_end)), min(last, int(term_start) - 1))
             for first, last in ranges
-            if last >= self.had_until and first < term_start
+            if last >= self.previous_term_end and first < term_start
         ]
 
     def may_have_missed(self, index: i64) -> bool:
         """Return whether this index belongs to a term too old to tell whether this node received
         the message.
         """
-        return self.had_until != NO_INDEX and index >> TERM_BITS < self.had_until >> TERM_BITS
+        return (
+            self.previous_term_end != NO_INDEX
+            and index >> TERM_BITS < self.previous_term_end >> TERM_BITS
+        )
 
     def _paged_out_entry(self, index: i64) -> QueueEntry:
         """Create an outstanding entry for a message that is only on disk on this node."""
-        entry = QueueEntry(absent_message(0), self.line, index)
+        entry = QueueEntry(evicted_message(0), self.line, index)
         entry.state = WRITTEN
         entry.file = IN_SEGMENT
         entry.redelivered = True
@@ -395,10 +398,10 @@ class Replica(LogObserver):
         for entry in list(self.entries.values()):
             line.settle(entry)
         log.backlog.close()
-        log.witness = None
+        log.observer = None
 
 
-def put_ready(line: Line, entries: list[QueueEntry], last_held: i64 = -1) -> None:
+def restore_ready(line: Line, entries: list[QueueEntry], last_held: i64 = -1) -> None:
     """Make entries recovered from the journal ready. `entries` must be in index order.
 
     They may be interleaved with messages in segments or held by clients; `last_held` is the highest
@@ -438,10 +441,10 @@ def attach(line: Line, replicator: Replicator | None) -> Replica:
     """
     log = line.log
     assert log is not None, line.id
-    replica = log.witness
+    replica = log.observer
     if not isinstance(replica, Replica):
         replica = Replica(line)
-        log.witness = replica
-        line.keeps_all = True
-    replica.copier = replicator
+        log.observer = replica
+        line.stores_transient = True
+    replica.replicator = replicator
     return replica

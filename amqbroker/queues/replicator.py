@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 class Replicator:
     """An observer of all changes to a queue that this node leads."""
 
-    def line_made(self, line: Line) -> None:
+    def line_created(self, line: Line) -> None:
         """Handle the creation of a line for a newly used priority."""
         raise NotImplementedError
 

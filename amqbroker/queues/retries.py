@@ -16,10 +16,15 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.log import WARNING
-from amqbroker.queues.discard import DELIVERY_LIMIT, EXPIRED, HELD_BYTES_MAX, HELD_MAX
+from amqbroker.queues.discard import (
+    DELIVERY_LIMIT,
+    EXPIRED,
+    PENDING_DEAD_LETTER_BYTES_MAX,
+    PENDING_DEAD_LETTERS_MAX,
+)
 from amqbroker.queues.rules import NO_LIMIT
 from amqbroker.queues.sorted_entries import BY_TAG, SortedEntries
-from amqbroker.queues.waiting import Waiting
+from amqbroker.queues.waiting import WaitingMessages
 from amqbroker.timers import TimerTarget
 
 if TYPE_CHECKING:
@@ -29,7 +34,7 @@ if TYPE_CHECKING:
     from amqbroker.timers import Timer
 
 # The maximum number of messages made ready at once, and the pause before the next batch.
-BACK_AT_ONCE: Final = 2048
+REQUEUE_BATCH_SIZE: Final = 2048
 PAUSE_S: Final = 0.001
 MICROSECONDS: Final = 1_000_000
 # The requeue counts at which two backoffs are compared. An exponential backoff reaches its maximum
@@ -37,7 +42,7 @@ MICROSECONDS: Final = 1_000_000
 COMPARED_RETURNS: Final = (*range(1, 65), 1 << 40)
 
 
-def count_returns(queue: Queue, entries: list[QueueEntry], failed: bool) -> list[QueueEntry]:
+def record_requeues(queue: Queue, entries: list[QueueEntry], failed: bool) -> list[QueueEntry]:
     """Persist the delivery counts of requeued entries, and return those that can be redelivered
     immediately.
 
@@ -54,7 +59,7 @@ def count_returns(queue: Queue, entries: list[QueueEntry], failed: bool) -> list
         kept.append(entry)
         log = entry.line.log
         if log is not None:
-            log.returned(entry)
+            log.record_requeue(entry)
     if over_limit:
         queue.discard(over_limit, DELIVERY_LIMIT)
     backoff = queue.rules.backoff
@@ -69,15 +74,15 @@ def _apply_backoff(
     groups = queue.groups
     immediate: list[QueueEntry] = []
     for entry in entries:
-        wait_ms = backoff.wait_ms(entry.deliveries, failed)
+        wait_ms = backoff.delay_ms(entry.deliveries, failed)
         if entry.expires_at != 0:
             # An already expired message is delayed for 1 ms, and then discarded by the retry timer.
             wait_ms = min(wait_ms, max(entry.expires_at + 1 - queue.turn.wall_ms(), 1))
-        if wait_ms > 0 and (groups is None or groups.keeps(entry)):
+        if wait_ms > 0 and (groups is None or groups.retain_slot(entry)):
             retries.add(entry, queue.turn.now + wait_ms / 1000)
         else:
             immediate.append(entry)
-    retries.settle_in()
+    retries.update_timer()
     return immediate
 
 
@@ -88,7 +93,7 @@ def is_shorter(new: Backoff | None, old: Backoff | None) -> bool:
     if old is None or new is None:
         return old is not None
     return any(
-        new.wait_ms(returns, failed) < old.wait_ms(returns, failed)
+        new.delay_ms(returns, failed) < old.delay_ms(returns, failed)
         for returns in COMPARED_RETURNS
         for failed in (False, True)
     )
@@ -98,11 +103,11 @@ def delay_again(queue: Queue, entry: QueueEntry, due_at: float) -> None:
     """Put a message back among the delayed ones, with its original due time."""
     retries = queue.retries or Retries(queue)
     retries.add(entry, due_at)
-    retries.settle_in()
+    retries.update_timer()
 
 
 @final
-class Retries(Waiting):
+class Retries(WaitingMessages):
     """The delayed messages of one queue. `queue.retries` is None while there are none."""
 
     __slots__ = ("_ahead_s", "_by_time", "_has_warned", "_queue", "_timer", "is_full")
@@ -122,7 +127,7 @@ class Retries(Waiting):
     def add(self, entry: QueueEntry, due_at: float) -> None:
         """Delay a message until this monotonic time. The caller must then update the timer."""
         entry.delivery_tag = int((due_at + self._ahead_s) * MICROSECONDS)
-        self.enter(entry)
+        self.add_entry(entry)
         self._by_time.add(entry)
         self._queue.turn.delayed_quota.count += 1
 
@@ -130,7 +135,7 @@ class Retries(Waiting):
         """Return the monotonic time at which a message's delay ends."""
         return float(entry.delivery_tag) / MICROSECONDS - self._ahead_s
 
-    def settle_in(self, not_before: float = 0.0) -> None:
+    def update_timer(self, not_before: float = 0.0) -> None:
         """Set the timer for the next due message, or detach from the queue if there is none."""
         queue = self._queue
         timer = self._timer
@@ -149,7 +154,7 @@ class Retries(Waiting):
         if timer is None or timer.deadline > deadline:
             if timer is not None:
                 queue.turn.timers.cancel(timer)
-            self._timer = queue.turn.timers.set(deadline, Alarm(self), 0)
+            self._timer = queue.turn.timers.set(deadline, RetryTimer(self), 0)
 
     def check_full(self) -> None:
         """Stop deliveries while the queue or the node has too many delayed messages."""
@@ -160,8 +165,9 @@ class Retries(Waiting):
             return
         self.is_full = is_full
         backlog = queue.dead_letters
-        queue.holds_back = is_full or (
-            backlog is not None and backlog.has_blocked(HELD_MAX, HELD_BYTES_MAX)
+        queue.is_suspended = is_full or (
+            backlog is not None
+            and backlog.has_blocked(PENDING_DEAD_LETTERS_MAX, PENDING_DEAD_LETTER_BYTES_MAX)
         )
         queue.wake()
         if is_full and not self._has_warned:
@@ -174,39 +180,39 @@ class Retries(Waiting):
                 queue=queue.name,
             )
 
-    def alarm_rang(self, now: float) -> None:
+    def timer_fired(self, now: float) -> None:
         """Requeue the due messages when the timer fires."""
         self._timer = None
-        self.come_back(now)
+        self.requeue_due(now)
 
-    def come_back(self, now: float) -> None:
+    def requeue_due(self, now: float) -> None:
         """Make a batch of due messages ready, and discard those that have expired."""
         queue = self._queue
         wall_ms = queue.turn.wall_ms()
         due: list[QueueEntry] = []
         expired: list[QueueEntry] = []
-        for _ in range(BACK_AT_ONCE):
+        for _ in range(REQUEUE_BATCH_SIZE):
             entry = self._by_time.first()
             if entry is None or self.due_at(entry) > now + 1 / MICROSECONDS:
                 break
             self._remove(entry)
             (expired if 0 < entry.expires_at <= wall_ms else due).append(entry)
-        self.settle_in(now + PAUSE_S)
+        self.update_timer(now + PAUSE_S)
         if expired:
             queue.discard(expired, EXPIRED)
-        queue.come_back(due)
+        queue.make_ready(due)
 
-    def pass_time(self, seconds: float) -> None:
+    def advance_clock(self, seconds: float) -> None:
         """Shorten all delays, because the wall clock has jumped forward."""
         self._ahead_s += seconds
-        self.come_back(self._queue.turn.now)
+        self.requeue_due(self._queue.turn.now)
 
-    def end(self) -> None:
+    def make_all_due(self) -> None:
         """Make all messages due now. They become ready when the timer fires."""
         now = self._queue.turn.now
         for entry in self._clear():
             self.add(entry, now)
-        self.settle_in()
+        self.update_timer()
 
     def pick(self, line_id: i64, index: i64) -> QueueEntry | None:
         """Remove and return the delayed message with this index, if any. It keeps its group
@@ -216,35 +222,35 @@ class Retries(Waiting):
         if entry is None or entry.queue_id != line_id or entry.index != index:
             return None
         self._remove(entry)
-        self.settle_in()
+        self.update_timer()
         return entry
 
     def take_all(self) -> list[QueueEntry]:
         """Remove and return all messages."""
         entries = self._clear()
-        self.settle_in()
+        self.update_timer()
         return entries
 
-    def let_go(self) -> None:
+    def release_entries(self) -> None:
         self._clear()
 
     def _remove(self, entry: QueueEntry) -> None:
-        self.leave(entry)
+        self.remove_entry(entry)
         self._by_time.remove(entry)
         self._queue.turn.delayed_quota.release(1)
 
     def _clear(self) -> list[QueueEntry]:
         self._by_time = SortedEntries(BY_TAG)
         self._queue.turn.delayed_quota.release(self.entries.count)
-        return self.leave_all()
+        return self.remove_all_entries()
 
 
 @final
-class Alarm(TimerTarget):
+class RetryTimer(TimerTarget):
     """The timer that ends retry delays."""
 
     def __init__(self, retries: Retries) -> None:
         self._retries = retries
 
     def on_timer(self, kind: int, now: float) -> None:
-        self._retries.alarm_rang(now)
+        self._retries.timer_fired(now)

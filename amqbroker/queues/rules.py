@@ -120,7 +120,7 @@ class Rules:
         self.cache_ttl_ms: i64 = options.number("cache-ttl", DEFAULT_CACHE_TTL_MS)
         self.cache_size: i64 = options.number("cache-size", DEFAULT_CACHE_SIZE)
 
-    def limit_messages(self) -> bool:
+    def needs_message_checks(self) -> bool:
         """Return whether each published message needs a check: for a TTL, a length limit, its
         group, or deduplication."""
         return (

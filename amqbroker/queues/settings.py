@@ -41,7 +41,7 @@ class Settings:
         self.is_paused = is_paused
         self.history = history
 
-    def earlier(self) -> list[Table]:
+    def previous_arguments(self) -> list[Table]:
         """Return the queue's previous argument tables."""
         return list(self.history) if self.declared is None else [self.declared, *self.history]
 

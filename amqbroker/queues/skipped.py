@@ -10,14 +10,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.queues.sorted_entries import precedes
-from amqbroker.queues.waiting import Waiting
+from amqbroker.queues.waiting import WaitingMessages
 
 if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.queue import Queue
 
 # The number of messages restored at a time, so that paged-out ones share a disk read.
-RESTORED_AT_ONCE: Final = 64
+RESTORE_BATCH_SIZE: Final = 64
 
 
 def skip(queue: Queue, entry: QueueEntry) -> None:
@@ -29,11 +29,11 @@ def skip(queue: Queue, entry: QueueEntry) -> None:
         queue.turn.skipped[queue.id] = skipped
         # The delivery loop checks for skipped messages only if this flag is set.
         queue.has_rules = True
-    skipped.enter(entry)
+    skipped.add_entry(entry)
 
 
 @final
-class Skipped(Waiting):
+class Skipped(WaitingMessages):
     """The skipped messages of one queue. `queue.skipped` is None while there are none."""
 
     __slots__ = ("_queue",)
@@ -52,7 +52,7 @@ class Skipped(Waiting):
         has_head = line.ready.count > 0 and not line.is_head_uncommitted()
         if has_head and not precedes(first, line.id, line.first_index()):
             return False
-        entries = self.entries.some(RESTORED_AT_ONCE)
+        entries = self.entries.first_n(RESTORE_BATCH_SIZE)
         for entry in entries:
             self.take(entry)
         self._queue.put_back(entries)
@@ -60,17 +60,17 @@ class Skipped(Waiting):
 
     def take(self, entry: QueueEntry) -> None:
         """Remove one message."""
-        self.leave(entry)
+        self.remove_entry(entry)
         if self.entries.count == 0:
             self._close()
 
     def take_all(self) -> list[QueueEntry]:
         """Remove and return all messages."""
         self._close()
-        return self.leave_all()
+        return self.remove_all_entries()
 
-    def let_go(self) -> None:
-        self.leave_all()
+    def release_entries(self) -> None:
+        self.remove_all_entries()
 
     def _close(self) -> None:
         self._queue.skipped = None

@@ -16,7 +16,7 @@ CHUNK_MAX: Final = 512
 
 # Sort orders. The first is delivery order: by descending priority, then by index. It also breaks
 # ties in the other two.
-BY_PLACE: Final = 0
+BY_DELIVERY_ORDER: Final = 0
 BY_EXPIRY: Final = 1
 BY_TAG: Final = 2
 
@@ -34,7 +34,7 @@ class SortedEntries:
 
     __slots__ = ("_chunks", "_order", "count")
 
-    def __init__(self, order: i64 = BY_PLACE) -> None:
+    def __init__(self, order: i64 = BY_DELIVERY_ORDER) -> None:
         self._order: i64 = order
         # No chunk is empty.
         self._chunks: list[list[QueueEntry]] = []
@@ -93,7 +93,7 @@ class SortedEntries:
         chunk = self._chunks[number]
         return chunk[self._find_position(chunk, 0, line_id, index)]
 
-    def some(self, count_max: i64) -> list[QueueEntry]:
+    def first_n(self, count_max: i64) -> list[QueueEntry]:
         """Return the first `count_max` entries."""
         found: list[QueueEntry] = []
         for chunk in self._chunks:
@@ -104,10 +104,10 @@ class SortedEntries:
 
     def entries(self) -> list[QueueEntry]:
         """Return all entries in order."""
-        return self.some(self.count)
+        return self.first_n(self.count)
 
     def _rank(self, entry: QueueEntry) -> i64:
-        if self._order == BY_PLACE:
+        if self._order == BY_DELIVERY_ORDER:
             return 0
         return entry.expires_at if self._order == BY_EXPIRY else entry.delivery_tag
 

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64
 
-from amqbroker.message import HELD_ELSEWHERE
+from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.sorted_entries import SortedEntries
 from amqbroker.queues.state_names import (
@@ -32,7 +32,7 @@ from amqbroker.queues.state_names import (
     UNACKNOWLEDGED,
 )
 from amqbroker.queues.unacked import Holder
-from amqbroker.queues.waiting import Waiting
+from amqbroker.queues.waiting import WaitingMessages
 
 if TYPE_CHECKING:
     from amqbroker.queues.line import Line
@@ -82,15 +82,15 @@ def entries_in(queue: Queue, state: str, count_max: int = ALL) -> list[QueueEntr
         return heapq.nsmallest(count_max, own, key=_delivery_order)
     found: list[QueueEntry] = []
     for entries in _lists(queue, state):
-        found.extend(entries.some(count_max - len(found)))
+        found.extend(entries.first_n(count_max - len(found)))
     return found
 
 
 def unacknowledged_of(holder: Holder) -> list[QueueEntry]:
     """Return a holder's unacknowledged entries from queues on this node."""
-    if isinstance(holder, Waiting):
+    if isinstance(holder, WaitingMessages):
         return []
-    return [entry for entry in holder.held() if entry.file != HELD_ELSEWHERE]
+    return [entry for entry in holder.held() if entry.file != ON_REMOTE_NODE]
 
 
 def sample_ages(line: Line, oldest_unacked: i64) -> None:
@@ -102,7 +102,7 @@ def sample_ages(line: Line, oldest_unacked: i64) -> None:
     oldest = line.next_index
     for state in STATES:
         oldest = min(oldest, _oldest_index(line, state))
-    line.look_at_arrivals(line.queue.turn.now, oldest)
+    line.sample_arrivals(line.queue.turn.now, oldest)
 
 
 def _oldest_index(line: Line, state: str) -> i64:
@@ -117,7 +117,7 @@ def _oldest_index(line: Line, state: str) -> i64:
     return oldest
 
 
-def _waiting(queue: Queue, state: str) -> Waiting | None:
+def _waiting(queue: Queue, state: str) -> WaitingMessages | None:
     if state == READY:
         return queue.skipped
     if state == BLOCKED:
@@ -154,6 +154,6 @@ def retry_now(queue: Queue) -> int:
     count = int(queue.retrying_count())
     retries = queue.retries
     if retries is not None:
-        retries.end()
-        retries.come_back(queue.turn.now)
+        retries.make_all_due()
+        retries.requeue_due(queue.turn.now)
     return count

@@ -13,18 +13,22 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.log import LogLine
-from amqbroker.queues.discard import HELD_BYTES_MAX, HELD_MAX, REASONS
+from amqbroker.queues.discard import (
+    PENDING_DEAD_LETTER_BYTES_MAX,
+    PENDING_DEAD_LETTERS_MAX,
+    REASONS,
+)
 from amqbroker.queues.memory import Memory
 from amqbroker.queues.waiting import Quota
 from amqbroker.store.segment_outbox import SegmentOutbox
 from amqbroker.timers import Timers
-from amqbroker.traffic import History, Waits
+from amqbroker.traffic import History, WaitHistogram
 
 if TYPE_CHECKING:
     from amqbroker.message import Message
-    from amqbroker.queues.deduplication import SeenIds
+    from amqbroker.queues.deduplication import DeduplicationCache
     from amqbroker.queues.discard import Discard
-    from amqbroker.queues.groups import Groups
+    from amqbroker.queues.groups import MessageGroups
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.retries import Retries
     from amqbroker.queues.skipped import Skipped
@@ -33,15 +37,15 @@ if TYPE_CHECKING:
 
 # The work budget of a turn, applied separately to input and to deliveries. It amounts to a few
 # milliseconds.
-WORK_A_TURN: Final = 8_192
+WORK_PER_TURN: Final = 8_192
 # One connection may use this fraction of the budget, which covers one socket read of small messages
 # for a single queue.
 SHARE_DIVISOR: Final = 4
 # Once a turn has used this multiple of its budget, further input waits for the next turn.
-LONG_TURNS: Final = 2
+OVERRUN_FACTOR: Final = 2
 # The maximum number of blocked, or of delayed, messages in one queue. Their entries take 160 MB,
 # excluding bodies.
-HELD_BACK_MAX: Final = 1_000_000
+WAITING_PER_QUEUE_MAX: Final = 1_000_000
 
 
 class Forwarder:
@@ -51,7 +55,7 @@ class Forwarder:
         """Forward a message to the queue's leader. The result is as for `Queue.enqueue`."""
         raise NotImplementedError
 
-    def queue_gone(self, queue: Queue) -> None:
+    def queue_deleted(self, queue: Queue) -> None:
         """Handle the deletion of a queue."""
         raise NotImplementedError
 
@@ -81,7 +85,7 @@ class Turn:
         self.served: i64 = 0
         # The last time publishers outpaced active consumers: all were at their limits and a long
         # backlog remained.
-        self.outrun_at = -1.0
+        self.outpaced_at = -1.0
         # Discarded messages that are waiting to be routed to a dead-letter exchange.
         self.discards: list[Discard] = []
         # The number of entries in `discards`.
@@ -89,52 +93,52 @@ class Turn:
         # The total number of dead-lettered messages, by reason.
         self.deaths = [0] * len(REASONS)
         # The count and size of unrouted dead letters at which a queue suspends deliveries.
-        self.dying_max: i64 = HELD_MAX
-        self.dying_bytes_max: i64 = HELD_BYTES_MAX
+        self.unrouted_max: i64 = PENDING_DEAD_LETTERS_MAX
+        self.unrouted_bytes_max: i64 = PENDING_DEAD_LETTER_BYTES_MAX
         # The message being enqueued may be a duplicate: it is a dead letter from a replicated
         # queue.
-        self.may_repeat = False
+        self.may_be_duplicate = False
         # A full queue may refuse the message being enqueued, although there is no publisher to
         # notify.
         self.may_be_refused = False
         # The length limits have already been checked for the message being enqueued.
-        self.room_is_known = False
+        self.limits_checked = False
         # The deduplication caches that have new ids for the next batch.
-        self.remembering: list[SeenIds] = []
+        self.dirty_caches: list[DeduplicationCache] = []
         # The watermarks of queues with uncommitted messages.
         self.uncommitted: list[Watermark] = []
         # Queues, by id, whose drops are postponed until dead-letter routing catches up.
         self.stalled: dict[int, Queue] = {}
         # The delayed, blocked and skipped messages of each queue that has any, by queue id.
         self.retries: dict[int, Retries] = {}
-        self.parking: dict[int, Groups] = {}
+        self.blocked_groups: dict[int, MessageGroups] = {}
         self.skipped: dict[int, Skipped] = {}
         # The limits on delayed and blocked messages: per queue, and for the whole node.
-        self.held_back_max: i64 = HELD_BACK_MAX
+        self.waiting_per_queue_max: i64 = WAITING_PER_QUEUE_MAX
         self.delayed_quota = Quota()
         self.blocked_quota = Quota()
         # Returns every object that holds messages outside the ready lists.
         self.holders: Callable[[], list[Holder]] = _no_holders if holders is None else holders
         self.log_lines: list[LogLine] = []
         # The number and time of the latest statistics sample (traffic.py).
-        self.moment: i64 = 0
+        self.sample_number: i64 = 0
         self.sampled_at = 0.0
         # The node's per-minute statistics, and the number of the latest minute.
         self.minutes = History()
         self.minute: i64 = 0
-        self.waits = Waits()
+        self.waits = WaitHistogram()
         # The number of messages lost because they could not be read from disk.
         self.messages_lost = 0
         # The work done in this turn (commands, entries created and settled, queues served), and its
         # budget, which applies separately to input and to deliveries.
         self.work: i64 = 0
-        self.work_max: i64 = WORK_A_TURN
+        self.work_max: i64 = WORK_PER_TURN
         # Returns the Unix time in seconds. If it is None, the monotonic time is used instead.
         self.clock: Callable[[], float] | None = None
         # The number of seconds by which `clock` lags the time that the cluster has agreed on.
-        self.clock_behind = 0.0
+        self.clock_offset = 0.0
 
-    def share(self) -> i64:
+    def connection_work_limit(self) -> i64:
         """Return the value of `work` at which the current connection must yield.
 
         Once the turn is over budget, each connection gets a single command, so that small requests
@@ -142,7 +146,7 @@ class Turn:
         """
         if self.work < self.work_max:
             return self.work + self.work_max // SHARE_DIVISOR
-        return self.work + 1 if self.work < LONG_TURNS * self.work_max else self.work
+        return self.work + 1 if self.work < OVERRUN_FACTOR * self.work_max else self.work
 
     def log(self, level: int, text: str, **fields: object) -> None:
         """Queue a line for the I/O layer to log."""
@@ -155,4 +159,4 @@ class Turn:
         suspended.
         """
         clock = self.clock
-        return i64(((self.now if clock is None else clock()) + self.clock_behind) * 1000)
+        return i64(((self.now if clock is None else clock()) + self.clock_offset) * 1000)

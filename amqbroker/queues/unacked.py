@@ -38,17 +38,17 @@ class Holder:
         """Return the held entries whose messages are in memory."""
         raise NotImplementedError
 
-    def let_go(self) -> None:
+    def release_entries(self) -> None:
         """Drop all references to the held entries without settling them."""
         raise NotImplementedError
 
 
-class Lender(Holder):
+class ExternalHolder(Holder):
     """A holder of unacknowledged messages that is not a local channel, such as a lease or a
     move.
     """
 
-    def leave(self, queue: Queue) -> list[QueueEntry]:
+    def surrender(self, queue: Queue) -> list[QueueEntry]:
         """Give up and return the entries held from a queue, because another node now leads it."""
         raise NotImplementedError
 
@@ -109,7 +109,7 @@ class Unacked:
         """Remove and return up to `count` of the oldest deliveries."""
         return self._take_range(min(self._head + count, len(self._entries)))
 
-    def take_part(self, delivery_tag: i64, count: i64) -> list[QueueEntry]:
+    def take_batch_before(self, delivery_tag: i64, count: i64) -> list[QueueEntry]:
         """Remove and return a batch of up to `count` deliveries that precede this tag, oldest
         first.
 
@@ -147,14 +147,14 @@ class Unacked:
         size: i64 = len(self._entries)
         while position < size:
             entry = self._entries[position]
-            if entry.outstanding and not entry.message.is_absent():
+            if entry.outstanding and not entry.message.is_evicted():
                 break
             position += 1
         self._first_loaded = position
         return [
             entry
             for entry in self._entries[position:]
-            if entry.outstanding and not entry.message.is_absent()
+            if entry.outstanding and not entry.message.is_evicted()
         ]
 
     def replace(self, entries: dict[int, QueueEntry]) -> None:
@@ -241,14 +241,14 @@ def delivery_tag_of(entry: QueueEntry) -> int:
     return entry.delivery_tag
 
 
-def forget_limited(entries: list[QueueEntry]) -> i64:
-    """Clear the entries' `limited` flags, and return how many were set.
+def clear_global_prefetch_flags(entries: list[QueueEntry]) -> i64:
+    """Clear the entries' `counts_in_global_prefetch` flags, and return how many were set.
 
     The caller must release that many from the channel's global prefetch count.
     """
     counted: i64 = 0
     for entry in entries:
-        if entry.limited:
-            entry.limited = False
+        if entry.counts_in_global_prefetch:
+            entry.counts_in_global_prefetch = False
             counted += 1
     return counted

@@ -28,14 +28,14 @@ WAITING_BYTES: Final = 200
 WATERMARK_DIVISOR: Final = 4
 # A fifth of a quota is reserved for queues with fewer waiting messages than this, so that one long
 # backlog does not stop all other queues.
-FEW: Final = 1024
+SMALL_BACKLOG_MAX: Final = 1024
 RESERVE_DIVISOR: Final = 5
 # Queues that hit the quota resume when this fraction of it has been freed.
 RESUME_DIVISOR: Final = 64
 UNLIMITED: Final = 1 << 60
 
 
-class Waiting(Holder):
+class WaitingMessages(Holder):
     """The messages of one queue that are waiting for the same reason, and their total body size."""
 
     __slots__ = ("body_bytes", "entries")
@@ -44,19 +44,19 @@ class Waiting(Holder):
         self.entries = SortedEntries()
         self.body_bytes: i64 = 0
 
-    def enter(self, entry: QueueEntry) -> None:
+    def add_entry(self, entry: QueueEntry) -> None:
         """Add an entry to the list."""
         entry.outstanding = True
         self.entries.add(entry)
         self.body_bytes += entry.message.body_bytes()
 
-    def leave(self, entry: QueueEntry) -> None:
+    def remove_entry(self, entry: QueueEntry) -> None:
         """Remove an entry from the list."""
         entry.outstanding = False
         self.entries.remove(entry)
         self.body_bytes -= entry.message.body_bytes()
 
-    def leave_all(self) -> list[QueueEntry]:
+    def remove_all_entries(self) -> list[QueueEntry]:
         """Empty the list, and return its entries."""
         entries = self.entries.entries()
         for entry in entries:
@@ -69,7 +69,7 @@ class Waiting(Holder):
         return self.entries.entries()
 
     def loaded(self) -> list[QueueEntry]:
-        return [entry for entry in self.held() if not entry.message.is_absent()]
+        return [entry for entry in self.held() if not entry.message.is_evicted()]
 
 
 @final
@@ -93,10 +93,10 @@ class Quota:
 
         If the node-wide limit is the obstacle, the queue is woken when capacity is freed.
         """
-        if present >= queue.turn.held_back_max:
+        if present >= queue.turn.waiting_per_queue_max:
             return False
         limit = self.count_max
-        if present >= FEW:
+        if present >= SMALL_BACKLOG_MAX:
             limit -= limit // RESERVE_DIVISOR
         if self.count < limit:
             return True

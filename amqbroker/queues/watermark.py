@@ -43,7 +43,7 @@ def update_watermark(queue: Queue) -> None:
     needs_replicas = queue.type.delivers_after_commit or queue.groups is not None
     if (
         log is not None
-        and ((needs_replicas and queue.placement is not None) or queue.seen is not None)
+        and ((needs_replicas and queue.placement is not None) or queue.deduplication is not None)
         and effective_definition(rules.policy, rules.operator_policy).get(REPLICATION) != ASYNC
     ):
         if queue.watermark is None:
@@ -140,7 +140,9 @@ class Watermark:
         With a full or failed disk this is False, so that consumers can still drain the committed
         ones.
         """
-        return self._last is not None and not self._journal.broken and not self._journal.is_full()
+        return (
+            self._last is not None and not self._journal.broken and not self._journal.is_disk_full()
+        )
 
     def wait(self, waiter: WaitingGet) -> None:
         """Complete `waiter` once all currently uncommitted messages are committed."""
@@ -162,8 +164,8 @@ class Watermark:
         waiting = self._waiting
         while waiting and (not self.is_pending() or waiting[0][0] < runs[0].position):
             waiter = waiting.popleft()[1]
-            if waiter.is_wanted():
-                waiter.answer()
+            if waiter.is_active():
+                waiter.complete()
 
     def reset(self) -> None:
         """Release all messages. Waiting commands resume at the next `advance`."""
@@ -177,7 +179,7 @@ class Watermark:
             self._queue.turn.uncommitted.append(self)
 
     def _is_committed(self, position: i64) -> bool:
-        copier = self._queue.copier
+        copier = self._queue.replicator
         return position <= self._journal.synced_position and (
             copier is None or copier.has_stored(position)
         )

@@ -21,8 +21,8 @@ from amqbroker.config.changes import with_data_dir
 from amqbroker.errors import DiskError
 from amqbroker.server import logs
 from amqbroker.server.listeners import StartError
-from amqbroker.server.reload import ConfigReloader, Reread
-from amqbroker.store.files import FolderLock
+from amqbroker.server.reload import ConfigReader, ConfigReloader
+from amqbroker.store.files import DirectoryLock
 
 logger = logging.getLogger("amqbroker")
 
@@ -31,7 +31,7 @@ logger = logging.getLogger("amqbroker")
 class Application:
     """The life cycle of a process's broker: start-up, shutdown, `stop_app` and `start_app`."""
 
-    def __init__(self, config: Config, reread: Reread | None) -> None:
+    def __init__(self, config: Config, reread: ConfigReader | None) -> None:
         self.config = config
         # Set to stop the broker, or to end the wait for start_app.
         self.stop = anyio.Event()
@@ -46,25 +46,25 @@ class Application:
         # The error from the last start_app, or "" if it has not failed.
         self.failure = ""
 
-    def begins(self, reloader: ConfigReloader) -> None:
+    def set_reloader(self, reloader: ConfigReloader) -> None:
         """Direct SIGHUP to the broker that is starting."""
         self._reloader = reloader
 
-    def serves(self) -> None:
+    def mark_serving(self) -> None:
         """Record that the broker has started accepting clients."""
         self._has_served = True
 
-    def hang_up(self) -> None:
+    def handle_sighup(self) -> None:
         """Handle SIGHUP. A stopped broker ignores it, as it rereads its configuration on start."""
         if self._reloader is not None:
-            self._reloader.hang_up()
+            self._reloader.handle_sighup()
 
-    def end(self) -> None:
+    def request_exit(self) -> None:
         """Stop the broker and let the process exit."""
         self._must_exit = True
         self.stop.set()
 
-    async def must_start(self) -> bool:
+    async def wait_until_startable(self) -> bool:
         """Wait until the broker should start, and return False if the process should exit instead.
 
         The first call returns immediately; after stop_app, a call waits for start_app. Raises
@@ -78,7 +78,7 @@ class Application:
         await self._wait_for_start()
         return self._start_requested and not self._must_exit
 
-    def bears(self, error: BaseException) -> bool:
+    def handle_start_error(self, error: BaseException) -> bool:
         """Return whether the error is a failed start_app, and if so record it for the command.
 
         The process survives such an error and waits for another start_app.
@@ -102,7 +102,7 @@ class Application:
         gc.unfreeze()
         gc.collect()
         directory = Path(self.config.data_dir)
-        lock = FolderLock(directory)
+        lock = DirectoryLock(directory)
         control = ControlServer(directory, commands_while_stopped(self))
         try:
             await control.open()

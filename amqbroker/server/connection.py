@@ -49,7 +49,7 @@ READ_BYTES: Final = 4 * SLICE_BYTES
 # publisher that sends less than a slice at a time is never paused.
 YIELD_S: Final = 0.001
 # An upper bound on the reads needed to drain a socket's receive buffer.
-LAST_READS_MAX: Final = 128
+DRAIN_READS_MAX: Final = 128
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -97,8 +97,8 @@ class Connection:
         """Register the accepted socket. asyncio and uvloop already disable Nagle's algorithm."""
         host, port = address_of(transport.get_extra_info("peername"))
         descriptor = transport.get_extra_info("socket").fileno()
-        is_within_limit = self._runner.file_limit.leaves_files(descriptor, f"{host}:{port}")
-        if not is_within_limit or self._runner.turns_away:
+        is_within_limit = self._runner.file_limit.admit(descriptor, f"{host}:{port}")
+        if not is_within_limit or self._runner.refuses_clients:
             cast("asyncio.Transport", transport).abort()
             return
         self._transport = cast("asyncio.Transport", transport)
@@ -122,14 +122,14 @@ class Connection:
         self._slices = [bytes(data[at : at + step]) for at in reversed(starts)]
         # After a large read, libuv would read up to 32 more times before serving another socket.
         if self._feed_slice() or nbytes > SLICE_BYTES:
-            self._runner.waiting[self.id] = self
+            self._runner.paused_connections[self.id] = self
             if self._transport is not None:
                 self._transport.pause_reading()
 
     def eof_received(self) -> bool:
         """Handle the peer's EOF. Return True to keep the socket open for the remaining output."""
         self._feed_all_slices()
-        if self._runner.ended(self.id) or self._tls is not None:
+        if self._runner.eof_received(self.id) or self._tls is not None:
             self.flush()
             has_output = not self._is_writable or not self._runner.node.must_close(self.id)
             return self._tls is None and has_output
@@ -164,7 +164,7 @@ class Connection:
         socket = transport.get_extra_info("socket")
         descriptor = -1 if socket is None else socket.fileno()
         buffer = self._runner.read_buffer
-        for _ in range(LAST_READS_MAX):
+        for _ in range(DRAIN_READS_MAX):
             try:
                 count = os.readv(descriptor, [buffer])
             except OSError:
@@ -184,12 +184,12 @@ class Connection:
 
     # Methods for the runner.
 
-    def read_on(self) -> None:
+    def continue_reading(self) -> None:
         """Pass the next pending slice to the node, or resume reading if there is none."""
         # With no slice left, the connection has already yielded after its last one. Yielding again
         # would let a consumer that never reads block this connection forever.
         if self._feed_slice() if self._slices else self._runner.node.must_pause(self.id):
-            self._runner.waiting[self.id] = self
+            self._runner.paused_connections[self.id] = self
         elif self._transport is not None:
             self._transport.resume_reading()
 
@@ -197,7 +197,7 @@ class Connection:
         """Pass the next slice to the node, and return whether reading must pause."""
         data = self._slices.pop()
         self._runner.received(self.id, data)
-        must_wait = self._runner.must_wait(self, len(data) >= SLICE_BYTES)
+        must_wait = self._runner.must_pause_reading(self, len(data) >= SLICE_BYTES)
         return must_wait or bool(self._slices)
 
     def flush(self) -> None:
@@ -226,11 +226,11 @@ class Connection:
             return
         if self._linger is None:
             self._slices.clear()
-            self._runner.waiting.pop(self.id, None)
+            self._runner.paused_connections.pop(self.id, None)
             self._linger = Linger(self, transport, self._runner.read_buffer, self._runner.loop)
         if self._is_writable:
             self._is_writable = False
-            self._linger.all_is_said()
+            self._linger.half_close()
 
     def transport(self) -> asyncio.Transport | None:
         """Return the transport, or None if it is closed or closing."""

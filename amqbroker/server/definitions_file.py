@@ -8,9 +8,9 @@ from typing import Final
 
 from amqbroker import log
 from amqbroker.config import Config
-from amqbroker.core.apply_config import warn_of_nobody
+from amqbroker.core.apply_config import warn_if_no_users
 from amqbroker.core.broker import Broker
-from amqbroker.management.definitions.export import counted, read_document
+from amqbroker.management.definitions.export import format_counts, read_document
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.node import Node
 from amqbroker.store.journal import Journal
@@ -33,9 +33,9 @@ def import_file(broker: Broker, file: str) -> None:
             pass
     errors = importer.problems + importer.failures
     if errors:
-        raise DefinitionsError("\n".join(f"{file}: {line}" for line in shortened(errors)))
-    report(broker, importer)
-    warn_of_nobody(broker)
+        raise DefinitionsError("\n".join(f"{file}: {line}" for line in truncate_lines(errors)))
+    log_import(broker, importer)
+    warn_if_no_users(broker)
 
 
 def check_file(config: Config) -> tuple[list[str], list[str]]:
@@ -53,8 +53,11 @@ def check_file(config: Config) -> tuple[list[str], list[str]]:
     for _ in importer.check():
         pass
     return (
-        [f"{file}: {line}" for line in shortened(importer.problems)],
-        [f"{file}: {line}" for line in shortened(importer.notes) + shortened(importer.losses)],
+        [f"{file}: {line}" for line in truncate_lines(importer.problems)],
+        [
+            f"{file}: {line}"
+            for line in truncate_lines(importer.notes) + truncate_lines(importer.losses)
+        ],
     )
 
 
@@ -68,14 +71,14 @@ def read_definitions(file: str) -> dict[str, object]:
         raise DefinitionsError(f"{file}: {error}") from None
 
 
-def report(broker: Broker, importer: DefinitionsImport) -> None:
+def log_import(broker: Broker, importer: DefinitionsImport) -> None:
     """Log what was imported, and warn about ignored settings."""
-    broker.log(log.INFO, f"definitions imported: {counted(importer.counts) or 'nothing new'}")
-    for note in shortened(importer.notes) + shortened(importer.losses):
+    broker.log(log.INFO, f"definitions imported: {format_counts(importer.counts) or 'nothing new'}")
+    for note in truncate_lines(importer.notes) + truncate_lines(importer.losses):
         broker.log(log.WARNING, f"definitions: {note}")
 
 
-def shortened(lines: list[str]) -> list[str]:
+def truncate_lines(lines: list[str]) -> list[str]:
     """Truncate the list to LINES_MAX lines, followed by a count of the omitted lines."""
     if len(lines) <= LINES_MAX:
         return lines

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from typing import Final, final
 
 # File descriptors reserved for the journal and for writing and reading segments.
-FILES_LEFT_MIN: Final = 64
+RESERVED_FILES: Final = 64
 # The minimum interval between log lines about refused connections.
-SILENCE_S: Final = 1.0
+LOG_INTERVAL_S: Final = 1.0
 
 logger = logging.getLogger("amqbroker")
 
@@ -29,13 +29,13 @@ class FileLimit:
         # The number of connections refused since the last log line.
         self._unlogged_count = 0
 
-    def leaves_files(self, descriptor: int, name: str) -> bool:
+    def admit(self, descriptor: int, name: str) -> bool:
         """Return whether accepting this connection leaves enough descriptors, and log it if not.
 
         The kernel assigns the lowest free number, so `descriptor` shows how many are in use.
         """
         limit = _files_max()
-        if limit < 0 or descriptor < limit - min(FILES_LEFT_MIN, limit // 4):
+        if limit < 0 or descriptor < limit - min(RESERVED_FILES, limit // 4):
             return True
         if self._is_log_suppressed:
             self._unlogged_count += 1
@@ -51,7 +51,7 @@ class FileLimit:
             _files_max(),
         )
         self._is_log_suppressed = True
-        self._call_later(SILENCE_S, self._resume_logging)
+        self._call_later(LOG_INTERVAL_S, self._resume_logging)
 
     def _resume_logging(self) -> None:
         self._is_log_suppressed = False

@@ -5,13 +5,13 @@ from __future__ import annotations
 import logging
 
 from amqbroker.auth.users import is_loopback
-from amqbroker.core.apply_config import GUEST, guest_is_known
+from amqbroker.core.apply_config import GUEST, guest_has_default_password
 from amqbroker.core.broker import Broker
 
 logger = logging.getLogger("amqbroker")
 
 
-def warn_of_guest(broker: Broker) -> None:
+def warn_about_guest(broker: Broker) -> None:
     """Warn if a listener is not on loopback and `guest` still has its default password."""
     config = broker.config
     exposed = [
@@ -19,7 +19,7 @@ def warn_of_guest(broker: Broker) -> None:
         for item in (*config.listeners, *config.tls_listeners)
         if item.host != "localhost" and not is_loopback(item.host)
     ]
-    if not exposed or not guest_is_known(broker):
+    if not exposed or not guest_has_default_password(broker):
         return
     risk = "may log in from this host only (loopback_users), but any local user can do so"
     if GUEST not in config.loopback_users:

@@ -15,16 +15,16 @@ if TYPE_CHECKING:
     from amqbroker.server.connection import Connection
 
 # The longest wait for a client that keeps sending.
-SENDING_S_MAX: Final = 30.0
+LINGER_S_MAX: Final = 30.0
 # The wait for a client that sends nothing.
-QUIET_S: Final = 5.0
+IDLE_TIMEOUT_S: Final = 5.0
 # asyncio cannot half-close a TLS connection, so the client may be waiting for the broker to close.
-TLS_QUIET_S: Final = 0.25
+TLS_IDLE_TIMEOUT_S: Final = 0.25
 # The time allowed for flushing the last bytes before the socket is aborted.
 CLOSE_TIMEOUT_S: Final = 1.0
 
 # SO_LINGER enabled with a zero timeout, which makes close() send a reset.
-RESETS: Final = struct.pack("ii", 1, 0)
+LINGER_ZERO: Final = struct.pack("ii", 1, 0)
 
 
 @final
@@ -43,19 +43,19 @@ class Linger(asyncio.BufferedProtocol):
         self._buffer = buffer
         self._loop = loop
         self._is_client_active = False
-        self._deadline = loop.time() + SENDING_S_MAX
+        self._deadline = loop.time() + LINGER_S_MAX
         self._timer = self._schedule_check()
         transport.set_protocol(self)
         # Reading may have been paused for backpressure.
         transport.resume_reading()
 
-    def all_is_said(self) -> None:
+    def half_close(self) -> None:
         """Half-close the socket, if the transport supports it, after the broker's last write."""
         if self._transport.can_write_eof():
             self._transport.write_eof()
 
     def _schedule_check(self) -> asyncio.TimerHandle:
-        quiet_s = QUIET_S if self._transport.can_write_eof() else TLS_QUIET_S
+        quiet_s = IDLE_TIMEOUT_S if self._transport.can_write_eof() else TLS_IDLE_TIMEOUT_S
         return self._loop.call_later(quiet_s, self._close_if_idle)
 
     def _close_if_idle(self) -> None:
@@ -96,5 +96,5 @@ def reset(transport: asyncio.Transport) -> None:
 
     After a normal close, that write would appear to succeed.
     """
-    transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESETS)
+    transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_ZERO)
     transport.abort()

@@ -27,7 +27,7 @@ class StartError(Exception):
     """The broker cannot start. The message gives the reason and a remedy."""
 
 
-class ConfiguredError(StartError):
+class StartConfigError(StartError):
     """The broker cannot start with this configuration, so retrying will not help."""
 
 
@@ -103,14 +103,16 @@ class Listeners:
         except OSError as error:
             for bound in sockets:
                 bound.close()
-            raise StartError(f"cannot listen on {listener}: {reason_of(error)}") from error
+            raise StartError(
+                f"cannot listen on {listener}: {describe_socket_error(error)}"
+            ) from error
         return sockets
 
     def _check_overlap(self, listener: Listener, addresses: list[Listener]) -> None:
         """Raise ConfiguredError if two listeners overlap, which bind() alone would not detect."""
         for other, taken in self._resolved:
             if any(overlap(address, taken) for address in addresses):
-                raise ConfiguredError(
+                raise StartConfigError(
                     f"the listeners {other} and {listener} overlap: remove one of them"
                 )
         self._resolved += [(listener, address) for address in addresses]
@@ -137,7 +139,7 @@ class Listeners:
             assert self._handshakes is not None
             self._handshakes.accept(bound, mechanisms)
 
-    def shown(self) -> list[dict[str, object]]:
+    def describe(self) -> list[dict[str, object]]:
         """Return the host, port and protocol of every listener, using RabbitMQ's protocol names."""
         return [
             {"host": host, "port": port, "protocol": protocol}
@@ -194,7 +196,7 @@ class Listeners:
         """Return the names of the TLS settings whose files had changed at the last reload."""
         return [] if self._certificates is None else self._certificates.renewed
 
-    def change_handshake_timeout(self, timeout_s: float) -> None:
+    def set_handshake_timeout(self, timeout_s: float) -> None:
         """Set the timeout for future TLS handshakes."""
         if self._handshakes is not None:
             self._handshakes.timeout_s = timeout_s
@@ -209,10 +211,10 @@ def _listen(bound: socket.socket) -> None:
         bound.listen(BACKLOG)
     except OSError as error:
         listener = Listener(*address_of(bound.getsockname()))
-        raise StartError(f"cannot listen on {listener}: {reason_of(error)}") from error
+        raise StartError(f"cannot listen on {listener}: {describe_socket_error(error)}") from error
 
 
-def reason_of(error: OSError) -> str:
+def describe_socket_error(error: OSError) -> str:
     """Describe a socket error, with a hint on how to fix it."""
     if isinstance(error, socket.gaierror):
         return f"{error.strerror}: the host name cannot be resolved"

@@ -54,7 +54,7 @@ def set_level(level: str) -> None:
     logging.getLogger(ROOT_LOGGER).setLevel(level.upper())
 
 
-def name_no_callers() -> None:
+def disable_caller_info() -> None:
     """Speed up logging in the whole process by not collecting caller, thread or process details."""
     logging._srcfile = None
     logging.logThreads = logging.logProcesses = logging.logMultiprocessing = False

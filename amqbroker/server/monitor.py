@@ -23,7 +23,7 @@ from amqbroker.config import Config
 from amqbroker.errors import DiskError
 from amqbroker.node import Node
 from amqbroker.server.runner import Runner
-from amqbroker.store.files import DataFolder
+from amqbroker.store.files import DataDirectory
 
 INTERVAL_S: Final = 1.0
 # The heap is trimmed at most once every TRIM_INTERVALS measurements. Unaccounted memory must also
@@ -104,11 +104,11 @@ def _limits(root: Path, path: str, name: str) -> Iterator[int]:
 
 
 @final
-class Limits:
+class ResourceLimits:
     """The configured memory and disk limits, converted to bytes for this machine."""
 
     def __init__(self, config: Config, machine_bytes: int) -> None:
-        self.memory = config.memory.high_watermark.of(machine_bytes)
+        self.memory = config.memory.high_watermark.to_bytes(machine_bytes)
         if self.memory > machine_bytes:
             logger.warning(
                 "memory.high_watermark is %d bytes, but the machine has only %d: using that as "
@@ -117,7 +117,7 @@ class Limits:
                 machine_bytes,
             )
             self.memory = machine_bytes
-        self.disk_free = config.disk.free_limit.of(machine_bytes)
+        self.disk_free = config.disk.free_limit.to_bytes(machine_bytes)
         self.queues = config.memory.queue_bytes_max
         if self.queues > self.memory // QUEUES_DIVISOR:
             self.queues = max(self.memory // QUEUES_DIVISOR, QUEUES_BYTES_MIN)
@@ -132,13 +132,13 @@ class Limits:
 
 def set_limits(node: Node, config: Config) -> None:
     """Set the node's memory and disk limits from the configuration."""
-    limits = Limits(config, machine_memory_bytes())
+    limits = ResourceLimits(config, machine_memory_bytes())
     node.limit_memory(limits.memory, limits.queues)
     node.limit_disk(limits.disk_free)
 
 
 @final
-class Trimming:
+class TrimPolicy:
     """Decides when to return free heap memory to the operating system."""
 
     def __init__(self) -> None:
@@ -157,7 +157,7 @@ class Trimming:
         self._cooldown = TRIM_INTERVALS
         return True
 
-    def trimmed(self, unaccounted_bytes: int) -> None:
+    def record_trim(self, unaccounted_bytes: int) -> None:
         """Record how many resident bytes remain unaccounted for after a trim."""
         self._retained_bytes = max(0, unaccounted_bytes)
 
@@ -180,12 +180,12 @@ def check_alarms(runner: Runner) -> None:
 class ResourceMonitor:
     """The background task that reports memory use and free disk space to the node."""
 
-    def __init__(self, runner: Runner, directory: DataFolder) -> None:
+    def __init__(self, runner: Runner, directory: DataDirectory) -> None:
         self._runner = runner
         self._directory = directory
         self._disk_error = ""
-        self._trim = trimmer()
-        self._trim_policy = Trimming()
+        self._trim = find_malloc_trim()
+        self._trim_policy = TrimPolicy()
 
     async def run(self) -> None:
         """Measure once per second, and also measure the disk whenever the node requests it."""
@@ -199,9 +199,9 @@ class ResourceMonitor:
         """Measure the disk on request, in a separate task so that a heap trim cannot delay it."""
         runner = self._runner
         while True:
-            await runner.disk_fills.wait()
+            await runner.disk_check_requested.wait()
             await self.measure_disk()
-            runner.disk_fills = anyio.Event()
+            runner.disk_check_requested = anyio.Event()
             runner.end_turn()
 
     async def _trim_heap(self, resident: int) -> None:
@@ -210,13 +210,13 @@ class ResourceMonitor:
         A trim scans the whole heap, at about 0.2 ms per MiB.
         """
         node = self._runner.node
-        accounted = node.memory_account().used()
+        accounted = node.memory_usage().used()
         if self._trim is None or not self._trim_policy.is_due(resident - accounted, accounted):
             return
         await anyio.to_thread.run_sync(self._trim, 0)
         remaining = resident_bytes()
         if remaining is not None:
-            self._trim_policy.trimmed(remaining - node.memory_account().used())
+            self._trim_policy.record_trim(remaining - node.memory_usage().used())
 
     async def measure(self) -> None:
         """Measure memory and disk space once, and have the node check the clock."""
@@ -225,7 +225,7 @@ class ResourceMonitor:
         if resident is not None:
             runner.node.memory_measured(resident, runner.now)
             await self._trim_heap(resident)
-        runner.node.look_at_clock(runner.now)
+        runner.node.check_clock(runner.now)
         await self.measure_disk()
         runner.end_turn()
 
@@ -249,7 +249,7 @@ class ResourceMonitor:
             self._runner.node.disk_measured(free, self._runner.now)
 
 
-def trimmer() -> Callable[[int], int] | None:
+def find_malloc_trim() -> Callable[[int], int] | None:
     """Return glibc's malloc_trim, or None with another C library."""
     function: Callable[[int], int] | None = getattr(ctypes.CDLL(None), "malloc_trim", None)
     return function

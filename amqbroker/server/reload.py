@@ -17,11 +17,11 @@ from amqbroker.config import Config, ConfigError
 from amqbroker.config.changes import (
     NEEDS_RESTART,
     changed_settings,
-    taken_over,
+    reloaded_config,
 )
 from amqbroker.management.errors import REFUSED, ManagementError
 from amqbroker.server import logs
-from amqbroker.server.guest import warn_of_guest
+from amqbroker.server.guest import warn_about_guest
 from amqbroker.server.listeners import Listeners
 from amqbroker.server.monitor import apply_limits
 from amqbroker.server.runner import Runner
@@ -29,19 +29,19 @@ from amqbroker.server.runner import Runner
 logger = logging.getLogger("amqbroker")
 
 # A function that reads the configuration file again. It raises ConfigError.
-Reread = Callable[[], Config]
+ConfigReader = Callable[[], Config]
 
 
 @final
 class ConfigReloader:
     """Reloads a broker's configuration, or only its certificates if `reread` is None."""
 
-    def __init__(self, runner: Runner, listeners: Listeners, reread: Reread | None) -> None:
+    def __init__(self, runner: Runner, listeners: Listeners, reread: ConfigReader | None) -> None:
         self._runner = runner
         self._listeners = listeners
         self._reread = reread
 
-    def hang_up(self) -> None:
+    def handle_sighup(self) -> None:
         """Handle SIGHUP. The outcome is reported only in the log."""
         with suppress(ManagementError):
             self.reload()
@@ -78,9 +78,9 @@ class ConfigReloader:
         renewed = self._listeners.renewed_certificates()
         changed = [path for path in {*differing, *renewed} if path not in NEEDS_RESTART]
         changed.sort()
-        position = self._apply(before, taken_over(before, after))
+        position = self._apply(before, reloaded_config(before, after))
         if "loopback_users" in changed or "users" in changed:
-            warn_of_guest(self._runner.node.broker)
+            warn_about_guest(self._runner.node.broker)
         logger.info("configuration reloaded: %s", ", ".join(changed) or "nothing has changed")
         if restart:
             logger.warning("changed settings that need a restart: %s", ", ".join(restart))
@@ -98,7 +98,7 @@ class ConfigReloader:
         if config.log != before.log:
             logs.configure(config.log.level, config.log.format)
         apply_limits(runner, config)
-        self._listeners.change_handshake_timeout(config.limits.handshake_timeout_s)
+        self._listeners.set_handshake_timeout(config.limits.handshake_timeout_s)
         position = runner.node.reconfigure(config, runner.now)
         runner.end_turn()
         return position

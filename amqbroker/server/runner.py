@@ -27,17 +27,17 @@ from anyio.abc import TaskGroup
 
 from amqbroker.auth.logins import PasswordCheck
 from amqbroker.core.broker import Broker
-from amqbroker.core.work import TurnOver
-from amqbroker.errors import CONTROLLER_CHANGED, DiskError, DiskFullError, GivenUpError
+from amqbroker.core.work import TurnExhausted
+from amqbroker.errors import CONTROLLER_CHANGED, ChangeAbandonedError, DiskError, DiskFullError
 from amqbroker.node import Node, PeerInfo
 from amqbroker.queues.memory import ReadRequest
 from amqbroker.server.authentication import run_check
 from amqbroker.server.connection import READ_BYTES, YIELD_S
 from amqbroker.server.file_limit import FileLimit
 from amqbroker.server.tasks import start
-from amqbroker.server.tcp_info import last_heard_s
+from amqbroker.server.tcp_info import seconds_since_activity
 from amqbroker.store.journal import Batch
-from amqbroker.store.writer import Done
+from amqbroker.store.writer import WriteCallback
 from amqbroker.wire.outbox import Piece
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ PASSWORD_THREADS: Final = max(1, (os.cpu_count() or 1) // 2)
 # The number of concurrent segment reads: enough to keep a disk busy.
 READ_THREADS: Final = 4
 # The most segment reads per turn that are tried from the page cache, without a thread.
-READS_AT_ONCE: Final = 8
+CACHED_READS_PER_TURN: Final = 8
 
 T = TypeVar("T")
 Work = TypeVar("Work")
@@ -66,9 +66,9 @@ async def until_durable(
         if failure:
             raise DiskError(f"the change was made, but will not survive a restart: {failure}")
         await wait_turn()
-    others = node.broker.others
-    if others is not None and others.has_given_up(position):
-        raise GivenUpError(CONTROLLER_CHANGED)
+    others = node.broker.cluster
+    if others is not None and others.is_change_abandoned(position):
+        raise ChangeAbandonedError(CONTROLLER_CHANGED)
 
 
 @final
@@ -78,7 +78,7 @@ class Runner:
     def __init__(
         self,
         node: Node,
-        write: Callable[[Batch, Done], None],
+        write: Callable[[Batch, WriteCallback], None],
         read_at: Callable[[str, int, int], Awaitable[bytes]],
         read_cached: Callable[[str, int, int], bytes | None],
         clock: Callable[[], float] = time.monotonic,
@@ -99,13 +99,13 @@ class Runner:
         # read. It cannot be global: reading releases the GIL, and other threads may run nodes too.
         self.read_buffer = memoryview(bytearray(READ_BYTES))
         # Connections whose reading is paused.
-        self.waiting: dict[int, Connection] = {}
+        self.paused_connections: dict[int, Connection] = {}
         self._next_id = 1
         # Cluster only: a callback for the end of each turn, and whether to refuse new clients.
         self.after_turn: Callable[[], None] | None = None
-        self.turns_away = False
+        self.refuses_clients = False
         # Set to request a disk measurement ahead of schedule.
-        self.disk_fills = anyio.Event()
+        self.disk_check_requested = anyio.Event()
         # Set when the journal is about to write its last batch.
         self.is_stopping = False
         self._turn_due = False
@@ -131,7 +131,7 @@ class Runner:
         """Stop running turns, so that nothing more is written or sent."""
         self._failure = self._failure or RuntimeError("halted")
 
-    def abandon(self) -> None:
+    def abort(self) -> None:
         """Halt the node and abort all remaining client connections."""
         self.halt()
         for connection in list(self.connections.values()):
@@ -146,7 +146,7 @@ class Runner:
             assert self._failure is not None
             raise self._failure
 
-    def number_connections(self, first: int) -> None:
+    def set_next_connection_id(self, first: int) -> None:
         """Set the next connection id, so that each cluster node uses its own range."""
         self._next_id = first
 
@@ -167,10 +167,10 @@ class Runner:
             self.node.client_received(connection_id, data, self.now)
         except Exception:
             logger.exception("an internal error closed a connection: please report this as a bug")
-            self.node.client_broke(connection_id, self.now)
+            self.node.client_failed(connection_id, self.now)
         self.end_turn()
 
-    def ended(self, connection_id: int) -> bool:
+    def eof_received(self, connection_id: int) -> bool:
         """Report the peer's EOF, and return whether the node still has output for it."""
         self.end_turn()
         return self.node.client_ended(connection_id, self.now)
@@ -178,7 +178,7 @@ class Runner:
     def lost(self, connection_id: int, reason: str) -> None:
         """Unregister a connection whose socket has closed."""
         del self.connections[connection_id]
-        self.waiting.pop(connection_id, None)
+        self.paused_connections.pop(connection_id, None)
         self.node.client_lost(connection_id, reason, self.now)
         self._connection_lost.set()
         self._connection_lost = anyio.Event()
@@ -189,12 +189,12 @@ class Runner:
         self.node.client_stalled(connection_id, seconds, self.now)
         self.end_turn()
 
-    async def wait_all_lost(self) -> None:
+    async def wait_all_closed(self) -> None:
         """Wait until all connections have closed."""
         while self.connections:
             await self._connection_lost.wait()
 
-    def must_wait(self, connection: Connection, is_fast: bool) -> bool:
+    def must_pause_reading(self, connection: Connection, is_fast: bool) -> bool:
         """Return whether to pause reading from a connection.
 
         Reading pauses if the node requests it, or if the connection sends full slices (`is_fast`)
@@ -219,7 +219,7 @@ class Runner:
     def take_output(self, connection_id: int) -> list[Piece]:
         """Take a connection's output from the node, which unblocks its waiting consumers."""
         pieces = self.node.take_output(connection_id)
-        if self.node.has_work() or self.waiting:
+        if self.node.has_work() or self.paused_connections:
             self.end_turn()
         return pieces
 
@@ -233,14 +233,14 @@ class Runner:
         finally:
             self.end_turn()
 
-    async def carry_out(self, action: Callable[[Broker], T]) -> T:
+    async def administer_across_turns(self, action: Callable[[Broker], T]) -> T:
         """Run an action between turns, calling it again after each turn while it raises
         TurnOver.
         """
         while True:
             try:
                 return self.administer(action)
-            except TurnOver:
+            except TurnExhausted:
                 await self.wait_turn()
 
     def start(self, work: Callable[[Work], Coroutine[object, object, None]], subject: Work) -> None:
@@ -294,8 +294,8 @@ class Runner:
         node = self.node
         now = self.now
         node.end_turn(now)
-        if node.is_disk_filling():
-            self.disk_fills.set()
+        if node.needs_disk_check():
+            self.disk_check_requested.set()
         self._start_batch(now)
         for connection_id in node.outputs():
             connection = self.connections.get(connection_id)
@@ -304,7 +304,7 @@ class Runner:
         if self.after_turn is not None:
             self.after_turn()
         for index, request in enumerate(node.take_reads()):
-            if index >= READS_AT_ONCE or not self._try_cached_read(request):
+            if index >= CACHED_READS_PER_TURN or not self._try_cached_read(request):
                 assert self._tasks is not None
                 start(self._tasks, self._read, request)
         for check in node.take_password_checks(PASSWORD_THREADS - self._password_checks):
@@ -313,7 +313,7 @@ class Runner:
             start(self._tasks, self._check_password, check)
         for line in node.take_log_lines():
             logger.log(line.level, line.text, extra=line.fields)
-        if self.waiting:
+        if self.paused_connections:
             self._resume_readers(now)
         if node.has_work():
             self.end_turn()
@@ -327,14 +327,14 @@ class Runner:
 
     def _resume_readers(self, now: float) -> None:
         node = self.node
-        for connection in list(self.waiting.values()):
+        for connection in list(self.paused_connections.values()):
             if node.must_pause(connection.id):
                 continue
             if connection.yield_until > now and node.must_yield(connection.id):
                 self._set_yield_timer()
                 continue
-            del self.waiting[connection.id]
-            connection.read_on()
+            del self.paused_connections[connection.id]
+            connection.continue_reading()
 
     # The journal.
 
@@ -391,11 +391,13 @@ class Runner:
 
     def _on_time(self) -> None:
         self._timer = None
-        self.node.on_time(self.now)
-        for connection_id in self.node.take_unheard():
+        self.node.fire_timers(self.now)
+        for connection_id in self.node.take_silent_connections():
             transport = self.connections[connection_id].transport()
             if transport is not None:
-                self.node.client_last_heard(connection_id, last_heard_s(transport), self.now)
+                self.node.client_last_heard(
+                    connection_id, seconds_since_activity(transport), self.now
+                )
         self.end_turn()
 
     def _try_cached_read(self, request: ReadRequest) -> bool:

@@ -11,14 +11,14 @@ from typing import Final, final
 import anyio
 
 from amqbroker.server.runner import Runner
-from amqbroker.server.tcp_info import bytes_taken, has_unsent
+from amqbroker.server.tcp_info import bytes_acknowledged, has_unsent
 
 # The number of checks per `limits.send_timeout_s`.
-LOOKS: Final = 6
+CHECKS_PER_TIMEOUT: Final = 6
 
 
 @final
-class Stalled:
+class StallDetector:
     """Polls all connections for stalled output, so that sending a message needs no timer."""
 
     def __init__(self, runner: Runner) -> None:
@@ -31,7 +31,7 @@ class Stalled:
         """Check periodically until cancelled."""
         while True:
             timeout_s = self._runner.node.broker.config.limits.send_timeout_s
-            await anyio.sleep((timeout_s or 30) / LOOKS)
+            await anyio.sleep((timeout_s or 30) / CHECKS_PER_TIMEOUT)
             if timeout_s:
                 self._check(timeout_s)
 
@@ -42,7 +42,7 @@ class Stalled:
             transport = connection.transport()
             if transport is None or not has_unsent(transport):
                 continue
-            acknowledged = bytes_taken(transport)
+            acknowledged = bytes_acknowledged(transport)
             before = self._progress.get(connection_id)
             since = before[1] if before is not None and before[0] == acknowledged > 0 else now
             progress[connection_id] = (acknowledged, since)

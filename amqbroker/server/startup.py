@@ -28,15 +28,15 @@ from typing import Final
 import anyio
 import anyio.lowlevel
 
-from amqbroker import __version__, build, slowness
+from amqbroker import __version__, build, interpreted_warning
 from amqbroker.admin.commands.access import AccessCommands
-from amqbroker.admin.commands.alarm_limits import AlarmLimits
+from amqbroker.admin.commands.alarm_limits import AlarmCommands
 from amqbroker.admin.commands.application import add_application_commands
-from amqbroker.admin.commands.definitions import Definitions
+from amqbroker.admin.commands.definitions import DefinitionsCommands
 from amqbroker.admin.commands.diagnostics import DiagnosticCommands
 from amqbroker.admin.commands.health import Health
 from amqbroker.admin.commands.leases import LeaseCommands
-from amqbroker.admin.commands.maintenance import Maintenance
+from amqbroker.admin.commands.maintenance import MaintenanceCommands
 from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.admin.commands.queues import QueueCommands
@@ -50,19 +50,19 @@ from amqbroker.errors import DiskError
 from amqbroker.node import Node
 from amqbroker.server import logs
 from amqbroker.server.application import Application
-from amqbroker.server.cluster.service import ClusterService, Environment, Place
+from amqbroker.server.cluster.service import ClusterService, Environment, LocalNode
 from amqbroker.server.definitions_file import DefinitionsError, import_file
-from amqbroker.server.guest import warn_of_guest
-from amqbroker.server.listeners import ConfiguredError, Listeners, StartError
+from amqbroker.server.guest import warn_about_guest
+from amqbroker.server.listeners import Listeners, StartConfigError, StartError
 from amqbroker.server.monitor import ResourceMonitor, resident_bytes, set_limits
-from amqbroker.server.reload import ConfigReloader, Reread
+from amqbroker.server.reload import ConfigReader, ConfigReloader
 from amqbroker.server.runner import Runner
 from amqbroker.server.service_manager import notify_ready
-from amqbroker.server.stalled import Stalled
+from amqbroker.server.stalled import StallDetector
 from amqbroker.server.tasks import start
-from amqbroker.store.files import DataFolder, open_data_folder
+from amqbroker.store.files import DataDirectory, open_data_directory
 
-__all__ = ["ConfiguredError", "StartError", "run", "serve"]
+__all__ = ["StartConfigError", "StartError", "run", "serve"]
 
 # A long queue consists of millions of live objects, so garbage collections should be rare.
 GC_THRESHOLDS: Final = (50_000, 20, 50)
@@ -72,9 +72,9 @@ DRAIN_TIMEOUT_S: Final = 10.0
 # The file descriptors that a broker needs without any connections, plus a margin.
 FILES_MIN: Final = 32
 # OPEN_MAX on macOS, which accepts this as the soft limit even when it rejects the hard limit.
-FILES_PORTABLE: Final = 10_240
+MACOS_OPEN_MAX: Final = 10_240
 
-OUTSIDE: Final = Environment()
+DEFAULT_ENVIRONMENT: Final = Environment()
 
 logger = logging.getLogger("amqbroker")
 
@@ -84,12 +84,12 @@ M_MMAP_THRESHOLD: Final = -3
 # The amount of free heap that glibc may keep. Without it, every 64 KiB body costs a system call and
 # sixteen page faults: a third of the CPU time for such messages, and half for 16 MiB bodies.
 # monitor.py returns unused memory within seconds.
-KEPT_FREE_BYTES: Final = 64 * 1024 * 1024
+TRIM_THRESHOLD_BYTES: Final = 64 * 1024 * 1024
 # The largest mmap threshold that glibc accepts.
-MAPPED_FROM_BYTES: Final = 32 * 1024 * 1024
+MMAP_THRESHOLD_BYTES: Final = 32 * 1024 * 1024
 
 
-def run(config: Config, reread: Reread | None = None) -> int:
+def run(config: Config, reread: ConfigReader | None = None) -> int:
     """Serve until SIGTERM or Ctrl-C, and return the exit code. Raises StartError.
 
     `reread` reads the configuration again, for SIGHUP and `amqbroker ctl reload`.
@@ -106,38 +106,38 @@ def run(config: Config, reread: Reread | None = None) -> int:
         )
     except* (StartError, DiskError) as group:
         # Before Python 3.11.4, an exception raised inside `except*` is wrapped in a group.
-        error = first_of(group)
+        error = first_exception(group)
         failure = error if isinstance(error, StartError) else StartError(str(error))
     if failure is not None:
         raise failure
     return 0
 
 
-def first_of(group: BaseExceptionGroup[BaseException]) -> BaseException:
+def first_exception(group: BaseExceptionGroup[BaseException]) -> BaseException:
     """Return the first leaf exception of a possibly nested group."""
     error = group.exceptions[0]
-    return first_of(error) if isinstance(error, BaseExceptionGroup) else error
+    return first_exception(error) if isinstance(error, BaseExceptionGroup) else error
 
 
-async def _serve_until_signal(config: Config, reread: Reread | None) -> None:
+async def _serve_until_signal(config: Config, reread: ConfigReader | None) -> None:
     """Serve with process-wide tuning and signal handling. In-process test brokers skip this."""
     gc.set_threshold(*GC_THRESHOLDS)
     keep_freed_memory()
-    logs.name_no_callers()
+    logs.disable_caller_info()
     application = Application(config, reread)
 
     def ready(_listeners: Listeners) -> None:
-        application.serves()
+        application.mark_serving()
         notify_ready()
         # Exclude the recovered objects from all future collections.
         gc.freeze()
         gc.enable()
-        if reason := slowness():
+        if reason := interpreted_warning():
             logger.warning("this broker is %s", reason)
 
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(_handle_signals, application)
-        while await application.must_start():
+        while await application.wait_until_startable():
             # Recovery creates millions of long-lived objects, so collecting would only waste time.
             gc.disable()
             try:
@@ -148,7 +148,7 @@ async def _serve_until_signal(config: Config, reread: Reread | None) -> None:
                     application=application,
                 )
             except (StartError, DiskError, BaseExceptionGroup) as error:
-                if not application.bears(error):
+                if not application.handle_start_error(error):
                     raise
         tasks.cancel_scope.cancel()
 
@@ -157,10 +157,10 @@ async def _handle_signals(application: Application) -> None:
     with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
         async for number in signals:
             if number == signal.SIGHUP:
-                application.hang_up()
+                application.handle_sighup()
             else:
                 logger.info("shutting down on %s", signal.Signals(number).name)
-                application.end()
+                application.request_exit()
 
 
 async def serve(
@@ -170,7 +170,7 @@ async def serve(
     stop: anyio.Event,
     application: Application | None = None,
     close_timeout_s: float = CLOSE_TIMEOUT_S,
-    environment: Environment = OUTSIDE,
+    environment: Environment = DEFAULT_ENVIRONMENT,
 ) -> None:
     """Serve until `stop` is set.
 
@@ -182,19 +182,19 @@ async def serve(
     """
     started_at = time.monotonic()
     data_dir = Path(config.data_dir)
-    directory = open_data_folder(data_dir, config.store.journal_file_size_bytes)
-    directory.writer.is_direct = config.store.small_writes == "direct"
+    directory = open_data_directory(data_dir, config.store.journal_file_size_bytes)
+    directory.writer.allows_direct_writes = config.store.small_writes == "direct"
     try:
-        local_node = Place(config, data_dir, directory) if config.cluster.name else None
+        local_node = LocalNode(config, data_dir, directory) if config.cluster.name else None
         clock = environment.clock if local_node is None else cluster_clock
         node = make_node(config, directory, clock(), environment.wall, local_node)
         runner = Runner(
             node, directory.writer.write, directory.read_at, directory.read_cached, clock
         )
         listeners = Listeners(runner)
-        admin = NodeCommands(node, directory, data_dir, listeners.shown, stop.set)
+        admin = NodeCommands(node, directory, data_dir, listeners.describe, stop.set)
         add_commands(runner, listeners, admin, application)
-        environment.began(runner, admin.commands)
+        environment.on_start(runner, admin.commands)
         statistics = Statistics(runner, admin)
         monitor = ResourceMonitor(runner, directory)
         http = HttpListeners(runner, admin.commands)
@@ -208,14 +208,14 @@ async def serve(
             async with anyio.create_task_group() as tasks:
                 start(tasks, runner.run)
                 tasks.start_soon(monitor.run)
-                tasks.start_soon(Stalled(runner).run)
+                tasks.start_soon(StallDetector(runner).run)
                 listeners.http = await http.open(config)
                 if cluster_service is not None:
                     tasks.start_soon(cluster_service.run)
                     await control.open()
                     await cluster_service.join(stop)
                 if not stop.is_set():
-                    warn_of_guest(node.broker)
+                    warn_about_guest(node.broker)
                     await listeners.accept()
                     await control.open()
                     if listeners.http:
@@ -224,18 +224,18 @@ async def serve(
                     await anyio.lowlevel.checkpoint()
                     report_ready(listeners, time.monotonic() - started_at, config.data_dir)
                     http.report()
-                    node.serving(resident_bytes() or 0)
+                    node.start_serving(resident_bytes() or 0)
                     on_ready(listeners)
                 await stop.wait()
-                await take_no_commands(http, control)
+                await close_admin_interfaces(http, control)
                 await stop_serving(runner, listeners, close_timeout_s)
                 tasks.cancel_scope.cancel()
         finally:
             listeners.close()
-            runner.abandon()
+            runner.abort()
             with anyio.CancelScope(shield=True):
-                await take_no_commands(http, control)
-            node.let_go()
+                await close_admin_interfaces(http, control)
+            node.release()
     finally:
         directory.close()
     logger.info("amqbroker stopped")
@@ -245,13 +245,13 @@ def add_commands(
     runner: Runner, listeners: Listeners, admin: NodeCommands, application: Application | None
 ) -> None:
     """Register the remaining commands for the CLI and the HTTP API in `admin.commands`."""
-    Maintenance(runner, listeners, admin)
+    MaintenanceCommands(runner, listeners, admin)
     Health(runner.node, listeners, admin)
-    AlarmLimits(runner, admin.commands)
+    AlarmCommands(runner, admin.commands)
     QueueCommands(runner, admin.commands)
     AccessCommands(runner, admin.commands)
     TopologyCommands(runner, admin.commands)
-    Definitions(runner, admin.commands)
+    DefinitionsCommands(runner, admin.commands)
     MoveCommands(runner, admin.commands)
     DiagnosticCommands(runner, admin.commands)
     LeaseCommands(runner, admin.commands)
@@ -259,7 +259,7 @@ def add_commands(
     reloader = ConfigReloader(runner, listeners, reread)
     ConfigCommands(runner, admin.commands, reloader)
     if application is not None:
-        application.begins(reloader)
+        application.set_reloader(reloader)
         add_application_commands(admin.commands, application)
 
 
@@ -273,10 +273,10 @@ cluster_clock: Callable[[], float] = (
 
 def make_node(
     config: Config,
-    directory: DataFolder,
+    directory: DataDirectory,
     now: float,
     wall: Callable[[], float],
-    local_node: Place | None,
+    local_node: LocalNode | None,
 ) -> Node:
     """Create the node from the data directory and the configuration. Raises ConfiguredError."""
     identity = None if local_node is None else local_node.identity
@@ -296,10 +296,10 @@ def import_definitions(node: Node, config: Config) -> None:
         try:
             import_file(node.broker, config.definitions.file)
         except DefinitionsError as error:
-            raise ConfiguredError(str(error)) from None
+            raise StartConfigError(str(error)) from None
 
 
-async def take_no_commands(http: HttpListeners, control: ControlServer) -> None:
+async def close_admin_interfaces(http: HttpListeners, control: ControlServer) -> None:
     """Close the HTTP API and the control socket."""
     await http.close()
     await control.close()
@@ -311,7 +311,7 @@ async def stop_serving(runner: Runner, listeners: Listeners, close_timeout_s: fl
     runner.node.shut_down("shutdown", runner.now)
     runner.end_turn()
     with anyio.move_on_after(close_timeout_s):
-        await runner.wait_all_lost()
+        await runner.wait_all_closed()
     for connection in list(runner.connections.values()):
         connection.abort()
     with anyio.move_on_after(DRAIN_TIMEOUT_S):
@@ -338,12 +338,12 @@ def _format_address(address: tuple[str, int]) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def report_recovery(directory: DataFolder) -> None:
+def report_recovery(directory: DataDirectory) -> None:
     """Log any damage that recovery found on disk."""
     for problem in directory.recovered.problems:
         logger.error("%s", problem)
     recovered = directory.recovered
-    if recovered.torn_tail is not None and not recovered.tail_is_room:
+    if recovered.torn_tail is not None and not recovered.tail_is_padding:
         logger.warning("%s", recovered.torn_tail)
 
 
@@ -351,8 +351,8 @@ def keep_freed_memory() -> None:
     """Make glibc reuse the memory of large bodies instead of mapping and unmapping each one."""
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:
-        mallopt(M_TRIM_THRESHOLD, KEPT_FREE_BYTES)
-        mallopt(M_MMAP_THRESHOLD, MAPPED_FROM_BYTES)
+        mallopt(M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
+        mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
 
 
 def raise_file_limit() -> None:
@@ -367,7 +367,7 @@ def raise_file_limit() -> None:
             "connection: raise the limit (ulimit -n, LimitNOFILE=)"
         )
     is_finite = 0 <= hard < sys.maxsize
-    for wanted in (hard, min(hard, FILES_PORTABLE)) if is_finite else (FILES_PORTABLE,):
+    for wanted in (hard, min(hard, MACOS_OPEN_MAX)) if is_finite else (MACOS_OPEN_MAX,):
         with suppress(ValueError, OSError):
             if 0 <= soft < wanted:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))

@@ -17,14 +17,14 @@ from typing import Final
 
 INFO_SIZE: Final = 128
 # The offset of tcpi_last_data_recv and tcpi_last_ack_recv, both in milliseconds.
-LAST_AT: Final = 52
+LAST_RECEIVED_OFFSET: Final = 52
 # The offset of tcpi_bytes_acked.
-TAKEN_AT: Final = 120
+BYTES_ACKED_OFFSET: Final = 120
 # With this many bytes unread, the receive buffer may be too full for the client's heartbeats.
 UNREAD_MAX: Final = 4096
 
 
-def last_heard_s(transport: asyncio.Transport) -> float:
+def seconds_since_activity(transport: asyncio.Transport) -> float:
     """Return the seconds since data last arrived from the client, whether or not it was read.
 
     If the receive buffer may be full, TCP acknowledgements also count as activity.
@@ -32,16 +32,16 @@ def last_heard_s(transport: asyncio.Transport) -> float:
     info = _tcp_info(transport)
     if not info:
         return 0.0
-    received_ms, acknowledged_ms = struct.unpack_from("=II", info, LAST_AT)
+    received_ms, acknowledged_ms = struct.unpack_from("=II", info, LAST_RECEIVED_OFFSET)
     if _unread_bytes(transport) >= UNREAD_MAX:
         received_ms = min(received_ms, acknowledged_ms)
     return float(received_ms) / 1000
 
 
-def bytes_taken(transport: asyncio.Transport) -> int:
+def bytes_acknowledged(transport: asyncio.Transport) -> int:
     """Return the number of bytes that the peer's TCP stack has acknowledged, or 0 if unknown."""
     info = _tcp_info(transport)
-    return int(struct.unpack_from("=Q", info, TAKEN_AT)[0]) if info else 0
+    return int(struct.unpack_from("=Q", info, BYTES_ACKED_OFFSET)[0]) if info else 0
 
 
 def has_unsent(transport: asyncio.Transport) -> bool:

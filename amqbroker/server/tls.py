@@ -34,7 +34,7 @@ PEM_CERTIFICATE: Final = re.compile(
     r"-----BEGIN CERTIFICATE-----\s.*?-----END CERTIFICATE-----", re.DOTALL
 )
 PRIVATE_KEY: Final = "PRIVATE KEY-----"
-OTHER_KEY: Final = ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH")
+KEY_MISMATCH_REASONS: Final = ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH")
 
 logger = logging.getLogger("amqbroker")
 
@@ -161,7 +161,7 @@ def _load_certificate(context: ssl.SSLContext, tls: Tls) -> list[tuple[str, str]
         return [("key_password", f"the key in {key_file} is encrypted: a password is required")]
     except (ssl.SSLError, ValueError) as error:
         reason = getattr(error, "reason", None)
-        if reason in OTHER_KEY:
+        if reason in KEY_MISMATCH_REASONS:
             text = f"{key_file} is not the key of the certificate in {tls.certificate}"
             return [(key_setting, text)]
         if tls.key_password and "ENCRYPTED" in _read(key_file):
@@ -204,19 +204,19 @@ def report_validity(tls: Tls) -> None:
     if tls.client_certificates != "none":
         files.append(tls.ca_certificates)
     for file in files:
-        for number, (since, until) in enumerate(validities(_read(file)), 1):
+        for number, (since, until) in enumerate(validity_periods(_read(file)), 1):
             label = f"TLS certificate {number} in {file}"
             if until < now:
-                logger.warning("%s expired on %s: renew it", label, shown(until))
+                logger.warning("%s expired on %s: renew it", label, format_time(until))
             elif since > now:
                 logger.warning(
-                    "%s is not valid before %s: is the clock right?", label, shown(since)
+                    "%s is not valid before %s: is the clock right?", label, format_time(since)
                 )
             elif file == tls.certificate and number == 1:
-                logger.info("%s is valid until %s", label, shown(until))
+                logger.info("%s is valid until %s", label, format_time(until))
 
 
-def validities(text: str) -> list[tuple[datetime, datetime]]:
+def validity_periods(text: str) -> list[tuple[datetime, datetime]]:
     """Return the validity period of each parsable certificate in a PEM string."""
     found = []
     for pem in PEM_CERTIFICATE.findall(text):
@@ -225,6 +225,6 @@ def validities(text: str) -> list[tuple[datetime, datetime]]:
     return found
 
 
-def shown(moment: datetime) -> str:
+def format_time(moment: datetime) -> str:
     """Format a UTC time for the log."""
     return moment.strftime("%Y-%m-%dT%H:%M:%SZ")

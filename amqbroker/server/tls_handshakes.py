@@ -15,7 +15,12 @@ import time
 from collections.abc import Coroutine, Mapping
 from typing import Final, cast, final
 
-from amqbroker.auth.certificates import DISTINGUISHED_NAME, TlsPeer, distinguished_name, name_in
+from amqbroker.auth.certificates import (
+    DISTINGUISHED_NAME,
+    TlsPeer,
+    certificate_name,
+    distinguished_name,
+)
 from amqbroker.node import PeerInfo
 from amqbroker.server.connection import address_of
 from amqbroker.server.linger import CLOSE_TIMEOUT_S
@@ -76,14 +81,14 @@ class TlsHandshakes:
                 await asyncio.sleep(ACCEPT_RETRY_S)
             else:
                 limit = self._runner.file_limit
-                if not limit.leaves_files(accepted.fileno(), name_of(accepted)):
+                if not limit.admit(accepted.fileno(), connection_name(accepted)):
                     accepted.close()
                     continue
                 self._start(self._handshake(accepted, mechanisms))
 
     async def _handshake(self, accepted: socket.socket, mechanisms: tuple[str, ...]) -> None:
         started_at = self._runner.now
-        name = name_of(accepted)
+        name = connection_name(accepted)
         try:
             await self._runner.loop.connect_accepted_socket(
                 lambda: ClientProtocol(
@@ -108,14 +113,14 @@ class TlsHandshakes:
             bool(certificate),
             self._user_name(tls, certificate),
             self._runner.now - started_at,
-            remaining_s(certificate),
+            seconds_until_expiry(certificate),
         )
 
     def _user_name(self, tls: ssl.SSLObject, certificate: Mapping[str, object]) -> str:
         """Return the user name from a verified client certificate, or "" if there is none."""
         kind = self._certificates.tls.certificate_name
         if kind != DISTINGUISHED_NAME:
-            return name_in(certificate, kind)
+            return certificate_name(certificate, kind)
         encoded = tls.getpeercert(binary_form=True) if certificate else None
         return distinguished_name(encoded) if encoded else ""
 
@@ -149,7 +154,7 @@ class TlsHandshakes:
         return f"the TLS handshake failed ({reason or error})"
 
 
-def name_of(accepted: socket.socket) -> str:
+def connection_name(accepted: socket.socket) -> str:
     """Return the connection's name, in the form that later log lines use."""
     try:
         host, port = address_of(accepted.getpeername())
@@ -158,7 +163,7 @@ def name_of(accepted: socket.socket) -> str:
     return str(PeerInfo(host, port, *address_of(accepted.getsockname())))
 
 
-def remaining_s(certificate: Mapping[str, object]) -> float:
+def seconds_until_expiry(certificate: Mapping[str, object]) -> float:
     """Return the seconds until a verified certificate expires, or 0 without a certificate."""
     until = certificate.get("notAfter")
     return ssl.cert_time_to_seconds(until) - time.time() if isinstance(until, str) else 0.0

@@ -27,7 +27,7 @@ __all__ = [
     "check",
     "check_owner",
     "check_topic",
-    "locked",
+    "locked_error",
 ]
 
 
@@ -48,10 +48,10 @@ def check_topic(client: Client, permission: str, exchange: Exchange | None, key:
 def check_owner(client: Client, queue: Queue, vhost: str) -> None:
     """Raise 405 if the queue is exclusive to another connection."""
     if queue.owner not in (0, client.id):
-        raise locked(queue.name, vhost)
+        raise locked_error(queue.name, vhost)
 
 
-def locked(name: str, vhost: str) -> AmqpError:
+def locked_error(name: str, vhost: str) -> AmqpError:
     """Return RabbitMQ's 405 error for a queue that is exclusive to another connection."""
     return resource_locked(
         f"cannot obtain exclusive access to locked {queue_resource(name, vhost)}. It could be "

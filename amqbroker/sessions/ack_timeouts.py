@@ -29,7 +29,7 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.errors import precondition_failed
-from amqbroker.message import HELD_ELSEWHERE
+from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.rules import NO_LIMIT
 from amqbroker.timers import Timer, TimerTarget
@@ -41,9 +41,9 @@ if TYPE_CHECKING:
 
 TIMEOUT_ARGUMENT: Final = "x-consumer-timeout"
 # The value of `limits.consumer_timeout_action` that closes the channel.
-CLOSE: Final = "close"
+ACTION_CLOSE: Final = "close"
 
-NOTES_A_TIMEOUT: Final = 16
+CHECKPOINTS_PER_TIMEOUT: Final = 16
 INTERVAL_S_MIN: Final = 0.05
 # Allows for floating-point error when intervals are added up.
 TOLERANCE_S: Final = 0.000_001
@@ -56,7 +56,7 @@ def watch_consumer(consumer: ChannelConsumer) -> None:
     channel = consumer.channel
     for watch in channel.ack_watches:
         if watch.consumer is consumer:
-            watch.begin()
+            watch.checkpoint()
             return
     _start_watch(channel, consumer.queue, consumer)
 
@@ -81,7 +81,7 @@ def _start_watch(channel: Channel, queue: Queue, consumer: ChannelConsumer | Non
     if timeout_ms(channel, queue, consumer) != NO_LIMIT:
         watch = AckWatch(channel, queue, consumer)
         channel.ack_watches.append(watch)
-        watch.begin()
+        watch.checkpoint()
 
 
 def timeout_ms(channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> i64:
@@ -109,9 +109,9 @@ class AckWatch(TimerTarget):
         self._tags: list[int] = []
         # On a proxy: tags that must not time out, because a commit is about to settle them
         # (commit_checks.py).
-        self.spared: dict[int, bool] = {}
+        self.exempt_tags: dict[int, bool] = {}
 
-    def begin(self) -> None:
+    def checkpoint(self) -> None:
         """Record a checkpoint and schedule the next, or remove the watch if it is no longer
         needed.
         """
@@ -123,7 +123,7 @@ class AckWatch(TimerTarget):
             return
         self._times.append(broker.now)
         self._tags.append(self.channel.next_delivery_tag)
-        interval_s = max(allowed_ms / 1000 / NOTES_A_TIMEOUT, INTERVAL_S_MIN)
+        interval_s = max(allowed_ms / 1000 / CHECKPOINTS_PER_TIMEOUT, INTERVAL_S_MIN)
         self._timer = broker.timers.set(broker.now + interval_s, self, 0)
 
     def stop(self) -> None:
@@ -137,11 +137,11 @@ class AckWatch(TimerTarget):
         allowed_ms = timeout_ms(self.channel, self.queue, self.consumer)
         if allowed_ms != NO_LIMIT:
             overdue = self._take_overdue(
-                (self.channel.client.held.input_time or now) - allowed_ms / 1000 + TOLERANCE_S
+                (self.channel.client.pending.input_time or now) - allowed_ms / 1000 + TOLERANCE_S
             )
             if overdue and not self._handle_timeout(overdue, allowed_ms):
                 return
-        self.begin()
+        self.checkpoint()
 
     def _is_idle(self) -> bool:
         """Return whether no unacknowledged deliveries remain to be tracked."""
@@ -149,7 +149,7 @@ class AckWatch(TimerTarget):
         if consumer is None:
             # A rollback would make the transaction's settled deliveries unacknowledged again.
             transaction = self.channel.transaction
-            is_settled = transaction is None or not transaction.settles
+            is_settled = transaction is None or not transaction.settlements
             return is_settled and self.channel.unacked.count == 0
         return consumer.unacked == 0 and self.channel.consumers.get(consumer.tag) is not consumer
 
@@ -167,11 +167,11 @@ class AckWatch(TimerTarget):
         for entry in self.channel.unacked.entries():
             if entry.delivery_tag >= limit:
                 break
-            if entry.file == HELD_ELSEWHERE:
+            if entry.file == ON_REMOTE_NODE:
                 # A placeholder for a message on another node, which cannot be requeued here.
                 continue
             is_watched = entry.consumer is self.consumer and entry.line.queue is self.queue
-            if is_watched and entry.delivery_tag not in self.spared:
+            if is_watched and entry.delivery_tag not in self.exempt_tags:
                 overdue.append(entry)
         for entry in overdue:
             self.channel.unacked.take(entry.delivery_tag)
@@ -185,8 +185,8 @@ class AckWatch(TimerTarget):
         channel = self.channel
         client = channel.client
         consumer = self.consumer
-        closes = client.broker.config.limits.consumer_timeout_action == CLOSE or (
-            consumer is not None and not client.cancels.are_heard()
+        closes = client.broker.config.limits.consumer_timeout_action == ACTION_CLOSE or (
+            consumer is not None and not client.cancels.is_supported()
         )
         cancelled = consumer is not None and channel.consumers.get(consumer.tag) is consumer
         subject = "basic.get" if consumer is None else f"consumer '{consumer.tag}'"
@@ -213,8 +213,8 @@ class AckWatch(TimerTarget):
             )
             client.close_channel(channel, error)
             return False
-        channel.forgive(overdue)
-        others = client.broker.others
+        channel.mark_revoked(overdue)
+        others = client.broker.cluster
         if others is not None and client.proxy_for:
             others.revoke(client.proxy_for, client.id, int(channel.number), overdue)
         if consumer is not None and cancelled:
@@ -222,6 +222,6 @@ class AckWatch(TimerTarget):
             consumer.leave()
         channel.requeue(overdue, True)
         if consumer is not None and cancelled:
-            client.cancels.tell(channel, consumer.tag)
+            client.cancels.notify(channel, consumer.tag)
             client.broker.consumer_left(channel.vhost, self.queue)
         return True

@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from amqbroker.sessions.client import Client
 
 # The interval between checks. A reply is overdue if it is pending at two checks in a row.
-LOOK_S: Final = 1.0
+CHECK_INTERVAL_S: Final = 1.0
 
 
-def publish_met(client: Client) -> None:
+def block_publisher(client: Client) -> None:
     """Stop reading a connection that publishes during an alarm."""
     client.reading_blocked = True
     _notify_blocked(client, "it publishes", client.broker.alarm)
@@ -33,16 +33,16 @@ def publish_met(client: Client) -> None:
 
 def _notify_blocked(client: Client, reason: str, alarm: str) -> None:
     """Log that the client is blocked and send connection.blocked, once per alarm."""
-    if client.knows_alarm:
+    if client.notified_blocked:
         return
-    client.knows_alarm = True
+    client.notified_blocked = True
     _log(client, log.WARNING, f"is blocked: {reason} while the broker is {alarm}")
     if client.introduction is not None and client.introduction.connection_blocked:
         client.send(0, m.ConnectionBlocked(alarm))
 
 
 def _notify_unblocked(client: Client) -> None:
-    client.knows_alarm = False
+    client.notified_blocked = False
     _log(client, log.INFO, "is no longer blocked")
     if client.introduction is not None and client.introduction.connection_blocked:
         client.send(0, m.ConnectionUnblocked())
@@ -55,7 +55,7 @@ def _log(client: Client, level: int, text: str) -> None:
 
 
 @final
-class Awaited:
+class PendingReplies:
     """A snapshot of the command reply and the oldest confirm that a channel is waiting for."""
 
     def __init__(self, channel: Channel) -> None:
@@ -63,14 +63,14 @@ class Awaited:
         self._position = channel.waiting_position if channel.waiting_position != ON_DISK else 0
         self._remote_command = channel.remote_command
         self._answered = -1
-        if confirms is not None and confirms.pending():
-            self._answered = int(confirms.answered_count())
+        if confirms is not None and confirms.has_pending():
+            self._answered = int(confirms.completed_count())
 
-    def is_any(self) -> bool:
+    def is_waiting(self) -> bool:
         """Return whether the channel is waiting for a reply or a confirm."""
         return self._position != 0 or self._answered >= 0
 
-    def is_late(self, before: Awaited) -> bool:
+    def is_overdue(self, before: PendingReplies) -> bool:
         """Return whether the same reply or confirm was already pending in the snapshot `before`."""
         if self._position != 0 and self._position == before._position:
             return self._remote_command is before._remote_command
@@ -78,14 +78,14 @@ class Awaited:
 
 
 @final
-class Watch(TimerTarget):
+class AlarmNotifier(TimerTarget):
     """A timer that notifies clients whose replies are delayed by an alarm."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._timer: Timer | None = None
         # Snapshots from the previous check, by connection id and channel number.
-        self._awaited: dict[tuple[int, int], Awaited] = {}
+        self._awaited: dict[tuple[int, int], PendingReplies] = {}
         # Whether this node was cut off from the cluster at the previous check. No client is read in
         # that state.
         self._is_cut_off = False
@@ -93,20 +93,20 @@ class Watch(TimerTarget):
     def alarms_changed(self) -> None:
         """Block or unblock clients after an alarm is raised or cleared."""
         broker = self._broker
-        broker.alarms.are_new = False
+        broker.alarms.changed = False
         if not broker.alarm and self._resume_reading() and self._check_clients():
             # Check again at once: most clients that are still blocked get their replies in this
             # turn.
             self._set_timer(broker.now)
         elif self._timer is None and broker.alarms.reason_to_wait():
             self._check_clients()
-            self._set_timer(broker.now + LOOK_S)
+            self._set_timer(broker.now + CHECK_INTERVAL_S)
 
     def on_timer(self, kind: int, now: float) -> None:
         """Check the clients, and repeat while an alarm lasts or a client is still blocked."""
         self._timer = None
         if self._check_clients() or self._broker.alarms.reason_to_wait():
-            self._set_timer(now + LOOK_S)
+            self._set_timer(now + CHECK_INTERVAL_S)
         else:
             self._awaited = {}
 
@@ -122,8 +122,8 @@ class Watch(TimerTarget):
         for client in self._broker.clients.values():
             if client.reading_blocked:
                 client.reading_blocked = False
-                client.held.want_turn()
-            any_blocked = any_blocked or client.knows_alarm
+                client.pending.schedule()
+            any_blocked = any_blocked or client.notified_blocked
         return any_blocked
 
     def _check_clients(self) -> bool:
@@ -136,28 +136,30 @@ class Watch(TimerTarget):
         before = self._awaited
         self._awaited = {}
         was_cut_off = self._is_cut_off
-        self._is_cut_off = broker.others is not None and broker.others.is_cut_off()
+        self._is_cut_off = broker.cluster is not None and broker.cluster.is_cut_off()
         all_wait = was_cut_off and self._is_cut_off
         any_blocked = False
-        for client in broker.own_clients():
+        for client in broker.local_clients():
             if client.vhost is None:
                 # The connection is not open yet, or already closed.
                 continue
             if self._has_overdue_reply(client, before) or all_wait:
                 if reason:
                     _notify_blocked(client, "it waits for an answer", reason)
-            elif client.knows_alarm and not broker.alarm:
+            elif client.notified_blocked and not broker.alarm:
                 _notify_unblocked(client)
-            any_blocked = any_blocked or client.knows_alarm
+            any_blocked = any_blocked or client.notified_blocked
         return any_blocked
 
-    def _has_overdue_reply(self, client: Client, before: dict[tuple[int, int], Awaited]) -> bool:
+    def _has_overdue_reply(
+        self, client: Client, before: dict[tuple[int, int], PendingReplies]
+    ) -> bool:
         """Snapshot the client's channels, and return whether any of them has an overdue reply."""
         is_late = False
         for number, channel in client.channels.items():
-            awaited = Awaited(channel)
-            if awaited.is_any():
+            awaited = PendingReplies(channel)
+            if awaited.is_waiting():
                 key = (client.id, number)
                 self._awaited[key] = awaited
-                is_late = is_late or (key in before and awaited.is_late(before[key]))
+                is_late = is_late or (key in before and awaited.is_overdue(before[key]))
         return is_late

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 @final
-class Cancels:
+class CancelNotifier:
     """The sender of basic.cancel notifications for one client."""
 
     def __init__(self, client: Client) -> None:
@@ -25,30 +25,30 @@ class Cancels:
         # notifications are being deferred.
         self._deferred: list[tuple[Channel, str]] | None = None
 
-    def are_heard(self) -> bool:
+    def is_supported(self) -> bool:
         """Return whether the client advertised support for basic.cancel from the broker."""
         introduction = self._client.introduction
         return introduction is not None and introduction.consumer_cancel_notify
 
-    def hold(self) -> None:
+    def defer(self) -> None:
         """Defer notifications while executing a command that may cancel the client's consumers."""
         self._deferred = []
 
-    def send(self) -> None:
+    def flush(self) -> None:
         """Send the deferred notifications, now that the command has its reply."""
         deferred = self._deferred or []
         self._deferred = None
         for channel, tag in deferred:
-            self.tell(channel, tag)
+            self.notify(channel, tag)
 
-    def tell(self, channel: Channel, tag: str) -> None:
+    def notify(self, channel: Channel, tag: str) -> None:
         """Send basic.cancel for a consumer if the client supports it.
 
         If the channel has a reply waiting for the journal, the notification follows that reply.
         """
         if self._deferred is not None:
             self._deferred.append((channel, tag))
-        elif self.are_heard():
+        elif self.is_supported():
             data = self._client.encode(int(channel.number), m.BasicCancel(tag, True))
             if channel.waiting_position > 0:
                 channel.waiting_reply += data

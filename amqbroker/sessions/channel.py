@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 from pamqp.base import Frame
 
-from amqbroker.core.cluster_api import Publisher, must_decide
+from amqbroker.core.cluster_api import Publisher, require_controller
 from amqbroker.core.vhost import Route, VirtualHost
 from amqbroker.errors import broken_journal, not_found
 from amqbroker.message import Message
@@ -27,14 +27,14 @@ from amqbroker.queues.arrivals import Arrivals
 from amqbroker.queues.consumers import WaitingGet
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.unacked import Holder, Unacked, forget_limited
+from amqbroker.queues.unacked import Holder, Unacked, clear_global_prefetch_flags
 from amqbroker.sessions import remote_sessions
 from amqbroker.sessions.ack_timeouts import AckWatch
 from amqbroker.sessions.confirms import Confirms
-from amqbroker.sessions.consumer import ChannelConsumer, left_at
+from amqbroker.sessions.consumer import ChannelConsumer, blocked_order
 from amqbroker.sessions.remote_sessions import RemoteCommand
 from amqbroker.sessions.reply_to import ReplyConsumer
-from amqbroker.sessions.teardown import Deliveries
+from amqbroker.sessions.teardown import RequeueJob
 from amqbroker.sessions.transaction_buffer import Transaction
 from amqbroker.traffic import Traffic
 
@@ -46,7 +46,7 @@ DEFERRED_OVERHEAD_BYTES: Final = 200
 
 
 # The maximum number of revoked delivery tags that a channel remembers.
-FORGIVEN_MAX: Final = 65_536
+REVOKED_TAGS_MAX: Final = 65_536
 
 # The value of `Channel.waiting_position` while the channel waits for messages to be paged in.
 ON_DISK: Final = -1
@@ -58,7 +58,7 @@ class Channel(Holder):
 
     __slots__ = (
         "ack_watches",
-        "blocks",
+        "block_count",
         "claimed",
         "client",
         "closing",
@@ -69,9 +69,8 @@ class Channel(Holder):
         "consumers",
         "deferred",
         "deferred_bytes",
-        "deliveries",
+        "delivery_times",
         "detached",
-        "forgiven",
         "last_address",
         "last_queue",
         "last_route",
@@ -81,10 +80,11 @@ class Channel(Holder):
         "prefetch_default",
         "prefetch_global",
         "publisher",
-        "recovers_until",
+        "recover_last_tag",
         "remote_command",
         "reply_consumer",
-        "stopped",
+        "revoked_tags",
+        "stalled_queues",
         "traffic",
         "transaction",
         "unacked",
@@ -104,7 +104,7 @@ class Channel(Holder):
         self.next_delivery_tag: i64 = 1
         self.unacked = Unacked()
         # Sampled delivery times of the unacknowledged messages; None if there are none.
-        self.deliveries: Arrivals | None = None
+        self.delivery_times: Arrivals | None = None
         self.consumers: dict[str, ChannelConsumer] = {}
         # Consumers whose queue has no reachable leader (leader_changes.py).
         self.detached: dict[str, ChannelConsumer] = {}
@@ -113,18 +113,18 @@ class Channel(Holder):
         # Consumer timeout trackers, and the tags of revoked deliveries. The client may still settle
         # those tags, without effect.
         self.ack_watches: list[AckWatch] = []
-        self.forgiven: dict[int, None] = {}
+        self.revoked_tags: dict[int, None] = {}
         # The last delivery tag to requeue while a basic.recover spans several turns; otherwise 0.
-        self.recovers_until: i64 = 0
+        self.recover_last_tag: i64 = 0
         # basic.qos limits: the prefetch count for new consumers (global=false), and the limit for
         # the whole channel (global=true).
         self.prefetch_default: i64 = 0
         self.prefetch_global: i64 = 0
         self.unacked_global: i64 = 0
         # Queues that could not deliver because the channel's prefetch limit was reached.
-        self.stopped: dict[int, Queue] = {}
+        self.stalled_queues: dict[int, Queue] = {}
         # Incremented whenever a consumer is blocked, to record the order of blocking.
-        self.blocks: i64 = 0
+        self.block_count: i64 = 0
         self.confirms: Confirms | None = None
         self.confirms_due = False
         self.confirms_waiting = False
@@ -155,14 +155,14 @@ class Channel(Holder):
         """Send a method frame on this channel."""
         self.client.send(self.number, frame)
 
-    def look_at_deliveries(self, now: float) -> None:
+    def sample_delivery_ages(self, now: float) -> None:
         """Record a periodic sample from which the age of unacknowledged deliveries is estimated."""
         if self.unacked.count == 0:
-            self.deliveries = None
+            self.delivery_times = None
             return
-        if self.deliveries is None:
-            self.deliveries = Arrivals()
-        self.deliveries.note(now, self.unacked.first_tag(), self.next_delivery_tag)
+        if self.delivery_times is None:
+            self.delivery_times = Arrivals()
+        self.delivery_times.record(now, self.unacked.first_tag(), self.next_delivery_tag)
 
     def reply_when_durable(self, position: i64, frame: Frame) -> None:
         """Send `frame` once the journal is durable up to `position`, deferring later commands.
@@ -176,12 +176,12 @@ class Channel(Holder):
             raise broken_journal()
         self._wait(position, self.client.encode(self.number, frame))
 
-    def wait_until_known(self, position: i64) -> None:
+    def wait_until_replicated(self, position: i64) -> None:
         """Defer later commands until the effect of a no-wait command has reached the other
         nodes.
         """
         broker = self.client.broker
-        is_known = broker.others is None or broker.is_durable(position)
+        is_known = broker.cluster is None or broker.is_durable(position)
         if not is_known and not broker.journal.broken:
             self._wait(position, b"")
 
@@ -192,9 +192,9 @@ class Channel(Holder):
     def _wait(self, position: i64, reply: bytes) -> None:
         self.waiting_position = position
         self.waiting_reply = reply
-        self.client.broker.waiting.append(self)
+        self.client.broker.awaiting_journal.append(self)
 
-    def queue_name(self, name: str) -> str:
+    def resolve_queue_name(self, name: str) -> str:
         """Return `name`, or the most recently declared queue's name if it is empty.
 
         Raises 404 if `name` is empty and the channel has not declared a queue.
@@ -212,7 +212,7 @@ class Channel(Holder):
         have learned of the queue yet, whereas the controller knows all queues.
         """
         if self.client.proxy_for and name not in self.vhost.queues:
-            must_decide(self.client.broker.others)
+            require_controller(self.client.broker.cluster)
         return self.vhost.queue(name)
 
     def confirm(self, position: i64) -> None:
@@ -232,23 +232,23 @@ class Channel(Holder):
             self.confirms_due = True
             self.client.broker.confirming.append(self)
 
-    def settled(self, entry: QueueEntry) -> None:
+    def on_settled(self, entry: QueueEntry) -> None:
         """Release the prefetch capacity that a settled delivery was using.
 
         The consumer's limit is released before the channel's, so its own queue is served first.
         """
-        self.returned(entry)
-        if entry.limited:
-            entry.limited = False
+        self.release_delivery(entry)
+        if entry.counts_in_global_prefetch:
+            entry.counts_in_global_prefetch = False
             self.release(1)
 
-    def returned(self, entry: QueueEntry) -> None:
+    def release_delivery(self, entry: QueueEntry) -> None:
         """Update the queue and the consumer for a delivery that is no longer unacknowledged.
 
         The caller must release the channel's prefetch capacity separately.
         """
         queue = entry.line.queue
-        queue.hand_in(entry)
+        queue.remove_unacked(entry)
         consumer = entry.consumer
         if consumer is None:
             return
@@ -266,25 +266,25 @@ class Channel(Holder):
         was_full = self.is_full()
         self.unacked_global -= count
         if was_full and not self.is_full():
-            self.has_room_again()
+            self.resume_deliveries()
 
     def is_full(self) -> bool:
         """Return whether the channel's prefetch limit is reached."""
         return self.prefetch_global != 0 and self.unacked_global >= self.prefetch_global
 
-    def forgive(self, entries: list[QueueEntry]) -> None:
+    def mark_revoked(self, entries: list[QueueEntry]) -> None:
         """Remember the tags of revoked deliveries, so that settling them later is not an error."""
         for entry in entries:
-            self.forgiven[entry.delivery_tag] = None
-        while len(self.forgiven) > FORGIVEN_MAX:
-            del self.forgiven[next(iter(self.forgiven))]
+            self.revoked_tags[entry.delivery_tag] = None
+        while len(self.revoked_tags) > REVOKED_TAGS_MAX:
+            del self.revoked_tags[next(iter(self.revoked_tags))]
 
-    def has_room_again(self) -> None:
+    def resume_deliveries(self) -> None:
         """Resume deliveries after the channel drops below its prefetch limit."""
-        self.stopped = {}
+        self.stalled_queues = {}
         self.unblock_consumers()
         if self.client.remote_sessions:
-            remote_sessions.deliver_full(self)
+            remote_sessions.deliver_held_back(self)
 
     def unblock_consumers(self) -> None:
         """Unblock every consumer that is below its own prefetch limit."""
@@ -300,7 +300,7 @@ class Channel(Holder):
             and (queue is None or consumer.queue is queue)
         ]
         if len(eligible) > 1:
-            eligible.sort(key=left_at)
+            eligible.sort(key=blocked_order)
         for consumer in eligible:
             consumer.unblock()
 
@@ -312,10 +312,10 @@ class Channel(Holder):
         """
         by_queue: dict[int, list[QueueEntry]] = {}
         queues: list[Queue] = []
-        counted = forget_limited(entries)
+        counted = clear_global_prefetch_flags(entries)
         self.client.broker.turn.work += len(entries)
         for entry in entries:
-            self.returned(entry)
+            self.release_delivery(entry)
             queue = entry.line.queue
             group = by_queue.get(queue.id)
             if group is None:
@@ -327,7 +327,7 @@ class Channel(Holder):
             queue.requeue(by_queue[queue.id], failed)
         if counted > 0:
             for queue in queues:
-                if self.consumers and queue.id in self.stopped:
+                if self.consumers and queue.id in self.stalled_queues:
                     queue.serve()
             self.release(counted)
 
@@ -352,7 +352,7 @@ class Channel(Holder):
         """Return the unacknowledged deliveries, including those settled but not yet committed."""
         entries = self.unacked.entries()
         if self.transaction is not None:
-            entries.extend(self.transaction.taken())
+            entries.extend(self.transaction.settled_entries())
         return entries
 
     def replace(self, entries: dict[int, QueueEntry]) -> None:
@@ -361,7 +361,7 @@ class Channel(Holder):
             return
         self.unacked.replace(entries)
         if self.transaction is not None:
-            for settle in self.transaction.settles:
+            for settle in self.transaction.settlements:
                 settle.entries = [
                     entries.get(int(entry.delivery_tag), entry) for entry in settle.entries
                 ]
@@ -369,25 +369,25 @@ class Channel(Holder):
     def loaded(self) -> list[QueueEntry]:
         entries = self.unacked.loaded()
         if self.transaction is not None:
-            taken = self.transaction.taken()
-            entries.extend([entry for entry in taken if not entry.message.is_absent()])
+            taken = self.transaction.settled_entries()
+            entries.extend([entry for entry in taken if not entry.message.is_evicted()])
         return entries
 
-    def let_go(self) -> None:
+    def release_entries(self) -> None:
         self.unacked.take_all()
         self.transaction = None
 
-    def counted_traffic(self) -> Traffic:
+    def current_traffic(self) -> Traffic:
         """Return the channel's traffic counters, with the confirm counts brought up to date."""
         if self.confirms is not None:
-            self.traffic.confirmed = self.confirms.answered_count()
+            self.traffic.confirmed = self.confirms.completed_count()
             self.traffic.published_confirm = self.confirms.publish_seq
         return self.traffic
 
     def tear_down(self) -> None:
         """Cancel the channel's consumers and requeue its unacknowledged deliveries."""
         if not self.client.proxy_for:
-            self.vhost.traffic.add(self.counted_traffic())
+            self.vhost.traffic.add(self.current_traffic())
             self.traffic = Traffic()
         self.take_deferred()
         self.waiting_position = 0
@@ -397,8 +397,8 @@ class Channel(Holder):
         # reused by the time the journal is flushed.
         self.confirms = None
         self.publisher = None
-        if self.transaction is not None and not self.transaction.has_begun:
-            self.unacked.restore(self.transaction.taken())
+        if self.transaction is not None and not self.transaction.commit_started:
+            self.unacked.restore(self.transaction.settled_entries())
             self.transaction = None
         for watch in self.ack_watches:
             watch.stop()
@@ -414,7 +414,7 @@ class Channel(Holder):
             self.client.broker.consumer_left(self.vhost, consumer.queue)
         if self.client.remote_sessions:
             remote_sessions.close_channel(self)
-        Deliveries(self).go_on()
+        RequeueJob(self).resume()
         if self.reply_consumer is not None:
             self.client.broker.reply_consumers.pop(self.reply_consumer.key, None)
             self.reply_consumer = None

@@ -28,7 +28,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import Redirect
 from amqbroker.core.memory_usage import MemoryUsage
 from amqbroker.core.vhost import VirtualHost
-from amqbroker.core.work import TurnOver
+from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import (
     CONNECTION_FORCED,
     NOT_ALLOWED,
@@ -42,25 +42,25 @@ from amqbroker.errors import (
 )
 from amqbroker.message import Message
 from amqbroker.sessions import connection_methods, events, remote_sessions
-from amqbroker.sessions.blocking import publish_met
-from amqbroker.sessions.cancels import Cancels
+from amqbroker.sessions.blocking import block_publisher
+from amqbroker.sessions.cancels import CancelNotifier
 from amqbroker.sessions.channel import Channel
-from amqbroker.sessions.error_source import blame, caused_by, channel_of
+from amqbroker.sessions.error_source import caused_by, channel_of, set_failing_method
 from amqbroker.sessions.handlers import HANDLERS
 from amqbroker.sessions.heartbeat import Heartbeat
 from amqbroker.sessions.pending_commands import PendingCommands
-from amqbroker.sessions.publish_limits import must_wait
+from amqbroker.sessions.publish_limits import throttle_if_needed
 from amqbroker.sessions.publishing import publish
-from amqbroker.sessions.read_ahead import ReadAhead, read_ahead_of
+from amqbroker.sessions.read_ahead import ReadAhead, ensure_read_ahead
 from amqbroker.sessions.remote_sessions import RemoteSession
 from amqbroker.sessions.settling import ack
-from amqbroker.sessions.teardown import ExclusiveQueues
+from amqbroker.sessions.teardown import ExclusiveQueueCleanup
 from amqbroker.timers import Timer, TimerTarget
-from amqbroker.traffic import Octets
+from amqbroker.traffic import SocketCounters
 from amqbroker.wire import frames, handshake
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Ack, Method
-from amqbroker.wire.handshake import Handshake, Introduction
+from amqbroker.wire.handshake import ClientHello, Handshake
 from amqbroker.wire.outbox import Outbox, Piece
 from amqbroker.wire.parser import Parser
 
@@ -80,7 +80,7 @@ CLOSE_OK_S_MAX: Final = 30.0
 DEFERRED_BYTES_MAX: Final = 1_048_576
 # The socket is not read while unsent replies exceed this many bytes. Deliveries are not counted,
 # because many clients do not read while they write and would deadlock.
-UNREAD_ANSWERS_MAX: Final = 4_194_304
+UNREAD_REPLY_BYTES_MAX: Final = 4_194_304
 # RabbitMQ's log text, which monitoring tools search for.
 CLOSED_BY_PEER: Final = "client unexpectedly closed TCP connection"
 # The cost of closing a connection or a channel, in the work units of a turn (queue entries).
@@ -108,7 +108,7 @@ class Client(TimerTarget):
         # On a proxy: the node that owns the client's socket, and the bytes in flight to that node
         # (proxies.py).
         self.proxy_for = ""
-        self.under_way: i64 = 0
+        self.bytes_in_flight: i64 = 0
         # The client's sessions on other nodes, by node id (remote_sessions.py).
         self.remote_sessions: dict[str, RemoteSession] = {}
         # The connection name, in RabbitMQ's format: `address:port -> address:port`.
@@ -116,9 +116,9 @@ class Client(TimerTarget):
         self.host = host
         self.tls = tls
         # The expiry time of the certificate used to log in; 0 for other logins.
-        self.credential_until = 0.0
+        self.credential_expires_at = 0.0
         self.handshake = Handshake(broker.offer)
-        self.introduction: Introduction | None = None
+        self.introduction: ClientHello | None = None
         # Until tune-ok, frames are limited to the protocol's minimum frame size.
         self.parser = Parser(frames.FRAME_SIZE_MIN, limits.message_size_bytes_max)
         self.state = RUNNING
@@ -131,18 +131,18 @@ class Client(TimerTarget):
         # ignored.
         self._closed_channels: dict[int, bool] = {}
         self._channel: Channel | None = None
-        self.cancels = Cancels(self)
-        self.held = PendingCommands(self)
+        self.cancels = CancelNotifier(self)
+        self.pending = PendingCommands(self)
         self.read_ahead: ReadAhead | None = None
         # The job that deletes the exclusive queues once the connection closes.
-        self._exclusive: ExclusiveQueues | None = None
-        self.octets = Octets()
-        self.output = Outbox(broker.grown)
+        self._exclusive: ExclusiveQueueCleanup | None = None
+        self.byte_counters = SocketCounters()
+        self.output = Outbox(broker.buffer_pool)
         self.output_size_max: i64 = limits.outbox_bytes_max
         self.has_output = False
         # Whether consumers are waiting for space in the output buffer, and whether any were waiting
         # when it was last drained.
-        self.awaits_room = False
+        self.awaits_buffer_space = False
         self.is_contended = False
         self.message_size_max: i64 = limits.message_size_bytes_max
         self.payload_size_max: i64 = frames.FRAME_SIZE_MIN - frames.OVERHEAD
@@ -152,28 +152,28 @@ class Client(TimerTarget):
         # Whether publishing is paused by an alarm, or by a publish limit (publish_limits.py).
         self.reading_blocked = False
         self.is_over_limit = False
-        self.knows_alarm = False
-        self.publishes = False
+        self.notified_blocked = False
+        self.has_published = False
         # The remote node that the client most recently published to.
-        self.publishes_to = ""
+        self.last_publish_node = ""
         self.heartbeat_s = 0
         self._received_any = False
         self._heartbeat: Heartbeat | None = None
         # The reason the connection ended, and whether it has been logged.
-        self.end = ""
+        self.close_reason = ""
         self._end_logged = False
         # Whether the broker has given up on an unresponsive client. No more output is sent to it.
         self.is_hung = False
         timeout_s = limits.handshake_timeout_s - (0.0 if tls is None else tls.handshake_s)
         self._timer: Timer | None = broker.timers.set(now + timeout_s, self, HANDSHAKE_TIMER)
 
-    def offer(self, mechanisms: list[str]) -> None:
+    def set_mechanisms(self, mechanisms: list[str]) -> None:
         """Override the SASL mechanisms to offer. Must be called before any input is received."""
         self.handshake = Handshake(self.broker.offer.with_mechanisms(mechanisms))
 
     # Output.
 
-    def has_room(self) -> bool:
+    def has_buffer_space(self) -> bool:
         """Return whether the output buffer is below its size limit."""
         return self.output.size() < self.output_size_max
 
@@ -182,9 +182,9 @@ class Client(TimerTarget):
 
         If the cause is a full output buffer, the consumer is unblocked when the buffer is drained.
         """
-        if not self.has_room() and not self.awaits_room:
-            self.awaits_room = True
-            self.broker.awaiting_room += 1
+        if not self.has_buffer_space() and not self.awaits_buffer_space:
+            self.awaits_buffer_space = True
+            self.broker.clients_awaiting_space += 1
 
     def mark_output(self) -> None:
         """Tell the I/O layer that this client has output to send."""
@@ -202,7 +202,7 @@ class Client(TimerTarget):
 
     def send_bytes(self, data: bytes) -> None:
         """Append complete, encoded frames to the output buffer."""
-        self.output.answer(data)
+        self.output.write_reply(data)
         self.mark_output()
 
     def take_output(self) -> list[Piece]:
@@ -210,25 +210,25 @@ class Client(TimerTarget):
 
         Consumers that were waiting for buffer space resume in the next turn.
         """
-        self.octets.sent += self.output.size()
-        self.octets.writes += 1
+        self.byte_counters.sent += self.output.size()
+        self.byte_counters.writes += 1
         pieces = self.output.take()
         self.has_output = False
         if self._heartbeat is not None:
             self._heartbeat.sent_at = self.broker.now
-        self.is_contended = self.awaits_room
-        if self.awaits_room:
+        self.is_contended = self.awaits_buffer_space
+        if self.awaits_buffer_space:
             self._stop_awaiting_space()
             for channel in self.channels.values():
                 channel.unblock_consumers()
         if self.remote_sessions:
-            remote_sessions.has_room(self)
+            remote_sessions.on_output_drained(self)
         return pieces
 
     def _stop_awaiting_space(self) -> None:
-        if self.awaits_room:
-            self.awaits_room = False
-            self.broker.awaiting_room -= 1
+        if self.awaits_buffer_space:
+            self.awaits_buffer_space = False
+            self.broker.clients_awaiting_space -= 1
 
     def must_pause(self) -> bool:
         """Return whether the I/O layer must stop reading from the socket."""
@@ -236,7 +236,7 @@ class Client(TimerTarget):
             return False
         if self.read_ahead is not None:
             return self.reading_blocked or self.read_ahead.is_full()
-        return bool(self.held.commands) or self.must_hold_input()
+        return bool(self.pending.commands) or self.must_hold_input()
 
     def must_hold_input(self) -> bool:
         """Return whether backpressure prevents executing further commands.
@@ -244,24 +244,24 @@ class Client(TimerTarget):
         The causes are an alarm, too many unread replies or deferred commands, a pending password
         check, a full link to another node, a slow disk, and a backlog of dead letters.
         """
-        if self.reading_blocked or self.output.answered > UNREAD_ANSWERS_MAX:
+        if self.reading_blocked or self.output.reply_bytes > UNREAD_REPLY_BYTES_MAX:
             return True
         if self.credentials is not None or self.deferred_bytes > DEFERRED_BYTES_MAX:
             return True
-        if self.publishes_to and not self.broker.alarm:
-            others = self.broker.others
-            assert others is not None, self.publishes_to
-            if others.is_link_full(self.publishes_to):
+        if self.last_publish_node and not self.broker.alarm:
+            others = self.broker.cluster
+            assert others is not None, self.last_publish_node
+            if others.is_link_full(self.last_publish_node):
                 return True
-        return self.publishes and self.broker.must_publishers_wait()
+        return self.has_published and self.broker.must_publishers_wait()
 
     # Input.
 
     def receive(self, data: bytes) -> None:
         """Process bytes from the peer. Malformed input closes the connection and does not raise."""
         self._received_any = True
-        self.octets.received += len(data)
-        self.octets.reads += 1
+        self.byte_counters.received += len(data)
+        self.byte_counters.reads += 1
         if self._heartbeat is not None:
             self._heartbeat.received = True
         if self.state == DONE:
@@ -272,8 +272,8 @@ class Client(TimerTarget):
                 return
         if self.read_ahead is not None:
             self.read_ahead.add(data)
-        elif self.credentials is not None or self.held.commands:
-            self.held.commands.extend(self.parse(data))
+        elif self.credentials is not None or self.pending.commands:
+            self.pending.commands.extend(self.parse(data))
         else:
             self.run(self.parse(data))
 
@@ -294,35 +294,35 @@ class Client(TimerTarget):
         deferred are older than anything already on it.
         """
         turn = self.broker.turn
-        work_max = turn.share()
+        work_max = turn.connection_work_limit()
         done: i64 = 0
         count: i64 = len(commands)
         while done < count:
             command = commands[done]
             if turn.work >= work_max:
-                self.held.put_first(commands[done:])
+                self.pending.prepend(commands[done:])
                 return
             done += 1
             turn.work += 1
             try:
                 self._handle(command)
-            except TurnOver:
-                self.held.put_first(commands[done - 1 :])
+            except TurnExhausted:
+                self.pending.prepend(commands[done - 1 :])
                 return
             except Redirect as redirect:
                 self._forward_command(command, redirect)
             except ChannelException as error:
                 self._channel_error(command, error)
             except AmqpError as hard:  # mypyc allows only one type per variable name
-                blame(hard, command)
+                set_failing_method(hard, command)
                 self._connection_error(hard, CLOSE_OK_S_MAX)
             if self.state == DONE:
                 return
             if self.credentials is not None:
-                self.held.put_first(commands[done:])
+                self.pending.prepend(commands[done:])
                 return
 
-    def may_go_on(self) -> bool:
+    def can_resume(self) -> bool:
         """Return whether pending commands can be executed now."""
         if self.state != RUNNING:
             return True
@@ -332,7 +332,7 @@ class Client(TimerTarget):
         """Forward a command to another node for execution."""
         assert isinstance(command, Method), command
         try:
-            remote_sessions.go(self, command, redirect)
+            remote_sessions.forward_command(self, command, redirect)
         except ChannelException as error:
             self._channel_error(command, error)
         except AmqpError as hard:
@@ -343,13 +343,13 @@ class Client(TimerTarget):
             channel = self._find_channel(command.channel, command)
             if channel is not None:
                 if self.broker.alarm:
-                    publish_met(self)
+                    block_publisher(self)
                     if not self.broker.journal.broken:
-                        raise TurnOver
-                self.publishes = True
-                if self.broker.limits_publishes and must_wait(self, len(command.body)):
-                    read_ahead_of(self)
-                    raise TurnOver
+                        raise TurnExhausted
+                self.has_published = True
+                if self.broker.has_publish_limits and throttle_if_needed(self, len(command.body)):
+                    ensure_read_ahead(self)
+                    raise TurnExhausted
                 publish(channel, command)
         elif isinstance(command, Ack):
             channel = self._find_channel(command.channel, command)
@@ -362,7 +362,7 @@ class Client(TimerTarget):
                 self._channel_method(command)
         elif isinstance(command, AmqpError) and self.state == RUNNING:
             # The parser reported malformed input.
-            timeout_s = SILENT_CLOSE_S if self.parser.lost else CLOSE_OK_S_MAX
+            timeout_s = SILENT_CLOSE_S if self.parser.framing_lost else CLOSE_OK_S_MAX
             self._connection_error(command, timeout_s)
 
     def _find_channel(self, number: i64, command: object) -> Channel | None:
@@ -376,7 +376,7 @@ class Client(TimerTarget):
         if channel is None or channel.number != number:
             channel = self.channels.get(number)
             if channel is None:
-                if self.is_late(number, command):
+                if self.is_late_settlement(number, command):
                     return None
                 raise channel_error("expected 'channel.open'")
             self._channel = channel
@@ -389,7 +389,7 @@ class Client(TimerTarget):
             return None
         return channel
 
-    def is_late(self, number: i64, command: object) -> bool:
+    def is_late_settlement(self, number: i64, command: object) -> bool:
         """Return whether the command is an ack, nack or reject for a channel the broker closed.
 
         Such commands are dropped, as in LavinMQ.
@@ -435,7 +435,7 @@ class Client(TimerTarget):
             return
         if number in self.channels:
             raise channel_error("second 'channel.open' seen")
-        text = connection_methods.channel_limit(self)
+        text = connection_methods.channel_limit_error(self)
         if text:
             # RabbitMQ does not name a method in this error.
             self._connection_error(not_allowed(text), CLOSE_OK_S_MAX)
@@ -484,7 +484,7 @@ class Client(TimerTarget):
         """Close the command's channel with `error`, or the connection if there is no such
         channel.
         """
-        blame(error, command)
+        set_failing_method(error, command)
         channel = self.channels.get(channel_of(command))
         if channel is None or self.state != RUNNING:
             self._connection_error(error, CLOSE_OK_S_MAX)
@@ -517,7 +517,9 @@ class Client(TimerTarget):
     def _connection_error(self, error: AmqpError, timeout_s: float) -> None:
         """Close the connection with `error`. Most errors during the handshake are only logged."""
         if self.handshake.state != handshake.RUNNING and error.code != NOT_ALLOWED:
-            self.refuse(f"{error.reply_text}, during the handshake (state {self._state_name()})")
+            self.log_refusal(
+                f"{error.reply_text}, during the handshake (state {self._state_name()})"
+            )
             self.drop_silently()
             return
         self.close(error, timeout_s)
@@ -533,14 +535,14 @@ class Client(TimerTarget):
             0, m.ConnectionClose(error.code, error.reply_text, error.class_id, error.method_id)
         )
         self._await_disconnect(timeout_s)
-        self.held.want_turn()
+        self.pending.schedule()
 
     def force_close(self, explanation: str) -> None:
         """Close the connection with 320, at an operator's request or on shutdown."""
         if self.handshake.state == handshake.RUNNING and self.state == RUNNING:
             self.close(ConnectionException(CONNECTION_FORCED, explanation))
         else:
-            self.end = self.end or reply_text(CONNECTION_FORCED, explanation)
+            self.close_reason = self.close_reason or reply_text(CONNECTION_FORCED, explanation)
             self.finish()
 
     def tear_down(self) -> None:
@@ -557,13 +559,13 @@ class Client(TimerTarget):
             channel.tear_down()
             events.channel_closed(channel)
         if self.remote_sessions:
-            remote_sessions.end(self)
+            remote_sessions.close_sessions(self)
         assert self.vhost is not None or not channels
         if self.proxy_for:
             self.vhost = None
         if self.vhost is not None:
-            self._exclusive = ExclusiveQueues(self.broker, self.vhost, self.id)
-            self._exclusive.go_on()
+            self._exclusive = ExclusiveQueueCleanup(self.broker, self.vhost, self.id)
+            self._exclusive.resume()
             self.vhost.connections -= 1
             self.user.connections -= 1
             self.broker.open_connections -= 1
@@ -574,9 +576,9 @@ class Client(TimerTarget):
         if not self.proxy_for:
             self.user.channels += delta
 
-    def lost(self) -> None:
+    def on_socket_closed(self) -> None:
         """Clean up after either side has closed the socket."""
-        self.held.commands = []
+        self.pending.commands = []
         if self.read_ahead is not None:
             self.read_ahead.close()
         self.tear_down()
@@ -595,7 +597,7 @@ class Client(TimerTarget):
         self.has_output = False
         self.mark_output()
 
-    def give_up(self, why: str, explanation: str) -> None:
+    def abort(self, why: str, explanation: str) -> None:
         """Abort an unresponsive client: requeue its deliveries and reset its socket.
 
         Input that is already in the read-ahead buffer is still executed.
@@ -621,10 +623,10 @@ class Client(TimerTarget):
         TurnOver while this node still has some to delete. Every connection.close gets a reply,
         because each thread of a client may send its own. The client then closes the socket.
         """
-        if self.state == RUNNING and not self.end:
-            self.end = "closed by the client" + (f": {code} {text}" if text else "")
+        if self.state == RUNNING and not self.close_reason:
+            self.close_reason = "closed by the client" + (f": {code} {text}" if text else "")
         self.tear_down()
-        if self._exclusive is not None and not self._exclusive.are_gone(self):
+        if self._exclusive is not None and not self._exclusive.is_complete(self):
             return
         self.send(0, m.ConnectionCloseOk())
         if self.state == RUNNING:
@@ -637,19 +639,19 @@ class Client(TimerTarget):
             timeout_s = float(self.heartbeat_s)
         self._set_timer(timeout_s, DROP_TIMER)
 
-    def refuse(self, why: str) -> None:
+    def log_refusal(self, why: str) -> None:
         """Log that the connection was refused during the handshake."""
         self.log_end(log.WARNING, f"refused: {why}")
 
-    def log_loss(self, reason: str) -> None:
+    def log_disconnect(self, reason: str) -> None:
         """Log that the socket was closed. `reason` is empty if the client closed it.
 
         A missing connection.close is not a warning, because many libraries never send it.
         """
         if not self._received_any:
             self.log_end(log.DEBUG, "closed without a byte: a health check")
-        elif self.end:
-            self.log_end(log.INFO, self.end)
+        elif self.close_reason:
+            self.log_end(log.INFO, self.close_reason)
         elif self.handshake.state != handshake.RUNNING:
             self.log_end(log.WARNING, f"lost during the handshake: {reason or CLOSED_BY_PEER}")
         elif self.parser.unfinished_bytes() > 0:
@@ -681,16 +683,16 @@ class Client(TimerTarget):
         """Return whether the connection is closed, although buffered output may remain."""
         return self.state == DONE
 
-    def has_departed(self) -> bool:
+    def is_draining(self) -> bool:
         """Return whether the peer has disconnected while some of its input is still buffered."""
-        return self.read_ahead is not None and self.read_ahead.departure is not None
+        return self.read_ahead is not None and self.read_ahead.drain is not None
 
     def _state_name(self) -> str:
         return handshake.STATE_NAMES[self.handshake.state]
 
     # Handshake steps, called from connection_methods.py.
 
-    def tuned(self, frame_size_max: int, channel_max: int, heartbeat_s: int) -> None:
+    def apply_tuning(self, frame_size_max: int, channel_max: int, heartbeat_s: int) -> None:
         """Apply the limits negotiated by connection.tune."""
         self.parser.limit_frames(frame_size_max)
         self.payload_size_max = (
@@ -704,22 +706,22 @@ class Client(TimerTarget):
         size = self.payload_size_max
         return 0 if size == UNLIMITED_PAYLOAD else int(size) + frames.OVERHEAD
 
-    def opened(self, vhost: VirtualHost) -> None:
+    def on_opened(self, vhost: VirtualHost) -> None:
         """Attach the connection to its virtual host and start heartbeats, after connection.open."""
         self.vhost = vhost
         self.vhost_name = vhost.name
-        self.octets.since_ms = self.broker.wall_ms()
+        self.byte_counters.since_ms = self.broker.wall_ms()
         vhost.connections += 1
         self.user.connections += 1
         self.broker.open_connections += 1
         events.connection_created(self)
         self.stop_timers()
-        if self.credential_until:
-            self._timer = self.broker.timers.set(self.credential_until, self, EXPIRY_TIMER)
+        if self.credential_expires_at:
+            self._timer = self.broker.timers.set(self.credential_expires_at, self, EXPIRY_TIMER)
         if self.heartbeat_s > 0:
             self._heartbeat = Heartbeat(self, self.broker.timers, self.heartbeat_s, self.broker.now)
 
-    def add_to(self, usage: MemoryUsage) -> None:
+    def add_memory_usage(self, usage: MemoryUsage) -> None:
         """Add this connection's memory use to `usage`."""
         buffered = self.output.size() + self.parser.unfinished_bytes() + self.deferred_bytes
         if self.read_ahead is not None:
@@ -728,16 +730,16 @@ class Client(TimerTarget):
         for channel in self.channels.values():
             usage.add_channel(len(channel.consumers), channel.unacked.count)
 
-    def settle_in(self) -> None:
+    def skip_handshake(self) -> None:
         """Cancel the handshake timeout of a proxy, whose client has already logged in on its own
         node.
         """
         self.stop_timers()
 
-    def last_heard(self, seconds: float) -> None:
+    def report_idle_time(self, seconds: float) -> None:
         """Report how many seconds ago data last arrived on a socket that is not being read."""
         if self._heartbeat is not None:
-            self._heartbeat.last_heard(seconds)
+            self._heartbeat.report_idle_time(seconds)
 
     # Timers.
 
@@ -763,7 +765,7 @@ class Client(TimerTarget):
             self.force_close("credential expired")
             return
         if kind == HANDSHAKE_TIMER:
-            self.refuse(
+            self.log_refusal(
                 f"no connection.open within {self.broker.config.limits.handshake_timeout_s} s "
                 f"(state {self._state_name()})"
             )

@@ -15,21 +15,21 @@ from typing import TYPE_CHECKING, Final, final
 
 from pamqp.base import Frame
 
-from amqbroker.core.cluster_api import ClusterApi, Committer, Question
+from amqbroker.core.cluster_api import ClusterApi, CommitPart, Committer
 from amqbroker.errors import AmqpError, precondition_failed
-from amqbroker.message import HELD_ELSEWHERE, Message
-from amqbroker.queues.limits import have_room
+from amqbroker.message import ON_REMOTE_NODE, Message
+from amqbroker.queues.limits import has_capacity_for
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT
 from amqbroker.sessions.ack_timeouts import timeout_ms
 from amqbroker.sessions.consumer import ChannelConsumer
-from amqbroker.sessions.remote_sessions import OTHER_NODE, is_claimed
+from amqbroker.sessions.remote_sessions import OTHER_NODE, supports_claims
 from amqbroker.sessions.transaction_buffer import (
     ACCEPTED,
     ACK,
-    NO_ROOM,
+    DELIVERY_REVOKED,
+    QUEUE_FULL,
     REJECT,
-    TAKEN_BACK,
     UNDECIDED,
 )
 from amqbroker.wire.commands import Method
@@ -37,17 +37,17 @@ from amqbroker.wire.commands import Method
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
-    from amqbroker.sessions.transaction_buffer import HeldPublish, Transaction
+    from amqbroker.sessions.transaction_buffer import BufferedPublish, Transaction
 
 # The first release number that supports commit check requests.
 CHECKS_SINCE: Final = 4
-TAKEN_BACK_TEXT: Final = (
+REVOKED_TEXT: Final = (
     "transaction not committed: a delivery that it settles was returned to its queue, after a "
     "consumer timeout or a failure in the cluster"
 )
 
 
-def refusal() -> AmqpError:
+def partial_commit_error() -> AmqpError:
     """Return RabbitMQ's error for a commit in which a queue rejects a message."""
     return precondition_failed("partial tx completion")
 
@@ -57,20 +57,20 @@ def check(channel: Channel, transaction: Transaction, frame: Frame) -> bool:
 
     If the result is False, the channel waits for other nodes and then executes `frame` again.
     """
-    if transaction.verdict == TAKEN_BACK:
-        raise precondition_failed(TAKEN_BACK_TEXT)
-    if transaction.verdict == NO_ROOM:
-        raise refusal()
+    if transaction.verdict == DELIVERY_REVOKED:
+        raise precondition_failed(REVOKED_TEXT)
+    if transaction.verdict == QUEUE_FULL:
+        raise partial_commit_error()
     outputs = _group_publishes(channel, transaction)
     for output in outputs:
-        if output.queue.role != ELSEWHERE and not has_room(output.queue, output.messages):
-            raise refusal()
-    cluster = channel.client.broker.others
+        if output.queue.role != ELSEWHERE and not can_accept_all(output.queue, output.messages):
+            raise partial_commit_error()
+    cluster = channel.client.broker.cluster
     if cluster is None or transaction.verdict == ACCEPTED:
         return True
-    checks: list[Question] = []
+    checks: list[CommitPart] = []
     # A node that is cut off may have stalled and not yet know that its deliveries were requeued.
-    if not (transaction.settles and cluster.is_cut_off()):
+    if not (transaction.settlements and cluster.is_cut_off()):
         checks = _remote_checks(channel, transaction, cluster, outputs)
         if not checks:
             transaction.verdict = ACCEPTED
@@ -82,7 +82,7 @@ def check(channel: Channel, transaction: Transaction, frame: Frame) -> bool:
     return False
 
 
-def targets(channel: Channel, publish: HeldPublish) -> list[Queue]:
+def current_targets(channel: Channel, publish: BufferedPublish) -> list[Queue]:
     """Return the target queues of a buffered publish.
 
     Queues are looked up by name again, because they may have been deleted or redeclared.
@@ -91,17 +91,17 @@ def targets(channel: Channel, publish: HeldPublish) -> list[Queue]:
     return [
         present.get(queue.name, queue)
         for queue in publish.queues
-        if queue.name in present or queue.delays
+        if queue.name in present or queue.is_delay_queue
     ]
 
 
-def has_room(queue: Queue, messages: list[Message]) -> bool:
+def can_accept_all(queue: Queue, messages: list[Message]) -> bool:
     """Return whether a locally led queue can accept all the messages, ignoring duplicates."""
     if not messages or not _rejects_when_full(queue):
         return True
-    seen = queue.seen
+    seen = queue.deduplication
     if seen is None:
-        return have_room(queue, messages)
+        return has_capacity_for(queue, messages)
     new: list[Message] = []
     ids: dict[bytes, bool] = {}
     for message in messages:
@@ -109,7 +109,7 @@ def has_room(queue: Queue, messages: list[Message]) -> bool:
         if not message_id or not (message_id in ids or seen.is_duplicate(message)):
             ids[message_id] = True
             new.append(message)
-    return have_room(queue, new)
+    return has_capacity_for(queue, new)
 
 
 def _rejects_when_full(queue: Queue) -> bool:
@@ -119,64 +119,64 @@ def _rejects_when_full(queue: Queue) -> bool:
     return has_limit and rules.overflow != DROP_HEAD
 
 
-def _group_publishes(channel: Channel, transaction: Transaction) -> list[Question]:
+def _group_publishes(channel: Channel, transaction: Transaction) -> list[CommitPart]:
     """Group the transaction's publishes by target queue."""
-    by_queue: dict[int, Question] = {}
+    by_queue: dict[int, CommitPart] = {}
     for publish in transaction.publishes:
-        for queue in targets(channel, publish):
+        for queue in current_targets(channel, publish):
             _check_for_queue(by_queue, queue).messages.append(publish.message)
     return list(by_queue.values())
 
 
-def _check_for_queue(checks: dict[int, Question], queue: Queue) -> Question:
+def _check_for_queue(checks: dict[int, CommitPart], queue: Queue) -> CommitPart:
     found = checks.get(queue.id)
     if found is None:
-        found = Question(queue)
+        found = CommitPart(queue)
         checks[queue.id] = found
     return found
 
 
 def _remote_checks(
-    channel: Channel, transaction: Transaction, cluster: ClusterApi, outputs: list[Question]
-) -> list[Question]:
+    channel: Channel, transaction: Transaction, cluster: ClusterApi, outputs: list[CommitPart]
+) -> list[CommitPart]:
     """Return the checks that other nodes must perform.
 
     Raises 406 if a queue is not accepting publishes or a delivery is known to be revoked.
     """
     # A single message needs no check: if it is rejected, there is no partial commit.
     is_single = len(outputs) == 1 and len(outputs[0].messages) == 1
-    if not is_single and not all(cluster.takes_publishes(each.queue) for each in outputs):
-        raise refusal()
+    if not is_single and not all(cluster.accepts_publishes(each.queue) for each in outputs):
+        raise partial_commit_error()
     doubtful = {
         int(each.queue.id): each
         for each in outputs
         if each.queue.role == ELSEWHERE
         and (_rejects_when_full(each.queue) or not cluster.is_up(each.queue.leader))
     }
-    can_ask = not cluster.lacks_release(CHECKS_SINCE)
+    can_ask = not cluster.why_unsupported(CHECKS_SINCE)
     checks = doubtful if can_ask and not is_single else {}
-    transaction.has_room = len(checks) == len(doubtful)
-    for settle in transaction.settles:
+    transaction.capacity_checked = len(checks) == len(doubtful)
+    for settle in transaction.settlements:
         if settle.outcome not in (ACK, REJECT):
             continue
         for entry in settle.entries:
             queue = entry.line.queue
-            if entry.file != HELD_ELSEWHERE or queue.deleted:
+            if entry.file != ON_REMOTE_NODE or queue.deleted:
                 continue
             # The delivery's tag on the leader is cleared when the session or term ends.
             was_interrupted = entry.deliveries == 0
-            if queue.role != ELSEWHERE or (was_interrupted and not is_claimed(queue)):
+            if queue.role != ELSEWHERE or (was_interrupted and not supports_claims(queue)):
                 # Either this node became the leader and could not restore the delivery to this
                 # channel, or the leader requeued it when the session ended.
-                raise precondition_failed(TAKEN_BACK_TEXT)
+                raise precondition_failed(REVOKED_TEXT)
             consumer = entry.consumer if isinstance(entry.consumer, ChannelConsumer) else None
             is_in_doubt = was_interrupted or timeout_ms(channel, queue, consumer) != NO_LIMIT
-            if is_in_doubt and can_ask and cluster.can_be_led(queue):
+            if is_in_doubt and can_ask and cluster.can_have_leader(queue):
                 _check_for_queue(checks, queue).deliveries.append(entry)
     return list(checks.values())
 
 
-def spare(channel: Channel, tags: list[int]) -> bool:
+def exempt_from_timeout(channel: Channel, tags: list[int]) -> bool:
     """Exempt a proxy's deliveries from the consumer timeout, because a commit will settle them.
 
     Return False if any of them has already timed out.
@@ -184,7 +184,7 @@ def spare(channel: Channel, tags: list[int]) -> bool:
     outstanding = {int(entry.delivery_tag): True for entry in channel.unacked.entries()}
     spared = dict.fromkeys(tags, True)
     for watch in channel.ack_watches:
-        watch.spared = spared
+        watch.exempt_tags = spared
     return all(tag in outstanding for tag in tags)
 
 
@@ -197,7 +197,7 @@ class WaitingCommit(Committer):
         self._channel = channel
         self._transaction = transaction
 
-    def decided(self, verdict: int) -> None:
+    def on_verdict(self, verdict: int) -> None:
         """Record the verdict and execute the commit again, unless the channel has closed."""
         channel = self._channel
         if channel.transaction is not self._transaction:

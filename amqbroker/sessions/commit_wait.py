@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
 
 
-def waits_for_commit(channel: Channel, queue: Queue | None, frame: Frame) -> bool:
+def defer_until_committed(channel: Channel, queue: Queue | None, frame: Frame) -> bool:
     """Defer the command if the queue has uncommitted messages, and return whether it was deferred.
 
     A deferred command is later executed from the beginning. It waits only once, so that a steady
@@ -48,11 +48,11 @@ class CommitWait(WaitingGet):
         self.channel = channel
         self.frame = frame
 
-    def is_wanted(self) -> bool:
+    def is_active(self) -> bool:
         """Return whether the channel is still waiting on this command."""
         return self.channel.waiting_get is self
 
-    def answer(self) -> None:
+    def complete(self) -> None:
         """Execute the command and those deferred after it."""
         channel = self.channel
         channel.waiting_position = 0

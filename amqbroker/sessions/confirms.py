@@ -103,15 +103,15 @@ class Confirms:
         """Return the journal position that the latest publish is waiting for, or 0."""
         return self._runs[-1].position if self._runs else 0
 
-    def is_refused(self) -> bool:
+    def has_pending_nacks(self) -> bool:
         """Return whether any rejected publish is waiting to be nacked."""
         return bool(self._refused)
 
-    def pending(self) -> bool:
+    def has_pending(self) -> bool:
         """Return whether any publish is still unconfirmed."""
         return self._confirmed < self.publish_seq or bool(self._held) or bool(self._late)
 
-    def answered_count(self) -> i64:
+    def completed_count(self) -> i64:
         """Return the number of publishes that have been acked or nacked."""
         owed: i64 = len(self._late)
         for seq in self._held:
@@ -121,7 +121,7 @@ class Confirms:
 
     def pending_count(self) -> i64:
         """Return the number of unconfirmed publishes."""
-        return self.publish_seq - self.answered_count()
+        return self.publish_seq - self.completed_count()
 
     def flush(self, out: Outbox, channel: i64, synced_position: i64) -> bool:
         """Write the confirms that are due at `synced_position`. Return whether any were due."""
@@ -197,9 +197,9 @@ class Confirms:
         self._refused = [seq for seq in self._refused if seq > upto]
         self._confirmed = upto
 
-    def refuse_pending(self, out: Outbox, channel: i64) -> None:
+    def nack_pending(self, out: Outbox, channel: i64) -> None:
         """Nack all unconfirmed publishes after a disk failure."""
-        if self.pending():
+        if self.has_pending():
             self._record_nack(min([*self._held, self._confirmed + 1]))
             is_multiple = bool(self._held) or self.publish_seq - self._confirmed > 1
             write_nack(out, channel, self.publish_seq, is_multiple)

@@ -16,7 +16,7 @@ from amqbroker.auth.users import INTERNAL, NO_LIMIT, User
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import AmqpError, not_allowed
 from amqbroker.sessions import events
-from amqbroker.sessions.read_ahead import is_in_arrears
+from amqbroker.sessions.read_ahead import has_orphaned_backlog
 from amqbroker.wire import handshake
 from amqbroker.wire import methods as m
 from amqbroker.wire.tables import decode_table
@@ -32,7 +32,7 @@ def receive_header(client: Client, data: bytes) -> bytes:
         client.send(0, client.handshake.start())
         return verdict.rest
     if verdict.verdict == handshake.REFUSED:
-        client.refuse(verdict.diagnosis)
+        client.log_refusal(verdict.diagnosis)
         client.send_bytes(verdict.answer)
         client.finish()
     return b""
@@ -70,7 +70,7 @@ def _start_ok(client: Client, frame: Frame) -> None:
     authenticators = client.broker.authenticators
     # A loopback-only user who connects remotely always goes through the full password check, so
     # that timing does not reveal whether the password was correct.
-    if client.broker.users.may_come_from(credentials.user, client.host):
+    if client.broker.users.may_connect_from(credentials.user, client.host):
         user = authenticators.cached_user(credentials)
         if user is not None:
             _login_accepted(client, user)
@@ -89,12 +89,12 @@ def _log_in_by_certificate(client: Client) -> None:
     user = users.get(credentials.user)
     if not credentials.user:
         _login_refused(client, credentials, "the client's certificate contains no user name")
-    elif not users.may_come_from(credentials.user, client.host):
+    elif not users.may_connect_from(credentials.user, client.host):
         _login_refused(client, credentials, _loopback_only_error(credentials.user))
     elif user is None:
         _login_refused(client, credentials, f"user '{credentials.user}' does not exist")
     else:
-        client.credential_until = client.broker.now + client.tls.valid_s
+        client.credential_expires_at = client.broker.now + client.tls.valid_s
         _login_accepted(client, user)
 
 
@@ -109,13 +109,13 @@ def password_checked(client: Client, check: PasswordCheck, passed: bool) -> None
     if credentials is None or client.is_closing():
         return
     users = client.broker.users
-    if not users.may_come_from(credentials.user, client.host):
+    if not users.may_connect_from(credentials.user, client.host):
         _login_refused(client, credentials, _loopback_only_error(credentials.user))
     elif passed:
         _complete_login(client, credentials, check)
     else:
         _login_refused(client, credentials, f"user '{credentials.user}' - invalid credentials")
-    client.held.run()
+    client.pending.run()
 
 
 def _complete_login(client: Client, credentials: Credentials, check: PasswordCheck) -> None:
@@ -139,7 +139,7 @@ def _login_refused(client: Client, credentials: Credentials, why: str) -> None:
     """Refuse a login, sending 403 if the client supports it and nothing otherwise."""
     introduction = client.introduction
     assert introduction is not None
-    client.refuse(f"login with {introduction.mechanism} refused: {why}")
+    client.log_refusal(f"login with {introduction.mechanism} refused: {why}")
     events.login(client, credentials.user, why)
     if introduction.authentication_failure_close:
         error = handshake.login_refused(introduction.mechanism)
@@ -149,7 +149,7 @@ def _login_refused(client: Client, credentials: Credentials, why: str) -> None:
 
 def _tune_ok(client: Client, frame: Frame) -> None:
     tuning = client.handshake.tune_ok_received(frame)
-    client.tuned(tuning.frame_max, tuning.channel_max, tuning.heartbeat_s)
+    client.apply_tuning(tuning.frame_max, tuning.channel_max, tuning.heartbeat_s)
 
 
 def _open(client: Client, frame: Frame) -> None:
@@ -157,9 +157,9 @@ def _open(client: Client, frame: Frame) -> None:
     try:
         vhost = _authorize_vhost(client, name)
     except AmqpError as error:
-        client.refuse(error.reply_text)
+        client.log_refusal(error.reply_text)
         raise
-    client.opened(vhost)
+    client.on_opened(vhost)
     client.send(0, m.ConnectionOpenOk())
     introduction = client.introduction
     assert introduction is not None
@@ -177,7 +177,7 @@ def _open(client: Client, frame: Frame) -> None:
     )
 
 
-def channel_limit(client: Client) -> str:
+def channel_limit_error(client: Client) -> str:
     """Return an error text if opening another channel would exceed a limit, otherwise "".
 
     Proxies are exempt, because the client's own node has already checked the limits.
@@ -190,7 +190,7 @@ def channel_limit(client: Client) -> str:
             f"the negotiated channel_max ({client.channel_max})"
         )
     user = client.user
-    total = user.channels + user.channels_elsewhere
+    total = user.channels + user.remote_channels
     if user.max_channels != NO_LIMIT and total >= user.max_channels:
         return (
             f"number of channels opened for user '{user.name}' has reached "
@@ -212,19 +212,19 @@ def _authorize_vhost(client: Client, name: str) -> VirtualHost:
     vhost = broker.vhosts.get(name)
     if vhost is None:
         raise not_allowed(f"vhost {name} not found")
-    total = vhost.connections + vhost.connections_elsewhere
+    total = vhost.connections + vhost.remote_connections
     if vhost.max_connections != NO_LIMIT and total >= vhost.max_connections:
         raise not_allowed(f"{text}: connection limit ({vhost.max_connections}) is reached")
     user = client.user
-    total = user.connections + user.connections_elsewhere
+    total = user.connections + user.remote_connections
     if user.max_connections != NO_LIMIT and total >= user.max_connections:
         raise not_allowed(
             f"connection refused for user '{user.name}': user connection limit "
             f"({user.max_connections}) is reached"
         )
-    if not client.user.may_enter(name):
+    if not client.user.may_access_vhost(name):
         raise not_allowed(text)
-    if is_in_arrears(broker, user):
+    if has_orphaned_backlog(broker, user):
         raise not_allowed(
             f"connection refused for user '{user.name}': the publish buffers are full, and "
             "messages from this user's closed connections still wait for the publish limit"

@@ -13,7 +13,7 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.sessions import events
 from amqbroker.sessions.ack_timeouts import watch_consumer
 from amqbroker.sessions.tracing import trace_delivery
-from amqbroker.wire.writer import deliver_prefix, write_deliver, write_place
+from amqbroker.wire.writer import deliver_prefix, write_deliver, write_position
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
@@ -57,7 +57,7 @@ class ChannelConsumer(Consumer):
 
     def can_take(self) -> bool:
         channel = self.channel
-        if not channel.client.has_room():
+        if not channel.client.has_buffer_space():
             return False
         # A no-ack consumer has no unacknowledged messages, but other consumers may have used up the
         # channel's limit.
@@ -65,11 +65,11 @@ class ChannelConsumer(Consumer):
             return False
         return channel.prefetch_global == 0 or channel.unacked_global < channel.prefetch_global
 
-    def room(self) -> i64:
+    def available_credit(self) -> i64:
         """Return how many messages can be sent now if the channel's other consumers receive
         none.
         """
-        room = super().room()
+        room = super().available_credit()
         channel = self.channel
         if channel.prefetch_global != 0:
             room = min(room, channel.prefetch_global - channel.unacked_global)
@@ -88,13 +88,13 @@ class ChannelConsumer(Consumer):
     def send(self, entry: QueueEntry) -> None:
         """Deliver a queue entry. In no-ack mode it is settled immediately."""
         channel = self.channel
-        entry.line.is_taken(entry)
+        entry.line.record_latency(entry)
         original = entry.message
         message = original
-        if self.queue.edits:
+        if self.queue.rewrites_headers:
             message = entry.message_to_send()
         if channel.client.proxy_for and not self.no_ack:
-            write_place(channel.client.output, channel.number, entry.queue_id, entry.index)
+            write_position(channel.client.output, channel.number, entry.queue_id, entry.index)
         tag = self.write(message, entry.redelivered)
         if self.no_ack:
             entry.line.settle(entry)
@@ -103,15 +103,15 @@ class ChannelConsumer(Consumer):
             entry.consumer = self
             self.unacked += 1
             if channel.prefetch_global != 0:
-                entry.limited = True
+                entry.counts_in_global_prefetch = True
                 channel.unacked_global += 1
-            self.queue.hand_out(entry)
+            self.queue.add_unacked(entry)
             channel.unacked.add(entry)
         if channel.vhost.traced:
             # Trace last, because the trace copy may trigger another delivery on this channel.
             trace_delivery(channel, self.queue.name, original, entry.redelivered)
 
-    def pass_on(self, message: Message) -> None:
+    def send_direct(self, message: Message) -> None:
         """Deliver a message that has no queue entry and needs no acknowledgement."""
         self.write(message, False)
         if self.channel.vhost.traced:
@@ -151,10 +151,10 @@ class ChannelConsumer(Consumer):
     def became_blocked(self) -> None:
         """Record which limit blocked the consumer, so that it can be unblocked later."""
         channel = self.channel
-        channel.blocks += 1
-        self.blocked_at = channel.blocks
+        channel.block_count += 1
+        self.blocked_at = channel.block_count
         if channel.is_full() and not self.is_full():
-            channel.stopped[self.queue.id] = self.queue
+            channel.stalled_queues[self.queue.id] = self.queue
         channel.client.consumer_blocked()
 
     def rules_changed(self) -> None:
@@ -165,9 +165,9 @@ class ChannelConsumer(Consumer):
         """Cancel the consumer because its queue was deleted, and notify the client."""
         self.leave()
         self.channel.consumers.pop(self.tag, None)
-        self.channel.client.cancels.tell(self.channel, self.tag)
+        self.channel.client.cancels.notify(self.channel, self.tag)
 
 
-def left_at(consumer: ChannelConsumer) -> int:
+def blocked_order(consumer: ChannelConsumer) -> int:
     """Return the sort key that orders consumers by when they were blocked."""
     return consumer.blocked_at

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, cast, final
 
 from pamqp.base import Frame
 
-from amqbroker.core.cluster_api import must_lead
-from amqbroker.core.names import REPLY_QUEUE, made_up_name, queue_resource
+from amqbroker.core.cluster_api import require_leader
+from amqbroker.core.names import REPLY_QUEUE, generate_name, queue_resource
 from amqbroker.errors import access_refused, not_allowed, not_implemented, precondition_failed
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.terms import field_type
@@ -21,12 +21,12 @@ from amqbroker.queues.consumers import WaitingGet
 from amqbroker.sessions import access, leader_changes, remote_sessions
 from amqbroker.sessions.ack_timeouts import TIMEOUT_ARGUMENT, watch_consumer, watch_get
 from amqbroker.sessions.channel import ON_DISK
-from amqbroker.sessions.commit_wait import waits_for_commit
+from amqbroker.sessions.commit_wait import defer_until_committed
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.sessions.reply_to import ReplyConsumer
 from amqbroker.sessions.tracing import trace_delivery
 from amqbroker.wire import methods as m
-from amqbroker.wire.writer import deliver_prefix, write_get_ok, write_place
+from amqbroker.wire.writer import deliver_prefix, write_get_ok, write_position
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
@@ -42,16 +42,16 @@ def consume(channel: Channel, frame: Frame) -> None:
     if (
         method.consumer_tag in channel.consumers
         or _is_reply_tag(channel, method.consumer_tag)
-        or remote_sessions.knows(channel, method.consumer_tag)
+        or remote_sessions.has_consumer(channel, method.consumer_tag)
     ):
         raise not_allowed(f"attempt to reuse consumer tag '{method.consumer_tag}'")
-    name = channel.queue_name(method.queue)
+    name = channel.resolve_queue_name(method.queue)
     vhost = channel.vhost
     access.check(channel.client, access.READ, access.QUEUE, name)
     queue = channel.find_queue(name)
     access.check_owner(channel.client, queue, vhost.name)
-    must_lead(queue)
-    if waits_for_commit(channel, queue, frame):
+    require_leader(queue)
+    if defer_until_committed(channel, queue, frame):
         return
     arguments: Table = dict(method.arguments or {})
     resource = queue_resource(name, vhost.name)
@@ -67,7 +67,7 @@ def consume(channel: Channel, frame: Frame) -> None:
         method.exclusive and (consumers.all or consumers.single_active)
     ):
         raise access_refused(f"{resource} in exclusive use")
-    tag = method.consumer_tag or made_up_name("amq.ctag", channel.client.broker.random)
+    tag = method.consumer_tag or generate_name("amq.ctag", channel.client.broker.random)
     consumer = ChannelConsumer(
         channel,
         queue,
@@ -132,11 +132,11 @@ def _consume_replies(channel: Channel, method: m.BasicConsume) -> None:
     if method.consumer_tag in channel.consumers:
         raise not_allowed(f"attempt to reuse consumer tag '{method.consumer_tag}'")
     broker = channel.client.broker
-    tag = method.consumer_tag or made_up_name("amq.ctag", broker.random)
-    key = made_up_name("g", broker.random)
-    if broker.others is not None:
+    tag = method.consumer_tag or generate_name("amq.ctag", broker.random)
+    key = generate_name("g", broker.random)
+    if broker.cluster is not None:
         # The prefix tells the replier's node where the requester is connected.
-        key = f"{broker.others.home}.{key}"
+        key = f"{broker.cluster.node_id}.{key}"
     channel.reply_consumer = ReplyConsumer(channel, tag, key, deliver_prefix(tag))
     broker.reply_consumers[key] = channel.reply_consumer
     if not method.nowait:
@@ -147,9 +147,9 @@ def cancel(channel: Channel, frame: Frame) -> None:
     """Handle basic.cancel. An unknown consumer tag is not an error."""
     method = cast("m.BasicCancel", frame)
     tag = method.consumer_tag or ""
-    remote_sessions.must_have(channel, tag)
+    remote_sessions.redirect_if_remote(channel, tag)
     consumer = channel.consumers.get(tag)
-    if consumer is not None and waits_for_commit(channel, consumer.queue, frame):
+    if consumer is not None and defer_until_committed(channel, consumer.queue, frame):
         return
     channel.detached.pop(tag, None)
     if consumer is not None:
@@ -160,7 +160,7 @@ def cancel(channel: Channel, frame: Frame) -> None:
         consumer.leave()
         queue.wake()
         if all(other.queue is not queue for other in channel.consumers.values()):
-            channel.stopped.pop(queue.id, None)
+            channel.stalled_queues.pop(queue.id, None)
         channel.client.broker.consumer_left(channel.vhost, queue)
     elif _is_reply_tag(channel, tag):
         assert channel.reply_consumer is not None
@@ -173,19 +173,19 @@ def cancel(channel: Channel, frame: Frame) -> None:
 def get(channel: Channel, frame: Frame) -> None:
     """Handle basic.get."""
     method = cast("m.BasicGet", frame)
-    name = channel.queue_name(method.queue)
+    name = channel.resolve_queue_name(method.queue)
     vhost = channel.vhost
     client = channel.client
     access.check(client, access.READ, access.QUEUE, name)
     queue = channel.find_queue(name)
     access.check_owner(client, queue, vhost.name)
-    must_lead(queue)
-    if not queue.has_committed_head() and waits_for_commit(channel, queue, frame):
+    require_leader(queue)
+    if not queue.has_committed_head() and defer_until_committed(channel, queue, frame):
         return
     client.broker.queue_used(vhost, queue)
     # Connection id 0 marks an administrative command.
     if not queue.is_head_known(client.id == 0):
-        held = HeldGet(channel, queue, method.no_ack)
+        held = PendingGet(channel, queue, method.no_ack)
         channel.waiting_get = held
         channel.waiting_position = ON_DISK
         queue.consumers.waiting_gets.append(held)
@@ -195,7 +195,7 @@ def get(channel: Channel, frame: Frame) -> None:
 
 
 @final
-class HeldGet(WaitingGet):
+class PendingGet(WaitingGet):
     """A basic.get that blocks its channel until the next message is paged in."""
 
     def __init__(self, channel: Channel, queue: Queue, no_ack: bool) -> None:
@@ -203,15 +203,15 @@ class HeldGet(WaitingGet):
         self.queue = queue
         self.no_ack = no_ack
 
-    def is_wanted(self) -> bool:
+    def is_active(self) -> bool:
         """Return whether the channel is still waiting on this request."""
         return self.channel.waiting_get is self
 
-    def takes_all(self) -> bool:
+    def ignores_group_limits(self) -> bool:
         """Return whether the request comes from an administrative command."""
         return self.channel.client.id == 0
 
-    def answer(self) -> None:
+    def complete(self) -> None:
         """Reply with get-ok or get-empty, then run the channel's deferred commands."""
         channel = self.channel
         channel.waiting_get = None
@@ -219,11 +219,11 @@ class HeldGet(WaitingGet):
         _reply_to_get(channel, self.queue, self.no_ack)
         channel.client.run(channel.take_deferred())
 
-    def give_up(self) -> None:
+    def abandon(self) -> None:
         """Retry the request on the queue's new leader."""
         self.channel.waiting_get = None
         self.channel.waiting_position = 0
-        leader_changes.ask_again(self.channel, self.queue, self.no_ack)
+        leader_changes.retry_get(self.channel, self.queue, self.no_ack)
 
 
 def _reply_to_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
@@ -233,20 +233,20 @@ def _reply_to_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
     is_stopped = queue.consumers.is_paused and not is_administrator
     entry = None if is_stopped else queue.take(is_administrator)
     if entry is None:
-        channel.traffic.got_nothing += 1
-        queue.traffic.got_nothing += 1
+        channel.traffic.gets_empty += 1
+        queue.traffic.gets_empty += 1
         channel.send(m.BasicGetEmpty())
         return
-    entry.line.is_taken(entry)
+    entry.line.record_latency(entry)
     count_get(channel, queue, no_ack, entry.redelivered)
     original = entry.message
     message = original
-    if queue.edits:
+    if queue.rewrites_headers:
         message = entry.message_to_send()
     tag = channel.next_delivery_tag
     channel.next_delivery_tag = tag + 1
     if client.proxy_for and not no_ack:
-        write_place(client.output, channel.number, entry.queue_id, entry.index)
+        write_position(client.output, channel.number, entry.queue_id, entry.index)
     write_get_ok(
         client.output,
         channel.number,
@@ -262,7 +262,7 @@ def _reply_to_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
     else:
         entry.delivery_tag = tag
         entry.consumer = None
-        queue.hand_out(entry)
+        queue.add_unacked(entry)
         channel.unacked.add(entry)
         watch_get(channel, queue)
     if channel.vhost.traced:
@@ -274,9 +274,9 @@ def count_get(channel: Channel, queue: Queue, no_ack: bool, redelivered: bool) -
     """Update the traffic counters for a successful basic.get."""
     for traffic in (channel.traffic, queue.traffic):
         if no_ack:
-            traffic.got_no_ack += 1
+            traffic.gets_no_ack += 1
         else:
-            traffic.got += 1
+            traffic.gets += 1
         if redelivered:
             traffic.redelivered += 1
 
@@ -296,7 +296,7 @@ def qos(channel: Channel, frame: Frame) -> None:
         channel.prefetch_default = method.prefetch_count
         if channel.prefetch_global != 0:
             _set_channel_prefetch(channel, 0)
-    remote_sessions.limit(channel, method)
+    remote_sessions.forward_qos(channel, method)
     channel.send(m.BasicQosOk())
 
 
@@ -310,8 +310,8 @@ def _set_channel_prefetch(channel: Channel, limit: int) -> None:
     if limit == 0 or channel.prefetch_global == 0:
         entries = channel.held()
         for entry in entries:
-            entry.limited = limit != 0
+            entry.counts_in_global_prefetch = limit != 0
         channel.unacked_global = len(entries) if limit != 0 else 0
     channel.prefetch_global = limit
     if was_full and not channel.is_full():
-        channel.has_room_again()
+        channel.resume_deliveries()

@@ -31,7 +31,7 @@ def caused_by(error: AmqpError) -> str:
     return f", caused by {name}" if name else ""
 
 
-def blame(error: AmqpError, command: object) -> None:
+def set_failing_method(error: AmqpError, command: object) -> None:
     """Set the error's class and method ids from `command`, unless they are already set."""
     if error.class_id or error.method_id:
         return

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, cast
 from pamqp.base import Frame
 
 from amqbroker.core import delay_queues
-from amqbroker.core.cluster_api import must_decide
+from amqbroker.core.cluster_api import require_controller
 from amqbroker.core.definitions import exchange_key
 from amqbroker.core.names import exchange_resource, strip_line_ends
 from amqbroker.core.partitions import (
@@ -60,11 +60,11 @@ def declare(channel: Channel, frame: Frame) -> None:
             arguments,
         )
         _check_alternate(channel, name, arguments)
-        must_decide(channel.client.broker.others)
-        check_partitions(channel.client.broker.others, channel.client.user, vhost, exchange)
+        require_controller(channel.client.broker.cluster)
+        check_partitions(channel.client.broker.cluster, channel.client.user, vhost, exchange)
         position = vhost.add_exchange(exchange)
         position = max(position, make_partitions(channel.client.broker, vhost, exchange))
-        position = max(position, delay_queues.make_shared(channel.client.broker, vhost, exchange))
+        position = max(position, delay_queues.create_shared(channel.client.broker, vhost, exchange))
         _reply(channel, method.nowait, m.ExchangeDeclareOk(), position)
         return
     # Report an unknown type as such, not as a mismatch with the existing exchange.
@@ -74,13 +74,13 @@ def declare(channel: Channel, frame: Frame) -> None:
     check_equivalent_flag("durable", resource, method.durable, existing.durable)
     check_equivalent_flag("auto_delete", resource, method.auto_delete, existing.auto_delete)
     check_equivalent_flag("internal", resource, method.internal, existing.internal)
-    compared = (ALTERNATE, *existing.own_arguments)
+    compared = (ALTERNATE, *existing.type_arguments)
     check_equivalent_arguments(resource, arguments, existing.arguments, compared)
-    check_partitions(channel.client.broker.others, channel.client.user, vhost, existing)
+    check_partitions(channel.client.broker.cluster, channel.client.user, vhost, existing)
     if existing.partitions:
-        must_decide(channel.client.broker.others)
+        require_controller(channel.client.broker.cluster)
     position = make_partitions(channel.client.broker, vhost, existing)
-    position = max(position, vhost.changed_at(exchange_key(vhost.name, name)))
+    position = max(position, vhost.last_change_position(exchange_key(vhost.name, name)))
     _reply(channel, method.nowait, m.ExchangeDeclareOk(), position)
 
 
@@ -114,23 +114,23 @@ def delete(channel: Channel, frame: Frame) -> None:
     access.check(channel.client, access.CONFIGURE, access.EXCHANGE, name)
     exchange = vhost.exchanges.get(name)
     if exchange is None:
-        position = vhost.changed_at(exchange_key(vhost.name, name))
+        position = vhost.last_change_position(exchange_key(vhost.name, name))
         _reply(channel, method.nowait, m.ExchangeDeleteOk(), position)
         return
     if method.if_unused and in_use(vhost, exchange):
         raise precondition_failed(f"{exchange_resource(name, vhost.name)} in use")
     for queue in partitions_of(vhost, exchange):
         access.check(channel.client, access.CONFIGURE, access.QUEUE, queue.name)
-    must_decide(channel.client.broker.others)
-    vhost.unbind_some(exchange)
+    require_controller(channel.client.broker.cluster)
+    vhost.unbind_exchange_batch(exchange)
     client = channel.client
     # The exchange's partition queues are deleted too, which may cancel consumers.
-    client.cancels.hold()
+    client.cancels.defer()
     try:
         position = delete_exchange(client.broker, vhost, exchange)
         _reply(channel, method.nowait, m.ExchangeDeleteOk(), position)
     finally:
-        client.cancels.send()
+        client.cancels.flush()
 
 
 def bind(channel: Channel, frame: Frame) -> None:
@@ -144,7 +144,7 @@ def bind(channel: Channel, frame: Frame) -> None:
     )
     exchange = channel.vhost.exchange(source)
     channel.vhost.exchange(destination)
-    must_decide(channel.client.broker.others)
+    require_controller(channel.client.broker.cluster)
     _reply(channel, method.nowait, m.ExchangeBindOk(), channel.vhost.bind(exchange, binding))
 
 
@@ -158,7 +158,7 @@ def unbind(channel: Channel, frame: Frame) -> None:
         Destination(EXCHANGE, destination), method.routing_key, dict(method.arguments or {})
     )
     exchange = channel.vhost.exchanges.get(source)
-    must_decide(channel.client.broker.others)
+    require_controller(channel.client.broker.cluster)
     position = 0 if exchange is None else channel.vhost.unbind(exchange, binding)
     _reply(channel, method.nowait, m.ExchangeUnbindOk(), position)
 

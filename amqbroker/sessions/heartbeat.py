@@ -61,15 +61,15 @@ class Heartbeat(TimerTarget):
 
     def _check(self, now: float) -> None:
         self._check_timer = self._timers.set(now + self._interval_s, self, CHECK)
-        if self.received or self._client.held.has_turn_due():
+        if self.received or self._client.pending.is_runnable():
             self.received = False
             self._silent_checks = 0
         elif self._client.must_pause():
-            self._client.broker.unheard.append(self._client.id)
+            self._client.broker.silent_connections.append(self._client.id)
         else:
             self._record_silence()
 
-    def last_heard(self, seconds: float) -> None:
+    def report_idle_time(self, seconds: float) -> None:
         """Complete a check on a paused socket whose last data arrived `seconds` ago."""
         if seconds <= self._interval_s:
             self._silent_checks = 0
@@ -79,7 +79,7 @@ class Heartbeat(TimerTarget):
     def _record_silence(self) -> None:
         self._silent_checks += 1
         if self._silent_checks == SILENT_CHECKS_MAX:
-            self._client.give_up(
+            self._client.abort(
                 f"missed heartbeats from client, timeout: {self._interval_s}s",
                 f"Nothing was received for {2 * self._interval_s} s: the client has died, the "
                 "network has failed, or the client is too busy to send heartbeats",

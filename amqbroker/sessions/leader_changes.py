@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, final
 
-from amqbroker.message import HELD_ELSEWHERE, LET_GO
+from amqbroker.message import ON_REMOTE_NODE, RELEASED_MESSAGE
 from amqbroker.queues.consumers import Consumers
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.groups import only_key
+from amqbroker.queues.groups import key_placeholder
 from amqbroker.sessions.ack_timeouts import watch_claim
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.wire import methods as m
@@ -39,23 +39,23 @@ class Claim:
         self.channel = channel
         self.queue = queue
         self.consumer = consumer
-        self.held: list[QueueEntry] = []
+        self.deliveries: list[QueueEntry] = []
 
 
-def stand_in(entry: QueueEntry) -> QueueEntry:
+def create_placeholder(entry: QueueEntry) -> QueueEntry:
     """Return the placeholder entry that a channel keeps for a message stored on another node."""
     groups = entry.line.queue.groups
-    message = LET_GO if groups is None else only_key(groups.key_at(entry.index))
+    message = RELEASED_MESSAGE if groups is None else key_placeholder(groups.key_at(entry.index))
     placeholder = QueueEntry(message, entry.line, entry.index)
-    placeholder.file = HELD_ELSEWHERE
+    placeholder.file = ON_REMOTE_NODE
     placeholder.delivery_tag = entry.delivery_tag
     placeholder.consumer = entry.consumer
-    placeholder.limited = entry.limited
+    placeholder.counts_in_global_prefetch = entry.counts_in_global_prefetch
     placeholder.outstanding = entry.outstanding
     return placeholder
 
 
-def leave(broker: Broker, queue: Queue) -> list[QueueEntry]:
+def release_queue(broker: Broker, queue: Queue) -> list[QueueEntry]:
     """Collect and return a queue's non-ready entries when this node stops leading it.
 
     Local clients keep placeholders for their deliveries. Proxies and administrative commands lose
@@ -65,14 +65,14 @@ def leave(broker: Broker, queue: Queue) -> list[QueueEntry]:
     for client in broker.clients.values():
         for channel in client.channels.values():
             _detach_channel(channel, queue, bool(client.proxy_for), found)
-    for channel in [*broker.own_channels, *broker.leaving.values()]:
+    for channel in [*broker.internal_channels, *broker.closing_channels.values()]:
         _detach_channel(channel, queue, True, found)
     for leases in broker.lenders:
-        found.extend(leases.leave(queue))
-    found.extend(queue.take_held_back())
+        found.extend(leases.surrender(queue))
+    found.extend(queue.take_waiting())
     for get in queue.consumers.waiting_gets:
-        if get.is_wanted():
-            get.give_up()
+        if get.is_active():
+            get.abandon()
     queue.consumers.waiting_gets = []
     queue.consumers = Consumers(queue.consumers.single_active, queue.consumers.is_paused)
     queue.unacked_count = 0
@@ -89,7 +89,7 @@ def _detach_channel(
             consumer.unacked = 0
             if not is_proxy:
                 channel.detached[tag] = consumer
-    channel.stopped.pop(queue.id, None)
+    channel.stalled_queues.pop(queue.id, None)
     for watch in list(channel.ack_watches):
         if watch.queue is queue:
             watch.stop()
@@ -97,20 +97,20 @@ def _detach_channel(
     held = [
         entry
         for entry in channel.held()
-        if entry.line.queue is queue and entry.file != HELD_ELSEWHERE
+        if entry.line.queue is queue and entry.file != ON_REMOTE_NODE
     ]
     found.extend(held)
     if not is_proxy:
-        channel.replace({int(entry.delivery_tag): stand_in(entry) for entry in held})
+        channel.replace({int(entry.delivery_tag): create_placeholder(entry) for entry in held})
         return
     for entry in held:
         channel.unacked.take(entry.delivery_tag)
         entry.outstanding = False
     # Ignore late settlements: the client's own node now reports them to the new leader.
-    channel.forgive(held)
+    channel.mark_revoked(held)
 
 
-def gather(broker: Broker, queues: dict[int, Queue], *, is_failover: bool) -> list[Claim]:
+def collect_claims(broker: Broker, queues: dict[int, Queue], *, is_failover: bool) -> list[Claim]:
     """Return the claims of local clients on queues that have a new leader.
 
     After a failover, consumers with x-cancel-on-ha-failover are cancelled instead.
@@ -145,12 +145,12 @@ def _collect_channel_claims(
             continue
         del channel.detached[tag]
         if is_failover and consumer.arguments.get(CANCEL_ON_FAILOVER) is True:
-            channel.client.cancels.tell(channel, tag)
+            channel.client.cancels.notify(channel, tag)
         else:
             found[(int(queue.id), tag)] = Claim(channel, queue, consumer)
     for entry in channel.held():
         queue = entry.line.queue
-        if entry.file != HELD_ELSEWHERE or queue.id not in queues:
+        if entry.file != ON_REMOTE_NODE or queue.id not in queues:
             continue
         # The delivery's tag on the old leader is no longer valid.
         entry.deliveries = 0
@@ -158,11 +158,11 @@ def _collect_channel_claims(
         claim = found.get((int(queue.id), tag))
         if claim is None:
             claim = found.setdefault((int(queue.id), ""), Claim(channel, queue, None))
-        claim.held.append(entry)
+        claim.deliveries.append(entry)
     return list(found.values())
 
 
-def settle_in(claim: Claim, delivered: dict[tuple[int, int], QueueEntry]) -> None:
+def restore_claim(claim: Claim, delivered: dict[tuple[int, int], QueueEntry]) -> None:
     """Restore a claim's consumer and deliveries now that this node leads the queue.
 
     `delivered` holds the queue's unacknowledged entries by line id and index. The entries that
@@ -177,24 +177,24 @@ def settle_in(claim: Claim, delivered: dict[tuple[int, int], QueueEntry]) -> Non
         claim.queue.consumers.had_consumer = True
         claim.queue.consumers.add(consumer)
     restored: dict[int, QueueEntry] = {}
-    for held in claim.held:
+    for held in claim.deliveries:
         entry = delivered.pop((int(held.queue_id), int(held.index)), None)
         if entry is not None:
             entry.delivery_tag = held.delivery_tag
-            entry.limited = held.limited
+            entry.counts_in_global_prefetch = held.counts_in_global_prefetch
             entry.outstanding = held.outstanding
             entry.consumer = consumer
             restored[int(held.delivery_tag)] = entry
             if claim.queue.groups is not None:
-                claim.queue.groups.hold(entry, held.message.address)
-            claim.queue.hand_out(entry)
+                claim.queue.groups.assign_slot(entry, held.message.address)
+            claim.queue.add_unacked(entry)
     if consumer is not None:
         consumer.unacked += len(restored)
     channel.replace(restored)
     watch_claim(channel, claim.queue, consumer)
 
 
-def ask_again(channel: Channel, queue: Queue, no_ack: bool) -> None:
+def retry_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
     """Retry on the new leader a basic.get that was waiting for a local page-in."""
     command = Method(channel.number, m.BasicGet(0, queue.name, no_ack))
     channel.client.run([command, *channel.take_deferred()])
@@ -213,4 +213,4 @@ def cancel_detached(broker: Broker) -> None:
             for tag, consumer in list(channel.detached.items()):
                 if consumer.queue.deleted:
                     del channel.detached[tag]
-                    client.cancels.tell(channel, tag)
+                    client.cancels.notify(channel, tag)

@@ -27,36 +27,38 @@ class PendingCommands(Work):
         # The arrival time of the next command; 0 unless a publish limit is delaying input.
         self.input_time = 0.0
 
-    def put_first(self, commands: list[object]) -> None:
+    def prepend(self, commands: list[object]) -> None:
         """Insert commands at the front of the list."""
         self.commands = commands + self.commands
-        self.want_turn()
+        self.schedule()
 
-    def want_turn(self) -> None:
+    def schedule(self) -> None:
         """Schedule the pending commands to be retried in this turn."""
         if self.commands and not self._is_scheduled:
             self._is_scheduled = True
-            self._client.broker.works.append(self)
+            self._client.broker.deferred.append(self)
 
-    def has_turn_due(self) -> bool:
+    def is_runnable(self) -> bool:
         """Return whether commands are waiting only for the broker to get to them.
 
         Such a client has not missed a heartbeat: its socket may be full because it is not being
         read.
         """
-        return bool(self.commands) and self._client.may_go_on()
+        return bool(self.commands) and self._client.can_resume()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Execute the pending commands, unless they are still blocked."""
         self._is_scheduled = False
         client = self._client
         broker = client.broker
-        must_wait = client.publishes and not client.is_closing() and broker.must_publishers_wait()
+        must_wait = (
+            client.has_published and not client.is_closing() and broker.must_publishers_wait()
+        )
         # Do not wait for the disk while an atomic commit holds the journal. The commit may be among
         # these commands, which would deadlock.
         if must_wait and not broker.journal.is_held():
-            broker.halted.append(self)
-        elif client.may_go_on():
+            broker.deferred_publishers.append(self)
+        elif client.can_resume():
             self.run()
 
     def run(self) -> None:
@@ -66,4 +68,4 @@ class PendingCommands(Work):
         client = self._client
         client.run(commands)
         if client.read_ahead is not None:
-            client.read_ahead.go_on()
+            client.read_ahead.resume()

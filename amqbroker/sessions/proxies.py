@@ -16,7 +16,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.sessions.client import UNLIMITED_PAYLOAD, Client
 from amqbroker.wire import handshake
 from amqbroker.wire import methods as m
-from amqbroker.wire.handshake import Introduction
+from amqbroker.wire.handshake import ClientHello
 
 # The flow control window: the maximum number of unacknowledged bytes sent to the client's node.
 WINDOW_BYTES: Final = 1024 * 1024
@@ -38,7 +38,7 @@ def open_proxy(
     proxy = Client(broker, client_id, name, host, broker.now)
     proxy.proxy_for = node
     proxy.handshake.state = handshake.RUNNING
-    proxy.introduction = Introduction(
+    proxy.introduction = ClientHello(
         m.ConnectionStartOk({"capabilities": {"consumer_cancel_notify": True}}, "PLAIN", "", "")
     )
     proxy.user = user
@@ -46,24 +46,24 @@ def open_proxy(
     proxy.vhost_name = vhost
     proxy.parser.limit_frames(0)
     proxy.payload_size_max = UNLIMITED_PAYLOAD
-    proxy.settle_in()
+    proxy.skip_handshake()
     broker.clients[client_id] = proxy
     return proxy
 
 
 def take_output(proxy: Client) -> bytes:
     """Drain the proxy's output for the client's node. Return b"" while the window is full."""
-    if proxy.under_way >= WINDOW_BYTES:
+    if proxy.bytes_in_flight >= WINDOW_BYTES:
         proxy.has_output = False
         return b""
     data = b"".join(proxy.take_output())
-    proxy.under_way += len(data)
+    proxy.bytes_in_flight += len(data)
     return data
 
 
-def give_room(proxy: Client, size: i64) -> None:
+def grant_credit(proxy: Client, size: i64) -> None:
     """Reopen the flow control window by `size` bytes that the client's node has passed on."""
-    was_full = proxy.under_way >= WINDOW_BYTES
-    proxy.under_way -= size
-    if was_full and proxy.under_way < WINDOW_BYTES and proxy.output.size() > 0:
+    was_full = proxy.bytes_in_flight >= WINDOW_BYTES
+    proxy.bytes_in_flight -= size
+    if was_full and proxy.bytes_in_flight < WINDOW_BYTES and proxy.output.size() > 0:
         proxy.mark_output()

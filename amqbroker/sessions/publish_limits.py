@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from amqbroker.sessions.client import Client
 
 # The interval at which throttled publishers are checked.
-TURN_S: Final = 0.01
+CHECK_INTERVAL_S: Final = 0.01
 
 
 def may_publish(broker: Broker, user: User, vhost: VirtualHost, size: i64) -> bool:
@@ -40,13 +40,13 @@ def may_publish(broker: Broker, user: User, vhost: VirtualHost, size: i64) -> bo
 
 def _warn_once(broker: Broker, limit: PublishLimit, subject: str) -> None:
     """Log a warning the first time a limit throttles a publisher."""
-    if not limit.is_told:
-        limit.is_told = True
+    if not limit.throttling_logged:
+        limit.throttling_logged = True
         text = f"{subject} has reached its publish rate limit: publishers are being throttled"
         broker.log(log.WARNING, text)
 
 
-def must_wait(client: Client, size: i64) -> bool:
+def throttle_if_needed(client: Client, size: i64) -> bool:
     """Charge a publish to the client's limits, or throttle the client and return True."""
     broker = client.broker
     assert client.vhost is not None, client.name
@@ -54,13 +54,13 @@ def must_wait(client: Client, size: i64) -> bool:
         return False
     client.is_over_limit = True
     if not broker.over_limit:
-        broker.timers.set(broker.now + TURN_S, Turns(broker), 0)
+        broker.timers.set(broker.now + CHECK_INTERVAL_S, ThrottleTimer(broker), 0)
     broker.over_limit.append(client)
     return True
 
 
 @final
-class Turns(TimerTarget):
+class ThrottleTimer(TimerTarget):
     """A timer that resumes throttled publishers as their limits allow."""
 
     def __init__(self, broker: Broker) -> None:
@@ -75,12 +75,12 @@ class Turns(TimerTarget):
             if _can_resume(client, now):
                 client.is_over_limit = False
                 # If the client is throttled again, it rejoins the list at the back.
-                client.held.go_on()
+                client.pending.resume()
             else:
                 waiting.append(client)
         broker.over_limit = waiting + broker.over_limit[len(throttled) :]
         if broker.over_limit:
-            broker.timers.set(now + TURN_S, self, kind)
+            broker.timers.set(now + CHECK_INTERVAL_S, self, kind)
 
 
 def _can_resume(client: Client, now: float) -> bool:

@@ -25,14 +25,20 @@ from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.terms import field_type
 from amqbroker.message import IMMEDIATE, MANDATORY, Message
 from amqbroker.queue_options import TIME_MS_MAX
-from amqbroker.queues.dead_letters import BCC_FIELD, CC_FIELD, is_marked, shown, unmarked
+from amqbroker.queues.dead_letters import (
+    BCC_FIELD,
+    CC_FIELD,
+    demote_marker,
+    has_dead_letter_marker,
+    without_bcc,
+)
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.placement import ALONE
 from amqbroker.sessions import access, remote_sessions
 from amqbroker.sessions.confirms import Confirms
 from amqbroker.sessions.reply_to import own_reply_address, reply
 from amqbroker.sessions.tracing import trace_publish
-from amqbroker.sessions.transaction_buffer import HeldPublish
+from amqbroker.sessions.transaction_buffer import BufferedPublish
 from amqbroker.wire import methods as m
 from amqbroker.wire import properties
 from amqbroker.wire.writer import write_return
@@ -43,7 +49,9 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
 
 # The flags of the properties that need validation or rewriting.
-RULED: Final = properties.HEADERS | properties.REPLY_TO | properties.EXPIRATION | properties.USER_ID
+SPECIAL_PROPERTIES: Final = (
+    properties.HEADERS | properties.REPLY_TO | properties.EXPIRATION | properties.USER_ID
+)
 NO_ROUTE_TEXT: Final = b"NO_ROUTE"
 
 
@@ -66,7 +74,7 @@ def publish(channel: Channel, message: Message) -> None:
         route = _find_route(channel, message.address)
     queues = route.queues
     flags = properties.flags_of(message.header)
-    if flags & RULED != 0 or route.by_headers or route.is_reply:
+    if flags & SPECIAL_PROPERTIES != 0 or route.by_headers or route.is_reply:
         queues = _process_properties(channel, message, route, flags)
     channel.traffic.published += 1
     route.exchange.traffic.published += 1
@@ -74,7 +82,7 @@ def publish(channel: Channel, message: Message) -> None:
     # Share one address object among all messages on a route, to save memory.
     message.address = route.address
     if channel.transaction is not None:
-        channel.transaction.publishes.append(HeldPublish(message, queues))
+        channel.transaction.publishes.append(BufferedPublish(message, queues))
     else:
         channel.confirm(deliver(channel, message, queues))
 
@@ -145,10 +153,10 @@ def _process_properties(
         check_expiration(properties.property_text(message.header, properties.EXPIRATION) or "")
     queues = route.queues
     keys = [route.routing_key]
-    if route.by_headers or (flags & properties.HEADERS != 0 and has_cc(message.header)):
+    if route.by_headers or (flags & properties.HEADERS != 0 and may_have_cc(message.header)):
         queues = _route_by_headers(channel, message, route, keys)
-    if flags & properties.HEADERS != 0 and is_marked(message.header):
-        message.header = unmarked(message.header)
+    if flags & properties.HEADERS != 0 and has_dead_letter_marker(message.header):
+        message.header = demote_marker(message.header)
     if flags & properties.USER_ID != 0:
         _check_user_id(channel, properties.property_text(message.header, properties.USER_ID) or "")
     expect_expiry(message, queues)
@@ -166,9 +174,11 @@ def expect_expiry(message: Message, queues: list[Queue]) -> None:
             queue.expect_expiry()
 
 
-def has_cc(header: bytes) -> bool:
+def may_have_cc(header: bytes) -> bool:
     """Return whether the headers may contain CC or BCC. False positives only cost time."""
-    return properties.may_have(header, CC_FIELD) or properties.may_have(header, BCC_FIELD)
+    return properties.may_contain_field(header, CC_FIELD) or properties.may_contain_field(
+        header, BCC_FIELD
+    )
 
 
 def _route_by_headers(
@@ -183,8 +193,8 @@ def _route_by_headers(
     keys.extend(cc_keys(headers, "BCC"))
     for key in keys[1:]:
         access.check_topic(channel.client, access.WRITE, route.exchange, key)
-    header = shown(message.header)
-    walk = channel.vhost.walk(route.exchange, keys, headers, header)
+    header = without_bcc(message.header)
+    walk = channel.vhost.find_queues(route.exchange, keys, headers, header)
     queues = channel.client.broker.targets(channel.vhost, walk)
     if "BCC" in headers:
         if not queues:

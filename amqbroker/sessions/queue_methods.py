@@ -10,12 +10,17 @@ from typing import TYPE_CHECKING, cast
 from pamqp.base import Frame
 
 from amqbroker import log
-from amqbroker.core.cluster_api import Redirect, must_decide, must_lead, must_stay
+from amqbroker.core.cluster_api import (
+    Redirect,
+    require_controller,
+    require_leader,
+    require_live_queue,
+)
 from amqbroker.core.definitions import binding_key, queue_key
 from amqbroker.core.names import (
     REPLY_PREFIX,
     REPLY_QUEUE,
-    made_up_name,
+    generate_name,
     queue_resource,
     strip_line_ends,
 )
@@ -32,9 +37,9 @@ from amqbroker.queues.policies import RELAXED_CHECKS, effective_definition
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.types import is_registered, type_named
 from amqbroker.sessions import access
-from amqbroker.sessions.commit_wait import waits_for_commit
+from amqbroker.sessions.commit_wait import defer_until_committed
 from amqbroker.sessions.exchange_methods import RESERVED_PREFIX, check_not_default
-from amqbroker.sessions.reply_to import node_of
+from amqbroker.sessions.reply_to import requester_node
 from amqbroker.wire import methods as m
 
 if TYPE_CHECKING:
@@ -45,7 +50,7 @@ def declare(channel: Channel, frame: Frame) -> None:
     """Handle queue.declare."""
     method = cast("m.QueueDeclare", frame)
     name = strip_line_ends(method.queue)
-    if not method.nowait and waits_for_commit(channel, channel.vhost.queues.get(name), frame):
+    if not method.nowait and defer_until_committed(channel, channel.vhost.queues.get(name), frame):
         return
     if not channel.client.proxy_for or not channel.client.id:
         # A proxied client's declaration has already been counted on its own node.
@@ -55,9 +60,9 @@ def declare(channel: Channel, frame: Frame) -> None:
         return
     if method.passive:
         queue = channel.find_queue(name)
-        must_stay(channel.client.broker.others, queue)
+        require_live_queue(channel.client.broker.cluster, queue)
         access.check_owner(channel.client, queue, channel.vhost.name)
-        must_lead(queue)
+        require_leader(queue)
         _finish_declare(channel, queue, method.nowait, 0)
         return
     # An exclusive queue is deleted with its connection, so it is never journaled.
@@ -72,22 +77,22 @@ def declare(channel: Channel, frame: Frame) -> None:
             raise precondition_failed(
                 f"Cannot declare a server-named queue for type rabbit_{kind}_queue"
             )
-        name = made_up_name("amq.gen", channel.client.broker.random)
+        name = generate_name("amq.gen", channel.client.broker.random)
     access.check(channel.client, access.CONFIGURE, access.QUEUE, name)
     existing = channel.vhost.queues.get(name)
     if existing is not None:
-        must_stay(channel.client.broker.others, existing)
+        require_live_queue(channel.client.broker.cluster, existing)
         access.check_owner(channel.client, existing, channel.vhost.name)
         _check_equivalent(
             channel, existing, method.exclusive, durable, method.auto_delete, arguments
         )
-        must_lead(existing)
+        require_leader(existing)
         _warn_misspelled_arguments(channel, name, arguments)
-        position = channel.vhost.changed_at(queue_key(channel.vhost.name, name))
+        position = channel.vhost.last_change_position(queue_key(channel.vhost.name, name))
         _finish_declare(channel, existing, method.nowait, position)
         return
     check_new_queue(
-        channel.client.broker.others,
+        channel.client.broker.cluster,
         channel.client.user,
         channel.vhost,
         name,
@@ -98,7 +103,7 @@ def declare(channel: Channel, frame: Frame) -> None:
     )
     check_queue_limit(channel.vhost, name)
     client = channel.client
-    must_decide(client.broker.others)
+    require_controller(client.broker.cluster)
     owner = client.id if method.exclusive else 0
     queue, position = client.broker.create_queue(
         channel.vhost, name, durable, method.auto_delete, owner, arguments, client.proxy_for
@@ -111,7 +116,7 @@ def _warn_misspelled_arguments(channel: Channel, name: str, arguments: Table) ->
     client = channel.client
     if arguments:
         resource = queue_resource(name, channel.vhost.name)
-        for line in client.broker.misspelt.news(resource, arguments):
+        for line in client.broker.spelling_warnings.new_warnings(resource, arguments):
             client.broker.log(log.WARNING, line, connection=client.name, user=client.user.name)
 
 
@@ -129,14 +134,14 @@ def _check_equivalent(
     supports. As in RabbitMQ, the consumer timeout is not compared, and the first declaration wins.
     """
     if exclusive != (queue.owner != 0):
-        raise access.locked(queue.name, channel.vhost.name)
+        raise access.locked_error(queue.name, channel.vhost.name)
     resource = queue_resource(queue.name, channel.vhost.name)
     check_equivalent_flag("durable", resource, durable, queue.durable)
     check_equivalent_flag("auto_delete", resource, auto_delete, queue.auto_delete)
     rules = queue.rules
     if effective_definition(rules.policy, rules.operator_policy).get(RELAXED_CHECKS) is True:
         return
-    if not any(are_equivalent(arguments, each) for each in queue.settings().earlier()):
+    if not any(are_equivalent(arguments, each) for each in queue.settings().previous_arguments()):
         check_equivalent_arguments(resource, arguments, queue.arguments, queue.type.arguments)
 
 
@@ -144,7 +149,7 @@ def _finish_declare(channel: Channel, queue: Queue, nowait: bool, position: int)
     channel.last_queue = queue.name
     channel.client.broker.queue_used(channel.vhost, queue)
     if not nowait:
-        frame = m.QueueDeclareOk(queue.name, int(queue.spare_count()), len(queue.consumers.all))
+        frame = m.QueueDeclareOk(queue.name, int(queue.unclaimed_count()), len(queue.consumers.all))
         channel.reply_when_durable(position, frame)
 
 
@@ -157,7 +162,7 @@ def _declare_reply(channel: Channel, name: str, nowait: bool) -> None:
     broker = channel.client.broker
     key = name.removeprefix(REPLY_PREFIX)
     if name != REPLY_QUEUE and key not in broker.reply_consumers:
-        node = node_of(broker, key)
+        node = requester_node(broker, key)
         if node:
             raise Redirect(node)
         raise not_found(f"no {queue_resource(name, channel.vhost.name)}")
@@ -176,7 +181,7 @@ def bind(channel: Channel, frame: Frame) -> None:
     vhost = channel.vhost
     exchange = vhost.exchange(source)
     access.check_owner(channel.client, channel.find_queue(name), vhost.name)
-    must_decide(channel.client.broker.others)
+    require_controller(channel.client.broker.cluster)
     position = vhost.bind(
         exchange, Binding(Destination(QUEUE, name), key, dict(method.arguments or {}))
     )
@@ -200,10 +205,10 @@ def unbind(channel: Channel, frame: Frame) -> None:
         binding = Binding(Destination(QUEUE, name), key, dict(method.arguments or {}))
         if exchange.find(binding.destination, binding.key, binding.arguments) is not None:
             access.check_owner(channel.client, queue, vhost.name)
-            must_decide(channel.client.broker.others)
+            require_controller(channel.client.broker.cluster)
             position = vhost.unbind(exchange, binding)
         else:
-            position = vhost.changed_at(binding_key(vhost.name, source, binding))
+            position = vhost.last_change_position(binding_key(vhost.name, source, binding))
     channel.reply_when_durable(position, m.QueueUnbindOk())
 
 
@@ -215,7 +220,7 @@ def _check_binding(channel: Channel, queue: str, exchange: str, key: str) -> tup
     """
     name = strip_line_ends(queue)
     if not name:
-        name = channel.queue_name(name)
+        name = channel.resolve_queue_name(name)
         key = key or name
     source = strip_line_ends(exchange)
     check_not_default(source)
@@ -228,13 +233,13 @@ def _check_binding(channel: Channel, queue: str, exchange: str, key: str) -> tup
 def purge(channel: Channel, frame: Frame) -> None:
     """Handle queue.purge, which removes ready, blocked and delayed messages."""
     method = cast("m.QueuePurge", frame)
-    name = channel.queue_name(strip_line_ends(method.queue))
+    name = channel.resolve_queue_name(strip_line_ends(method.queue))
     vhost = channel.vhost
     access.check(channel.client, access.READ, access.QUEUE, name)
     queue = channel.find_queue(name)
     access.check_owner(channel.client, queue, vhost.name)
-    must_lead(queue)
-    if waits_for_commit(channel, queue, frame):
+    require_leader(queue)
+    if defer_until_committed(channel, queue, frame):
         return
     count = queue.purge()
     if not method.nowait:
@@ -244,20 +249,20 @@ def purge(channel: Channel, frame: Frame) -> None:
 def delete(channel: Channel, frame: Frame) -> None:
     """Handle queue.delete. Deleting a missing queue is not an error."""
     method = cast("m.QueueDelete", frame)
-    name = channel.queue_name(strip_line_ends(method.queue))
+    name = channel.resolve_queue_name(strip_line_ends(method.queue))
     vhost = channel.vhost
     access.check(channel.client, access.CONFIGURE, access.QUEUE, name)
     queue = vhost.queues.get(name)
     if queue is None:
         # This node may not have learned of the queue yet, so let the controller decide.
-        must_decide(channel.client.broker.others)
+        require_controller(channel.client.broker.cluster)
         if not method.nowait:
-            position = vhost.changed_at(queue_key(vhost.name, name))
+            position = vhost.last_change_position(queue_key(vhost.name, name))
             channel.reply_when_durable(position, m.QueueDeleteOk(0))
         return
     access.check_owner(channel.client, queue, vhost.name)
-    must_lead(queue)
-    if waits_for_commit(channel, queue, frame):
+    require_leader(queue)
+    if defer_until_committed(channel, queue, frame):
         return
     resource = queue_resource(name, vhost.name)
     queue.catch_up()
@@ -266,15 +271,15 @@ def delete(channel: Channel, frame: Frame) -> None:
     if method.if_unused and queue.consumers.all:
         raise precondition_failed(f"{resource} in use")
     client = channel.client
-    others = client.broker.others
+    others = client.broker.cluster
     if others is None or others.is_controller():
-        vhost.unbind_queue(queue)
-    client.cancels.hold()
+        vhost.unbind_queue_batch(queue)
+    client.cancels.defer()
     try:
         count, position = client.broker.delete_queue(vhost, queue)
         if method.nowait:
-            channel.wait_until_known(position)
+            channel.wait_until_replicated(position)
         else:
             channel.reply_when_durable(position, m.QueueDeleteOk(count))
     finally:
-        client.cancels.send()
+        client.cancels.flush()

@@ -26,8 +26,8 @@ from amqbroker.core.names import REPLY_QUEUE
 from amqbroker.core.work import Work
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.sessions.settling import finish
-from amqbroker.sessions.teardown import ExclusiveQueues
+from amqbroker.sessions.settling import apply_outcome
+from amqbroker.sessions.teardown import ExclusiveQueueCleanup
 from amqbroker.sessions.transaction_buffer import FAIL
 from amqbroker.timers import Timer, TimerTarget
 from amqbroker.wire import methods as m
@@ -46,7 +46,7 @@ OVERHEAD_BYTES: Final = 200
 # The maximum number of parsed commands in a chunk. It is small because each throttled publish
 # copies the rest of its chunk.
 CHUNK_COMMANDS: Final = 256
-LOOK_S: Final = 0.05
+CHECK_INTERVAL_S: Final = 0.05
 # After reading was paused, input counts as delayed until reading has run for this long.
 CATCH_UP_S: Final = 1.0
 # A flush stops after this many attempts without progress, because the command must then be waiting
@@ -83,9 +83,9 @@ class ReadAhead(TimerTarget):
         self._unread_since = 0.0
         self._paused_at = 0.0
         # Set once the peer has stopped sending.
-        self.departure: Departure | None = None
-        self._timer: Timer = client.broker.timers.set(client.broker.now + LOOK_S, self, 0)
-        client.held.input_time = client.broker.now
+        self.drain: InputDrain | None = None
+        self._timer: Timer = client.broker.timers.set(client.broker.now + CHECK_INTERVAL_S, self, 0)
+        client.pending.input_time = client.broker.now
         self._report_delay(1)
 
     def add(self, data: bytes) -> None:
@@ -94,7 +94,7 @@ class ReadAhead(TimerTarget):
         self._append(Chunk(data, [], self._unread_since or client.broker.now))
         if self.is_full():
             self._record_pause()
-        self.go_on()
+        self.resume()
 
     def _append(self, chunk: Chunk) -> None:
         self._chunks.append(chunk)
@@ -114,40 +114,40 @@ class ReadAhead(TimerTarget):
         if not self._has_commands():
             return client.must_hold_input()
         size_max = client.broker.config.limits.publish_buffer_bytes_max
-        return self.size >= size_max or are_all_full(client.broker)
+        return self.size >= size_max or is_total_limit_reached(client.broker)
 
     def _has_commands(self) -> bool:
-        return bool(self._chunks) or bool(self._client.held.commands)
+        return bool(self._chunks) or bool(self._client.pending.commands)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Execute buffered input as far as the publish limits and the turn's budget allow."""
         client = self._client
         broker = client.broker
-        work_max = broker.turn.share()
-        while self._chunks and not client.held.commands and self._can_resume():
+        work_max = broker.turn.connection_work_limit()
+        while self._chunks and not client.pending.commands and self._can_resume():
             if broker.turn.work >= work_max:
-                broker.works.append(Rest(client))
+                broker.deferred.append(ReadAheadJob(client))
                 return
             broker.turn.work += 1
             self._run_next()
-        if self.departure is not None and not self._has_commands() and client.deferred_bytes == 0:
-            self.departure.end()
+        if self.drain is not None and not self._has_commands() and client.deferred_bytes == 0:
+            self.drain.end()
 
     def _can_resume(self) -> bool:
         client = self._client
-        if self.departure is not None and not self.departure.has_socket:
+        if self.drain is not None and not self.drain.has_socket:
             # The socket is closed, so discard the replies.
             client.take_output()
         if client.is_closing():
             return True
-        others = client.broker.others
+        others = client.broker.cluster
         return not client.must_hold_input() and (others is None or not others.is_cut_off())
 
     def _run_next(self) -> None:
         client = self._client
         chunk = self._chunks.popleft()
         self._adjust_size(-chunk.size)
-        client.held.input_time = chunk.arrived_at
+        client.pending.input_time = chunk.arrived_at
         client.run(client.parse(chunk.data) if chunk.data else chunk.commands)
 
     def flush(self) -> None:
@@ -158,31 +158,31 @@ class ReadAhead(TimerTarget):
         broker = client.broker
         client.is_over_limit = False
         attempts = 0
-        while self._has_commands() and client.may_go_on() and attempts < ATTEMPTS_MAX:
-            before = (self.size, len(client.held.commands))
+        while self._has_commands() and client.can_resume() and attempts < ATTEMPTS_MAX:
+            before = (self.size, len(client.pending.commands))
             broker.turn.work = 0
-            if client.held.commands:
-                client.held.run()
+            if client.pending.commands:
+                client.pending.run()
             else:
                 self._run_next()
-            attempts = attempts + 1 if before == (self.size, len(client.held.commands)) else 0
+            attempts = attempts + 1 if before == (self.size, len(client.pending.commands)) else 0
 
     def on_timer(self, kind: int, now: float) -> None:
         """Retry input that was waiting for the disk or other nodes, and close the buffer once
         idle.
         """
         client = self._client
-        self._timer = client.broker.timers.set(now + LOOK_S, self, kind)
-        if self.departure is not None:
-            self.departure.release()
+        self._timer = client.broker.timers.set(now + CHECK_INTERVAL_S, self, kind)
+        if self.drain is not None:
+            self.drain.release()
         elif self._has_commands() and client.must_pause():
             self._record_pause()
         elif now - self._paused_at >= CATCH_UP_S:
             self._unread_since = 0.0
         if any(channel.unacked.count > 0 for channel in client.channels.values()):
-            self._report_delay(max(1, int((now - client.held.input_time) * 1000)))
-        if self.departure is not None or self._has_commands():
-            self.go_on()
+            self._report_delay(max(1, int((now - client.pending.input_time) * 1000)))
+        if self.drain is not None or self._has_commands():
+            self.resume()
         elif not self._unread_since and not client.is_over_limit:
             self.close()
 
@@ -192,21 +192,21 @@ class ReadAhead(TimerTarget):
         client.broker.timers.cancel(self._timer)
         self._chunks.clear()
         self._adjust_size(-self.size)
-        self.departure = None
+        self.drain = None
         client.read_ahead = None
-        client.held.input_time = 0.0
+        client.pending.input_time = 0.0
         self._report_delay(0)
 
     def _report_delay(self, delay_ms: int) -> None:
         """Report the input delay to remote queue leaders, which enforce the consumer timeouts."""
         for session in self._client.remote_sessions.values():
-            session.others.delay_session(session.node, self._client.id, delay_ms)
+            session.cluster.delay_session(session.node, self._client.id, delay_ms)
 
     def log_discard(self) -> None:
         """Log a warning if closing the connection discards buffered input."""
         client = self._client
-        if self._chunks or has_publish(client.held.commands):
-            size = self.size + Chunk(b"", client.held.commands, 0.0).size
+        if self._chunks or has_publish(client.pending.commands):
+            size = self.size + Chunk(b"", client.pending.commands, 0.0).size
             client.broker.log(
                 log.WARNING,
                 f"connection {client.name}: about {size} bytes of publishes and other commands "
@@ -215,38 +215,40 @@ class ReadAhead(TimerTarget):
                 user=client.user.name,
             )
 
-    def depart(self) -> Departure:
+    def start_drain(self) -> InputDrain:
         """Parse and filter the remaining input after the peer has stopped sending."""
         client = self._client
-        departure = Departure(client)
-        self.departure = departure
-        chunks = [Chunk(b"", client.held.commands, client.held.input_time), *self._chunks]
-        client.held.commands = []
+        departure = InputDrain(client)
+        self.drain = departure
+        chunks = [Chunk(b"", client.pending.commands, client.pending.input_time), *self._chunks]
+        client.pending.commands = []
         self._chunks.clear()
         self._adjust_size(-self.size)
         for chunk in chunks:
-            commands = departure.sift(client.parse(chunk.data) if chunk.data else chunk.commands)
+            commands = departure.filter_commands(
+                client.parse(chunk.data) if chunk.data else chunk.commands
+            )
             for start in range(0, len(commands), CHUNK_COMMANDS):
                 self._append(Chunk(b"", commands[start : start + CHUNK_COMMANDS], chunk.arrived_at))
         departure.begin()
-        client.broker.works.append(Rest(client))
+        client.broker.deferred.append(ReadAheadJob(client))
         return departure
 
 
 @final
-class Rest(Work):
+class ReadAheadJob(Work):
     """A job that continues executing a client's buffered input in the next turn."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         if self._client.read_ahead is not None:
-            self._client.read_ahead.go_on()
+            self._client.read_ahead.resume()
 
 
 @final
-class Departure:
+class InputDrain:
     """The state of a client that has stopped sending while it still has buffered input.
 
     If `has_socket` is true, the connection is only half-closed and the client can still read
@@ -265,7 +267,7 @@ class Departure:
         # Each channel's next delivery tag at the time its deliveries were last requeued.
         self._released: dict[int, int] = {}
 
-    def sift(self, commands: list[object]) -> list[object]:
+    def filter_commands(self, commands: list[object]) -> list[object]:
         """Return the commands that should still be executed, and record the tags they settle."""
         for command in commands:
             if isinstance(command, Ack):
@@ -315,11 +317,11 @@ class Departure:
         client = self._client
         client.stop_timers()
         for channel in client.channels.values():
-            for command in self.sift(channel.take_deferred()):
+            for command in self.filter_commands(channel.take_deferred()):
                 channel.defer(command)
         self.release()
         assert client.vhost is not None, client.name
-        ExclusiveQueues(client.broker, client.vhost, client.id).go_on()
+        ExclusiveQueueCleanup(client.broker, client.vhost, client.id).resume()
 
     def release(self) -> None:
         """Cancel the consumers, and requeue deliveries that the buffered input will not settle."""
@@ -342,7 +344,7 @@ class Departure:
             remote = session.channels.get(int(channel.number))
             if remote is not None:
                 for tag in remote.consumers:
-                    session.tell(int(channel.number), m.BasicCancel(tag, True))
+                    session.send_method(int(channel.number), m.BasicCancel(tag, True))
                 remote.consumers = {}
 
     def _requeue_deliveries(self, channel: Channel) -> None:
@@ -358,7 +360,7 @@ class Departure:
                 channel.unacked.take(tag)
                 entries.append(entry)
         if entries:
-            finish(channel, entries, FAIL)
+            apply_outcome(channel, entries, FAIL)
 
     def end(self) -> None:
         """Close the client now that all its input has been executed."""
@@ -368,17 +370,17 @@ class Departure:
                 client.finish()
             return
         del client.broker.clients[client.id]
-        client.lost()
+        client.on_socket_closed()
 
 
-def read_ahead_of(client: Client) -> ReadAhead:
+def ensure_read_ahead(client: Client) -> ReadAhead:
     """Return the client's read-ahead buffer, creating it if necessary."""
     if client.read_ahead is None:
         client.read_ahead = ReadAhead(client)
     return client.read_ahead
 
 
-def are_all_full(broker: Broker) -> bool:
+def is_total_limit_reached(broker: Broker) -> bool:
     """Return whether the node's read-ahead buffers exceed their shared memory limit."""
     watermark = broker.alarms.memory_watermark
     return watermark >= 0 and broker.read_ahead_bytes > watermark // WATERMARK_DIVISOR
@@ -398,34 +400,34 @@ def has_deferred(client: Client) -> bool:
     return False
 
 
-def depart(client: Client, *, has_socket: bool) -> bool:
+def on_input_closed(client: Client, *, has_socket: bool) -> bool:
     """Handle the end of the peer's input. Return whether the client must stay to finish it."""
     buffer = client.read_ahead
     if client.vhost is None or client.is_closing():
         return False
-    if buffer is None or buffer.departure is None:
-        has_input = bool(client.held.commands) or (buffer is not None and buffer.size > 0)
+    if buffer is None or buffer.drain is None:
+        has_input = bool(client.pending.commands) or (buffer is not None and buffer.size > 0)
         if not has_input and not has_deferred(client):
             return False
         if buffer is None and client.reading_blocked:
             # During an alarm, keeping the input of every closed connection would use unbounded
             # memory.
-            read_ahead_of(client).log_discard()
+            ensure_read_ahead(client).log_discard()
             return False
-        departure = read_ahead_of(client).depart()
+        departure = ensure_read_ahead(client).start_drain()
     else:
-        departure = buffer.departure
+        departure = buffer.drain
     departure.has_socket = has_socket
     return True
 
 
-def is_in_arrears(broker: Broker, user: User) -> bool:
+def has_orphaned_backlog(broker: Broker, user: User) -> bool:
     """Return whether the buffers are full and hold publishes from this user's closed connections.
 
     The user must not connect in that case, or each new connection could add to the backlog.
     """
-    return are_all_full(broker) and any(
-        client.user is user and client.has_departed() for client in broker.over_limit
+    return is_total_limit_reached(broker) and any(
+        client.user is user and client.is_draining() for client in broker.over_limit
     )
 
 
@@ -433,9 +435,9 @@ def flush_all(broker: Broker) -> None:
     """Execute all buffered input, ignoring publish limits, before the node closes its
     connections.
     """
-    limits_publishes = broker.limits_publishes
-    broker.limits_publishes = False
-    for client in broker.own_clients():
+    limits_publishes = broker.has_publish_limits
+    broker.has_publish_limits = False
+    for client in broker.local_clients():
         if client.read_ahead is not None:
             client.read_ahead.flush()
-    broker.limits_publishes = limits_publishes
+    broker.has_publish_limits = limits_publishes

@@ -25,12 +25,12 @@ class ChannelPublisher(Publisher):
         super().__init__(channel.client.id)
         self._channel = channel
 
-    def waits(self, sequence: i64) -> None:
+    def defer_confirm(self, sequence: i64) -> None:
         """Hold the publish, so that it is confirmed individually when its result arrives."""
         if self._channel.confirms is not None:
             self._channel.confirms.hold(sequence)
 
-    def taken(self, sequence: i64) -> None:
+    def accepted(self, sequence: i64) -> None:
         """Release a held publish that its queue has accepted."""
         if self._channel.confirms is not None:
             self._channel.confirms.release(sequence)
@@ -45,5 +45,5 @@ class ChannelPublisher(Publisher):
                 channel.confirms_changed()
         elif channel.committing and channel.client.channels.get(int(channel.number)) is channel:
             channel.client.close_channel(channel, precondition_failed("partial tx completion"))
-        elif channel.transaction is not None and channel.transaction.has_begun:
+        elif channel.transaction is not None and channel.transaction.commit_started:
             channel.transaction.refused = True

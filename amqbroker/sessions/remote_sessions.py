@@ -28,9 +28,9 @@ from amqbroker.core.cluster_api import CONTROLLER, ClusterApi, Redirect
 from amqbroker.core.names import queue_resource
 from amqbroker.errors import ChannelException, ConnectionException, not_found
 from amqbroker.exchanges.base import Table
-from amqbroker.message import HELD_ELSEWHERE, LET_GO, Message
+from amqbroker.message import ON_REMOTE_NODE, RELEASED_MESSAGE, Message
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.groups import key_of, only_key
+from amqbroker.queues.groups import key_of, key_placeholder
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.consumer import ChannelConsumer
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 OTHER_NODE: Final = -2
 # Flow control credit is returned to the other node in steps of at least this size. That node keeps
 # sending until its 1 MiB window is full (proxies.py).
-ROOM_BYTES: Final = 64 * 1024
+CREDIT_STEP_BYTES: Final = 64 * 1024
 
 
 @final
@@ -60,14 +60,14 @@ class RemoteCommand:
     `queue` is set if the node was chosen as that queue's leader.
     """
 
-    __slots__ = ("is_asked", "method", "node", "queue", "term")
+    __slots__ = ("is_in_flight", "method", "node", "queue", "term")
 
     def __init__(self, node: str, method: Method, queue: Queue | None) -> None:
         self.node = node
         self.method = method
         self.queue = queue
         self.term = term_of(queue)
-        self.is_asked = False
+        self.is_in_flight = False
 
     def is_outdated(self) -> bool:
         """Return whether a leader change has invalidated the command's result.
@@ -86,14 +86,14 @@ class RemoteCommand:
 class RemoteChannel:
     """The local state of a client's channel on another node."""
 
-    __slots__ = ("consumers", "expected", "full", "rejoining", "revoked")
+    __slots__ = ("consumers", "expected", "held_back", "rejoining", "revoked")
 
     def __init__(self) -> None:
         # The commands awaiting replies, in order. None marks a reply that will be ignored.
         self.expected: deque[RemoteCommand | None] = deque()
         self.consumers: dict[str, ChannelConsumer] = {}
         # Deliveries held back by the channel's prefetch limit.
-        self.full: deque[Content] = deque()
+        self.held_back: deque[Content] = deque()
         # A barrier command for each reattached consumer. Deliveries that arrive before its reply
         # belong to an earlier term.
         self.rejoining: dict[str, RemoteCommand] = {}
@@ -103,7 +103,9 @@ class RemoteChannel:
     def revoke(self, tags: list[int]) -> None:
         """Prevent these deliveries from being relayed to the client."""
         self.revoked.update(tags)
-        self.full = deque([each for each in self.full if each.delivery_tag not in self.revoked])
+        self.held_back = deque(
+            [each for each in self.held_back if each.delivery_tag not in self.revoked]
+        )
 
     def is_revoked(self, tag: int) -> bool:
         """Return whether an arriving delivery was revoked, and forget all tags up to it.
@@ -119,12 +121,12 @@ class RemoteChannel:
 class RemoteSession:
     """A client's session on another node."""
 
-    __slots__ = ("_acks", "channels", "client", "closing", "node", "others", "owed")
+    __slots__ = ("_acks", "channels", "client", "closing", "cluster", "node", "uncredited_bytes")
 
     def __init__(self, client: Client, node: str, others: ClusterApi) -> None:
         self.client = client
         self.node = node
-        self.others = others
+        self.cluster = others
         self.channels: dict[int, RemoteChannel] = {}
         # The number of unanswered channel.close methods for each channel number. Frames with such a
         # number are ignored, even if the client has reopened the channel.
@@ -132,7 +134,7 @@ class RemoteSession:
         # Batched acks, which must be sent before any other frame.
         self._acks = BytesWriter()
         # Bytes received for which flow control credit has not been returned yet.
-        self.owed: i64 = 0
+        self.uncredited_bytes: i64 = 0
         others.open_session(
             node,
             client.id,
@@ -151,11 +153,11 @@ class RemoteSession:
         if remote is None:
             remote = RemoteChannel()
             self.channels[number] = remote
-            self.ask(number, m.ChannelOpen(), None)
+            self.send_request(number, m.ChannelOpen(), None)
             if channel.prefetch_default != 0:
-                self.ask(number, m.BasicQos(0, int(channel.prefetch_default), False), None)
+                self.send_request(number, m.BasicQos(0, int(channel.prefetch_default), False), None)
             if channel.prefetch_global != 0:
-                self.ask(number, m.BasicQos(0, int(channel.prefetch_global), True), None)
+                self.send_request(number, m.BasicQos(0, int(channel.prefetch_global), True), None)
         return remote
 
     def rejoin(self, channel: Channel, remote: RemoteChannel, tag: str) -> None:
@@ -168,28 +170,28 @@ class RemoteSession:
         frame = m.BasicQos(0, int(channel.prefetch_default), False)
         command = RemoteCommand(self.node, Method(channel.number, frame), None)
         remote.rejoining[tag] = command
-        remote.full = deque([each for each in remote.full if each.tag != tag])
-        self.ask(int(channel.number), frame, command)
+        remote.held_back = deque([each for each in remote.held_back if each.tag != tag])
+        self.send_request(int(channel.number), frame, command)
 
-    def ask(self, number: int, frame: Frame, command: RemoteCommand | None) -> None:
+    def send_request(self, number: int, frame: Frame, command: RemoteCommand | None) -> None:
         """Send a method that expects a reply."""
         self.channels[number].expected.append(command)
-        self.tell(number, frame)
+        self.send_method(number, frame)
 
-    def tell(self, number: int, frame: Frame) -> None:
+    def send_method(self, number: int, frame: Frame) -> None:
         """Send a method without registering for a reply."""
         self.send_acks()
-        self.others.send(self.node, self.client.id, m.encode_method(number, frame))
+        self.cluster.send(self.node, self.client.id, m.encode_method(number, frame))
 
     def send_acks(self) -> None:
         """Send the batched acks."""
         if len(self._acks) > 0:
-            self.others.send(self.node, self.client.id, self._acks.getvalue())
+            self.cluster.send(self.node, self.client.id, self._acks.getvalue())
             self._acks.truncate(0)
 
     def receive(self, data: bytes) -> None:
         """Process frames that the proxy has produced for this client."""
-        self.owed += len(data)
+        self.uncredited_bytes += len(data)
         for reply in read_replies(data):
             if isinstance(reply, Content):
                 number = int(reply.channel)
@@ -202,19 +204,19 @@ class RemoteSession:
                         _retry_get(channel, remote.expected.popleft())
                 elif reply.tag is None:
                     self._relay_get_ok(channel, remote, reply)
-                elif reply.tag not in remote.rejoining and (remote.full or channel.is_full()):
-                    remote.full.append(reply)
+                elif reply.tag not in remote.rejoining and (remote.held_back or channel.is_full()):
+                    remote.held_back.append(reply)
                 else:
                     self.deliver(channel, remote, reply)
             elif isinstance(reply, Method):
                 self._handle_method(reply)
-        self.give_room()
+        self.grant_credit()
 
-    def give_room(self) -> None:
+    def grant_credit(self) -> None:
         """Return flow control credit to the other node if the client's output buffer has space."""
-        if self.owed >= ROOM_BYTES and self.client.has_room():
-            self.others.give_room(self.node, self.client.id, self.owed)
-            self.owed = 0
+        if self.uncredited_bytes >= CREDIT_STEP_BYTES and self.client.has_buffer_space():
+            self.cluster.grant_credit(self.node, self.client.id, self.uncredited_bytes)
+            self.uncredited_bytes = 0
 
     def deliver(self, channel: Channel, remote: RemoteChannel, content: Content) -> None:
         """Relay a delivery to its consumer on the local channel."""
@@ -256,9 +258,9 @@ class RemoteSession:
         if content.redelivered:
             channel.traffic.redelivered += 1
         if cast("m.BasicGet", command.method.frame).no_ack:
-            channel.traffic.got_no_ack += 1
+            channel.traffic.gets_no_ack += 1
         else:
-            channel.traffic.got += 1
+            channel.traffic.gets += 1
             _track_delivery(channel, command.queue, content, tag, None)
         _resume_channel(channel)
 
@@ -281,12 +283,12 @@ class RemoteSession:
             return
         if isinstance(frame, m.ChannelClose):
             del self.channels[number]
-            self.tell(number, m.ChannelCloseOk())
+            self.send_method(number, m.ChannelCloseOk())
             client.fail_channel(channel, ChannelException(*_close_reason(frame)))
         elif isinstance(frame, m.BasicCancel):
             tag = frame.consumer_tag or ""
             if remote.consumers.pop(tag, None) is not None:
-                client.cancels.tell(channel, tag)
+                client.cancels.notify(channel, tag)
         elif remote.expected:
             command = remote.expected.popleft()
             for tag, boundary in list(remote.rejoining.items()):
@@ -294,13 +296,13 @@ class RemoteSession:
                     del remote.rejoining[tag]
             if command is None or channel.remote_command is not command:
                 return
-            command.is_asked = False
+            command.is_in_flight = False
             if isinstance(frame, m.ChannelFlow):
                 self._retry_bounced(channel, command)
             elif command.is_outdated():
                 if isinstance(frame, m.BasicConsumeOk):
                     # The leader may have created the consumer in its new term, so cancel it.
-                    self.tell(number, m.BasicCancel(frame.consumer_tag or "", True))
+                    self.send_method(number, m.BasicCancel(frame.consumer_tag or "", True))
                 _retry_command(channel)
             else:
                 self._relay_reply(channel, remote, command, frame)
@@ -311,9 +313,9 @@ class RemoteSession:
         On the controller, wait until all nodes have applied its changes. If the controller bounced
         the command, retry immediately. Otherwise forward it to the controller.
         """
-        others = self.others
+        others = self.cluster
         if others.is_controller():
-            self.client.broker.sent_away.append(channel)
+            self.client.broker.awaiting_retry.append(channel)
         elif self.node == others.controller():
             _retry_command(channel)
         else:
@@ -344,7 +346,7 @@ class RemoteSession:
         elif isinstance(frame, m.BasicCancelOk):
             remote.consumers.pop(frame.consumer_tag or "", None)
         elif isinstance(frame, m.BasicGetEmpty):
-            channel.traffic.got_nothing += 1
+            channel.traffic.gets_empty += 1
         if not getattr(request, "nowait", False):
             channel.send(frame)
         _resume_channel(channel)
@@ -354,12 +356,12 @@ class RemoteSession:
         if outcome == ACK:
             append_ack(self._acks, number, tag, False)
         elif outcome == FAIL:
-            self.tell(number, m.BasicReject(int(tag), True))
+            self.send_method(number, m.BasicReject(int(tag), True))
         else:
-            self.tell(number, m.BasicNack(int(tag), False, outcome == REQUEUE))
+            self.send_method(number, m.BasicNack(int(tag), False, outcome == REQUEUE))
 
 
-def is_claimed(queue: Queue) -> bool:
+def supports_claims(queue: Queue) -> bool:
     """Return whether remote clients keep their deliveries from this queue when a link breaks.
 
     Deliveries from other queues are requeued.
@@ -385,15 +387,19 @@ def _track_delivery(
     The placeholder's `deliveries` field stores the delivery tag on the remote node.
     """
     groups = queue.groups
-    left = LET_GO if groups is None else only_key(key_of(content.message, groups.header))
+    left = (
+        RELEASED_MESSAGE
+        if groups is None
+        else key_placeholder(key_of(content.message, groups.header))
+    )
     entry = QueueEntry(left, queue.line, content.index)
     entry.queue_id = content.line_id
     entry.deliveries = content.delivery_tag
     entry.delivery_tag = tag
     entry.consumer = consumer
-    entry.file = HELD_ELSEWHERE
+    entry.file = ON_REMOTE_NODE
     if channel.prefetch_global != 0:
-        entry.limited = True
+        entry.counts_in_global_prefetch = True
         channel.unacked_global += 1
     channel.unacked.add(entry)
 
@@ -401,7 +407,7 @@ def _track_delivery(
 def _retry_get(channel: Channel, command: RemoteCommand | None) -> None:
     """Retry a basic.get whose reply had to be discarded, if the channel is still waiting for it."""
     if command is not None and channel.remote_command is command:
-        command.is_asked = False
+        command.is_in_flight = False
         _retry_command(channel)
 
 
@@ -421,9 +427,9 @@ def _close_reason(close: Frame) -> tuple[int, str, int, int]:
 # Entry points for connections and channels.
 
 
-def go(client: Client, method: Method, redirect: Redirect) -> None:
+def forward_command(client: Client, method: Method, redirect: Redirect) -> None:
     """Forward a command to another node. Raises 404 if a durable queue's node is down."""
-    others = client.broker.others
+    others = client.broker.cluster
     channel = client.channels[int(method.channel)]
     assert others is not None
     if client.proxy_for:
@@ -431,7 +437,7 @@ def go(client: Client, method: Method, redirect: Redirect) -> None:
         return
     queue = redirect.queue
     node = others.controller() if redirect.node == CONTROLLER else redirect.node
-    if queue is not None and queue.durable and not others.can_be_led(queue):
+    if queue is not None and queue.durable and not others.can_have_leader(queue):
         raise not_found(
             f"home node '{others.name_of(node)}' of durable "
             f"{queue_resource(queue.name, channel.vhost.name)} is down or inaccessible"
@@ -442,15 +448,15 @@ def go(client: Client, method: Method, redirect: Redirect) -> None:
 def _dispatch(channel: Channel, command: RemoteCommand) -> None:
     """Send a command to its node and make the channel wait for the reply."""
     client = channel.client
-    others = client.broker.others
+    others = client.broker.cluster
     assert others is not None
     node = command.node
     channel.waiting_position = OTHER_NODE
     channel.remote_command = command
-    if not node or node == others.home or not others.is_up(node):
-        client.broker.awaiting_others.append(channel)
+    if not node or node == others.node_id or not others.is_up(node):
+        client.broker.awaiting_remote.append(channel)
         return
-    follow(client, channel, node, None)
+    attach_channel(client, channel, node, None)
     _send_command(client.remote_sessions[node], channel, command)
 
 
@@ -465,24 +471,24 @@ def _send_command(session: RemoteSession, channel: Channel, command: RemoteComma
         frame.routing_key = frame.routing_key or channel.last_queue
     elif isinstance(frame, (m.BasicConsume, m.BasicGet, m.QueuePurge, m.QueueDelete)):
         frame.queue = frame.queue or channel.last_queue
-    session.ask(int(channel.number), frame, command)
-    command.is_asked = True
+    session.send_request(int(channel.number), frame, command)
+    command.is_in_flight = True
     if nowait:
         frame.nowait = True  # type: ignore[attr-defined]
 
 
-def try_again(broker: Broker) -> None:
+def retry_waiting(broker: Broker) -> None:
     """Retry the commands that are waiting for another node, after a change in the cluster."""
-    channels = broker.awaiting_others
-    broker.awaiting_others = []
+    channels = broker.awaiting_remote
+    broker.awaiting_remote = []
     for channel in channels:
         _retry_command(channel)
 
 
-def all_know(broker: Broker) -> None:
+def retry_bounced(broker: Broker) -> None:
     """Retry bounced commands now that all nodes have applied this controller's changes."""
-    channels = broker.sent_away
-    broker.sent_away = []
+    channels = broker.awaiting_retry
+    broker.awaiting_retry = []
     for channel in channels:
         _retry_command(channel)
 
@@ -490,21 +496,21 @@ def all_know(broker: Broker) -> None:
 def _retry_command(channel: Channel) -> None:
     """Retry the channel's remote command, unless it is already in flight."""
     command = channel.remote_command
-    if command is None or command.is_asked:
+    if command is None or command.is_in_flight:
         return
     channel.waiting_position = 0
     channel.remote_command = None
     channel.client.run([command.method, *channel.take_deferred()])
 
 
-def heard(client: Client, node: str, data: bytes) -> None:
+def on_proxy_output(client: Client, node: str, data: bytes) -> None:
     """Process output from the client's proxy on `node`."""
     session = client.remote_sessions.get(node)
     if session is not None:
         session.receive(data)
 
 
-def lost(client: Client, node: str) -> None:
+def on_session_lost(client: Client, node: str) -> None:
     """Clean up a client's session after `node` became unreachable or closed it.
 
     Its consumers are cancelled or detached, and its commands are retried.
@@ -517,23 +523,25 @@ def lost(client: Client, node: str) -> None:
         if channel is None:
             continue
         for entry in channel.held():
-            if entry.file == HELD_ELSEWHERE and entry.line.queue.leader == node:
+            if entry.file == ON_REMOTE_NODE and entry.line.queue.leader == node:
                 # The remote tag is now invalid: the next proxy will reuse it for another message.
                 entry.deliveries = 0
         for tag, consumer in remote.consumers.items():
             if consumer.queue.placement is not None and not consumer.queue.deleted:
                 channel.detached[tag] = consumer
             else:
-                client.cancels.tell(channel, tag)
+                client.cancels.notify(channel, tag)
         command = channel.remote_command
-        if command is not None and command.is_asked and command.node == node:
-            command.is_asked = False
-            client.broker.awaiting_others.append(channel)
+        if command is not None and command.is_in_flight and command.node == node:
+            command.is_in_flight = False
+            client.broker.awaiting_remote.append(channel)
 
 
-def follow(client: Client, channel: Channel, node: str, consumer: ChannelConsumer | None) -> None:
+def attach_channel(
+    client: Client, channel: Channel, node: str, consumer: ChannelConsumer | None
+) -> None:
     """Open the channel's counterpart on `node`, and attach `consumer` to it if one is given."""
-    others = client.broker.others
+    others = client.broker.cluster
     assert others is not None
     session = client.remote_sessions.get(node)
     if session is None:
@@ -553,23 +561,23 @@ def close_channel(channel: Channel) -> None:
     for session in channel.client.remote_sessions.values():
         if session.channels.pop(number, None) is not None:
             session.closing[number] = session.closing.get(number, 0) + 1
-            session.tell(number, m.ChannelClose(200, "", 0, 0))
+            session.send_method(number, m.ChannelClose(200, "", 0, 0))
 
 
-def end(client: Client) -> None:
+def close_sessions(client: Client) -> None:
     """Close all remote sessions of a disconnected client."""
     for session in client.remote_sessions.values():
-        session.others.end_session(session.node, client.id)
+        session.cluster.end_session(session.node, client.id)
     client.remote_sessions = {}
 
 
-def has_room(client: Client) -> None:
+def on_output_drained(client: Client) -> None:
     """Return flow control credit to other nodes after the client's output buffer was drained."""
     for session in client.remote_sessions.values():
-        session.give_room()
+        session.grant_credit()
 
 
-def must_have(channel: Channel, tag: str) -> None:
+def redirect_if_remote(channel: Channel, tag: str) -> None:
     """Raise Redirect if the consumer with this tag is on another node."""
     for session in channel.client.remote_sessions.values():
         remote = session.channels.get(int(channel.number))
@@ -577,7 +585,7 @@ def must_have(channel: Channel, tag: str) -> None:
             raise Redirect(session.node)
 
 
-def knows(channel: Channel, tag: str) -> bool:
+def has_consumer(channel: Channel, tag: str) -> bool:
     """Return whether the channel has a remote or detached consumer with this tag."""
     number = int(channel.number)
     return tag in channel.detached or any(
@@ -586,12 +594,12 @@ def knows(channel: Channel, tag: str) -> bool:
     )
 
 
-def limit(channel: Channel, method: m.BasicQos) -> None:
+def forward_qos(channel: Channel, method: m.BasicQos) -> None:
     """Forward basic.qos to the channel's counterparts on other nodes."""
     number = int(channel.number)
     for session in channel.client.remote_sessions.values():
         if number in session.channels:
-            session.ask(number, method, None)
+            session.send_request(number, method, None)
 
 
 def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[QueueEntry]:
@@ -601,18 +609,18 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
     own: list[QueueEntry] = []
     released: i64 = 0
     for entry in entries:
-        if entry.file != HELD_ELSEWHERE:
+        if entry.file != ON_REMOTE_NODE:
             own.append(entry)
             continue
         number = int(channel.number)
         queue = entry.line.queue
-        if is_claimed(queue) and channel.client.broker.others is not None:
-            channel.client.broker.others.settled(channel.client.id, number, entry, outcome)
+        if supports_claims(queue) and channel.client.broker.cluster is not None:
+            channel.client.broker.cluster.settled(channel.client.id, number, entry, outcome)
         session = channel.client.remote_sessions.get(queue.leader)
         if session is not None and number in session.channels and entry.deliveries != 0:
             session.settle(number, entry.deliveries, outcome)
-        if entry.limited:
-            entry.limited = False
+        if entry.counts_in_global_prefetch:
+            entry.counts_in_global_prefetch = False
             released += 1
     if len(own) < len(entries):
         for session in channel.client.remote_sessions.values():
@@ -622,25 +630,25 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
     return own
 
 
-def deliver_full(channel: Channel) -> None:
+def deliver_held_back(channel: Channel) -> None:
     """Relay the deliveries that were held back by the channel's prefetch limit."""
     number = int(channel.number)
     for session in channel.client.remote_sessions.values():
         remote = session.channels.get(number)
-        while remote is not None and remote.full and not channel.is_full():
-            session.deliver(channel, remote, remote.full.popleft())
+        while remote is not None and remote.held_back and not channel.is_full():
+            session.deliver(channel, remote, remote.held_back.popleft())
 
 
 def publish(channel: Channel, queue: Queue, message: Message) -> i64:
     """Publish to a replicated or remote queue. The result has the same meaning as
     `Queue.publish`.
     """
-    others = channel.client.broker.others
+    others = channel.client.broker.cluster
     assert others is not None
     confirms = channel.confirms
     sequence: i64 = 0 if confirms is None else confirms.publish_seq + 1
     if queue.role == ELSEWHERE:
-        channel.client.publishes_to = queue.leader
+        channel.client.last_publish_node = queue.leader
     if channel.publisher is None:
         channel.publisher = ChannelPublisher(channel)
     return others.publish(queue, message, channel.publisher, sequence)

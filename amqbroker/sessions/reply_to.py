@@ -19,7 +19,7 @@ from amqbroker.core.names import REPLY_PREFIX
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
 from amqbroker.message import MANDATORY, Message
-from amqbroker.queues.dead_letters import shown
+from amqbroker.queues.dead_letters import without_bcc
 from amqbroker.wire.writer import write_deliver
 
 if TYPE_CHECKING:
@@ -66,24 +66,24 @@ def reply(channel: Channel, exchange: str, keys: list[str], message: Message) ->
             continue
         key = name.removeprefix(REPLY_PREFIX)
         requester = broker.reply_consumers.get(key)
-        node = "" if requester is not None else node_of(broker, key)
+        node = "" if requester is not None else requester_node(broker, key)
         if requester is None and not node:
             continue
         message.bits &= ~MANDATORY
-        header = shown(message.header)
+        header = without_bcc(message.header)
         if header is not message.header:
             message = Message(0, message.address, 0, header, message.body, False)
         if requester is not None:
             deliver_reply(requester, message)
-        elif broker.others is not None:
-            broker.others.reply(node, key, message)
+        elif broker.cluster is not None:
+            broker.cluster.reply(node, key, message)
 
 
-def node_of(broker: Broker, key: str) -> str:
+def requester_node(broker: Broker, key: str) -> str:
     """Return the remote node that a reply key belongs to, or "" if it is local or unreachable."""
-    others = broker.others
+    others = broker.cluster
     node = key.partition(".")[0]
-    return node if others is not None and node != others.home and others.is_up(node) else ""
+    return node if others is not None and node != others.node_id and others.is_up(node) else ""
 
 
 def deliver_reply(consumer: ReplyConsumer, message: Message) -> None:

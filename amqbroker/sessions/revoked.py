@@ -11,10 +11,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from amqbroker.message import HELD_ELSEWHERE
+from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.unacked import forget_limited
-from amqbroker.sessions.transaction_buffer import ACCEPTED, ACK, REJECT, TAKEN_BACK
+from amqbroker.queues.unacked import clear_global_prefetch_flags
+from amqbroker.sessions.transaction_buffer import ACCEPTED, ACK, DELIVERY_REVOKED, REJECT
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
@@ -30,16 +30,16 @@ def on_revoked(channel: Channel, queue: Queue, deliveries: list[tuple[int, int, 
     found: list[QueueEntry] = []
     for entry in channel.held():
         key = (int(entry.deliveries), int(entry.queue_id), int(entry.index))
-        if entry.file == HELD_ELSEWHERE and missing.pop(key, False):
+        if entry.file == ON_REMOTE_NODE and missing.pop(key, False):
             found.append(entry)
     session = channel.client.remote_sessions.get(queue.leader)
     remote = None if session is None else session.channels.get(int(channel.number))
     if remote is not None:
         remote.revoke([tag for tag, _, _ in missing if tag != 0])
-    forget(channel, found)
+    drop_deliveries(channel, found)
 
 
-def forget(channel: Channel, entries: list[QueueEntry]) -> None:
+def drop_deliveries(channel: Channel, entries: list[QueueEntry]) -> None:
     """Remove the deliveries from the channel and from its transaction."""
     if not entries:
         return
@@ -47,13 +47,13 @@ def forget(channel: Channel, entries: list[QueueEntry]) -> None:
     transaction = channel.transaction
     if transaction is not None:
         tags = {int(entry.delivery_tag) for entry in entries}
-        for settle in transaction.settles:
+        for settle in transaction.settlements:
             gone = [entry for entry in settle.entries if entry.delivery_tag in tags]
             settle.entries = [entry for entry in settle.entries if entry.delivery_tag not in tags]
             # A commit that has passed its checks cannot be undone.
             if gone and transaction.verdict != ACCEPTED:
                 late.extend(gone)
                 if settle.outcome in (ACK, REJECT):
-                    transaction.verdict = TAKEN_BACK
-    channel.forgive(late)
-    channel.release(forget_limited(entries))
+                    transaction.verdict = DELIVERY_REVOKED
+    channel.mark_revoked(late)
+    channel.release(clear_global_prefetch_flags(entries))

@@ -17,25 +17,25 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.states import ALL, sample_ages, unacknowledged_of
 from amqbroker.queues.unacked import Holder
 from amqbroker.sessions.client import Client
-from amqbroker.traffic import SAMPLE_S, SAMPLES_MAX, SAMPLES_MIN, SAMPLES_USUAL, Traffic
+from amqbroker.traffic import SAMPLE_S, SAMPLES_DEFAULT, SAMPLES_MAX, SAMPLES_MIN, Traffic
 
 # The number of objects sampled per step, and the budget for retained samples across all objects.
-THINGS_A_STEP: Final = 500
-SAMPLES_IN_ALL: Final = 200_000
+OBJECTS_PER_STEP: Final = 500
+TOTAL_SAMPLES_MAX: Final = 200_000
 # Objects keep more than the usual number of samples only while the total stays below this.
-SAMPLES_OF_FEW: Final = 50_000
+EXTENDED_SAMPLES_MAX: Final = 50_000
 # The number of samples kept for each virtual host and for the node: one hour's worth.
-LONG: Final = 721
+SAMPLES_PER_HOUR: Final = 721
 # The node also keeps one sample per minute for a day.
-MINUTE: Final = 60 // SAMPLE_S
-MINUTES: Final = 1441
+SAMPLES_PER_MINUTE: Final = 60 // SAMPLE_S
+MINUTE_SAMPLES_MAX: Final = 1441
 
 
-def kept_samples(object_count: int) -> int:
+def samples_per_object(object_count: int) -> int:
     """Return how many samples to keep per object when there are `object_count` objects."""
-    if object_count * SAMPLES_USUAL < SAMPLES_OF_FEW:
-        return min(SAMPLES_MAX, SAMPLES_OF_FEW // max(1, object_count))
-    return max(SAMPLES_MIN, min(SAMPLES_USUAL, SAMPLES_IN_ALL // object_count))
+    if object_count * SAMPLES_DEFAULT < EXTENDED_SAMPLES_MAX:
+        return min(SAMPLES_MAX, EXTENDED_SAMPLES_MAX // max(1, object_count))
+    return max(SAMPLES_MIN, min(SAMPLES_DEFAULT, TOTAL_SAMPLES_MAX // object_count))
 
 
 @final
@@ -45,9 +45,9 @@ class Sampling:
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         turn = broker.turn
-        turn.moment = max(turn.moment + 1, broker.wall_ms() // (SAMPLE_S * 1000))
+        turn.sample_number = max(turn.sample_number + 1, broker.wall_ms() // (SAMPLE_S * 1000))
         turn.sampled_at = broker.now
-        self._moment = turn.moment
+        self._moment = turn.sample_number
         self._queues = [queue for queue in broker.all_queues() if queue.role != ELSEWHERE]
         self._clients = list(broker.clients.values())
         self._holders = broker.holders()
@@ -55,13 +55,13 @@ class Sampling:
         self._oldest_unacked: dict[int, int] = {}
         self._sums: dict[str, _Sum] = {name: _Sum() for name in broker.vhosts}
         object_count = len(self._queues) + 2 * len(self._clients)
-        self._rows_max: i64 = kept_samples(object_count)
+        self._rows_max: i64 = samples_per_object(object_count)
 
-    def go_on(self) -> bool:
+    def step(self) -> bool:
         """Sample the next batch of objects. Return False once the pass is complete."""
-        for _ in range(THINGS_A_STEP):
+        for _ in range(OBJECTS_PER_STEP):
             if self._holders:
-                if self._scan_holder(self._holders.pop()) > THINGS_A_STEP:
+                if self._scan_holder(self._holders.pop()) > OBJECTS_PER_STEP:
                     break
             elif self._queues:
                 self._sample_queue(self._queues.pop())
@@ -94,7 +94,7 @@ class Sampling:
             return
         ready = queue.ready_count()
         unacked = queue.unacked_count
-        figures = queue.traffic.figures()
+        figures = queue.traffic.counters()
         figures.append(int(ready))
         figures.append(int(unacked))
         queue.traffic.history.add(self._moment, figures, self._rows_max)
@@ -102,22 +102,22 @@ class Sampling:
         for line in queue.lines():
             sample_ages(line, self._oldest_unacked.get(line.id, ALL))
         totals = self._sums.get(queue.vhost.name)
-        if totals is not None and not queue.delays:
+        if totals is not None and not queue.is_delay_queue:
             totals.ready += ready
             totals.unacked += unacked
 
     def _sample_client(self, client: Client) -> None:
         for channel in client.channels.values():
-            channel.look_at_deliveries(self._broker.now)
+            channel.sample_delivery_ages(self._broker.now)
         if client.proxy_for:
             # A proxied client's traffic is counted on its own node.
             return
-        octets = client.octets
+        octets = client.byte_counters
         octets.history.add(self._moment, [int(octets.received), int(octets.sent)], self._rows_max)
         totals = self._sums.get(client.vhost_name)
         for channel in client.channels.values():
-            traffic = channel.counted_traffic()
-            traffic.history.add(self._moment, traffic.figures(), self._rows_max)
+            traffic = channel.current_traffic()
+            traffic.history.add(self._moment, traffic.counters(), self._rows_max)
             if totals is not None:
                 totals.traffic.add(traffic)
 
@@ -130,19 +130,19 @@ class Sampling:
                 continue
             totals.traffic.add(vhost.traffic)
             totals.traffic.routed += self._sample_exchanges(vhost)
-            vhost.traffic.history.add(self._moment, totals.figures(), LONG)
+            vhost.traffic.history.add(self._moment, totals.figures(), SAMPLES_PER_HOUR)
             node_totals.traffic.add(totals.traffic)
             node_totals.ready += totals.ready
             node_totals.unacked += totals.unacked
         figures = node_totals.figures()
-        figures.extend(self._broker.churn.figures())
+        figures.extend(self._broker.churn.counters())
         figures.extend(self._broker.turn.deaths)
-        self._broker.history.add(self._moment, figures, LONG)
+        self._broker.history.add(self._moment, figures, SAMPLES_PER_HOUR)
         turn = self._broker.turn
-        minute = self._moment // MINUTE
+        minute = self._moment // SAMPLES_PER_MINUTE
         if minute != turn.minute:
             turn.minute = minute
-            turn.minutes.add(minute, figures, MINUTES)
+            turn.minutes.add(minute, figures, MINUTE_SAMPLES_MAX)
 
     def _sample_exchanges(self, vhost: VirtualHost) -> i64:
         """Sample the exchanges, and return the number of messages they have routed to queues."""
@@ -150,7 +150,7 @@ class Sampling:
         for exchange in vhost.exchanges.values():
             traffic = exchange.traffic
             if traffic.published > 0:
-                traffic.history.add(self._moment, traffic.figures(), self._rows_max)
+                traffic.history.add(self._moment, traffic.counters(), self._rows_max)
                 routed += traffic.routed
         return routed
 
@@ -165,7 +165,7 @@ class _Sum:
         self.unacked: i64 = 0
 
     def figures(self) -> list[int]:
-        figures = self.traffic.figures()
+        figures = self.traffic.counters()
         figures.append(int(self.ready))
         figures.append(int(self.unacked))
         return figures

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Final, cast
 from mypy_extensions import i64
 from pamqp.base import Frame
 
-from amqbroker.core.work import TurnOver
+from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import AmqpError, not_implemented, precondition_failed
-from amqbroker.message import HELD_ELSEWHERE
+from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.unacked import forget_limited
+from amqbroker.queues.unacked import clear_global_prefetch_flags
 from amqbroker.sessions import remote_sessions
-from amqbroker.sessions.transaction_buffer import ACK, FAIL, REJECT, REQUEUE, TAKEN_BACK
+from amqbroker.sessions.transaction_buffer import ACK, DELIVERY_REVOKED, FAIL, REJECT, REQUEUE
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Ack
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
 
 # Large settlements are split into batches of this size, which may run in different turns.
-SETTLED_AT_ONCE: Final = 512
+SETTLE_BATCH_SIZE: Final = 512
 
 
 def ack(channel: Channel, command: Ack) -> None:
@@ -36,19 +36,19 @@ def ack(channel: Channel, command: Ack) -> None:
         _forget_revoked_below(channel, command.delivery_tag)
         command.delivery_tag = command.delivery_tag or channel.unacked.last_tag()
         _settle_in_batches(channel, command.delivery_tag, ACK)
-        finish(channel, take(channel, command.delivery_tag, True), ACK)
+        apply_outcome(channel, take_deliveries(channel, command.delivery_tag, True), ACK)
     else:
         entry = channel.unacked.take(command.delivery_tag)
         if entry is None:
-            check_forgiven(channel, command.delivery_tag)
+            require_revoked_tag(channel, command.delivery_tag)
             return
         channel.traffic.acknowledged += 1
         entry.line.queue.traffic.acknowledged += 1
-        if entry.file == HELD_ELSEWHERE:
+        if entry.file == ON_REMOTE_NODE:
             remote_sessions.settle(channel, [entry], ACK)
             return
         entry.line.settle(entry)
-        channel.settled(entry)
+        channel.on_settled(entry)
 
 
 def nack(channel: Channel, frame: Frame) -> None:
@@ -75,22 +75,22 @@ def settle(channel: Channel, delivery_tag: int, multiple: bool, outcome: int) ->
     """Settle one delivery, or all up to `delivery_tag`. In a transaction, buffer the settlement."""
     transaction = channel.transaction
     if transaction is None:
-        finish(channel, take(channel, delivery_tag, multiple), outcome)
+        apply_outcome(channel, take_deliveries(channel, delivery_tag, multiple), outcome)
         return
     if (
-        channel.forgiven
+        channel.revoked_tags
         and outcome in (ACK, REJECT)
         and _covers_revoked(channel, delivery_tag, multiple)
     ):
-        transaction.verdict = TAKEN_BACK
-    transaction.settle(take(channel, delivery_tag, multiple), outcome)
+        transaction.verdict = DELIVERY_REVOKED
+    transaction.settle(take_deliveries(channel, delivery_tag, multiple), outcome)
 
 
 def _covers_revoked(channel: Channel, delivery_tag: int, multiple: bool) -> bool:
     """Return whether a settlement covers a delivery that has been revoked."""
     if not multiple:
-        return delivery_tag in channel.forgiven
-    return delivery_tag == 0 or min(channel.forgiven) <= delivery_tag
+        return delivery_tag in channel.revoked_tags
+    return delivery_tag == 0 or min(channel.revoked_tags) <= delivery_tag
 
 
 def _forget_revoked_below(channel: Channel, delivery_tag: i64) -> None:
@@ -98,8 +98,10 @@ def _forget_revoked_below(channel: Channel, delivery_tag: i64) -> None:
 
     The client has now settled them, so they must not fail a later commit.
     """
-    if channel.forgiven:
-        channel.forgiven = {tag: None for tag in channel.forgiven if 0 < delivery_tag <= tag}
+    if channel.revoked_tags:
+        channel.revoked_tags = {
+            tag: None for tag in channel.revoked_tags if 0 < delivery_tag <= tag
+        }
 
 
 def _settle_in_batches(channel: Channel, delivery_tag: i64, outcome: int) -> None:
@@ -108,20 +110,20 @@ def _settle_in_batches(channel: Channel, delivery_tag: i64, outcome: int) -> Non
     Raises TurnOver if the turn's budget runs out.
     """
     turn = channel.client.broker.turn
-    work_max = turn.share()
-    while entries := channel.unacked.take_part(delivery_tag, SETTLED_AT_ONCE):
-        finish(channel, entries, outcome)
+    work_max = turn.connection_work_limit()
+    while entries := channel.unacked.take_batch_before(delivery_tag, SETTLE_BATCH_SIZE):
+        apply_outcome(channel, entries, outcome)
         if turn.work >= work_max:
-            raise TurnOver
+            raise TurnExhausted
 
 
-def finish(channel: Channel, entries: list[QueueEntry], outcome: int) -> None:
+def apply_outcome(channel: Channel, entries: list[QueueEntry], outcome: int) -> None:
     """Apply `outcome` to entries already removed from the channel's unacknowledged deliveries."""
     if outcome == ACK:
         channel.traffic.acknowledged += len(entries)
         for entry in entries:
             entry.line.queue.traffic.acknowledged += 1
-    if channel.client.broker.others is not None:
+    if channel.client.broker.cluster is not None:
         entries = remote_sessions.settle(channel, entries, outcome)
         if not entries:
             return
@@ -137,7 +139,7 @@ def finish(channel: Channel, entries: list[QueueEntry], outcome: int) -> None:
             entry.line.queue.discard([entry], REJECTED)
         else:
             entry.line.settle(entry)
-        channel.settled(entry)
+        channel.on_settled(entry)
 
 
 def _have_one_consumer(entries: list[QueueEntry]) -> bool:
@@ -156,43 +158,43 @@ def _ack_by_consumer(channel: Channel, entries: list[QueueEntry]) -> None:
         consumer = entry.consumer
         key = (entry.line.queue.name, "" if consumer is None else consumer.tag)
         parts.setdefault(key, []).append(entry)
-    counted = forget_limited(entries)
-    was_stopped = bool(channel.stopped)
+    counted = clear_global_prefetch_flags(entries)
+    was_stopped = bool(channel.stalled_queues)
     if not was_stopped:
         channel.release(counted)
     for key in sorted(parts):
         for entry in parts[key]:
             entry.line.settle(entry)
-            channel.returned(entry)
+            channel.release_delivery(entry)
         parts[key][0].line.queue.serve()
     if was_stopped:
         channel.release(counted)
 
 
-def take(channel: Channel, delivery_tag: i64, multiple: bool) -> list[QueueEntry]:
+def take_deliveries(channel: Channel, delivery_tag: i64, multiple: bool) -> list[QueueEntry]:
     """Remove and return unacknowledged deliveries. Raises 406 for an unknown tag."""
     if not multiple:
         entry = channel.unacked.take(delivery_tag)
         if entry is None:
-            check_forgiven(channel, delivery_tag)
+            require_revoked_tag(channel, delivery_tag)
             return []
         return [entry]
     if delivery_tag == 0:
         return channel.unacked.take_all()
     entries = channel.unacked.take_until(delivery_tag)
     if entries is None:
-        check_forgiven(channel, delivery_tag)
+        require_revoked_tag(channel, delivery_tag)
         return channel.unacked.take_below(delivery_tag)
     return entries
 
 
-def check_forgiven(channel: Channel, delivery_tag: i64) -> None:
+def require_revoked_tag(channel: Channel, delivery_tag: i64) -> None:
     """Raise 406 for an unknown delivery tag, unless it belongs to a revoked delivery."""
-    if not channel.forgiven or delivery_tag not in channel.forgiven:
+    if not channel.revoked_tags or delivery_tag not in channel.revoked_tags:
         raise unknown_delivery_tag(delivery_tag)
     # In a transaction, keep the tag: the client may settle it again after a rollback.
     if channel.transaction is None:
-        del channel.forgiven[delivery_tag]
+        del channel.revoked_tags[delivery_tag]
 
 
 def unknown_delivery_tag(delivery_tag: i64) -> AmqpError:
@@ -211,9 +213,9 @@ def recover_async(channel: Channel, frame: Frame) -> None:
     """Handle basic.recover-async, which requeues all unacknowledged deliveries on the channel."""
     if not cast("m.BasicRecover", frame).requeue:
         raise not_implemented("requeue=false")
-    if channel.recovers_until == 0:
-        channel.recovers_until = channel.unacked.last_tag()
-    _settle_in_batches(channel, channel.recovers_until, REQUEUE)
-    entries = channel.unacked.take_below(channel.recovers_until + 1)
-    channel.recovers_until = 0
-    finish(channel, entries, REQUEUE)
+    if channel.recover_last_tag == 0:
+        channel.recover_last_tag = channel.unacked.last_tag()
+    _settle_in_batches(channel, channel.recover_last_tag, REQUEUE)
+    entries = channel.unacked.take_below(channel.recover_last_tag + 1)
+    channel.recover_last_tag = 0
+    apply_outcome(channel, entries, REQUEUE)

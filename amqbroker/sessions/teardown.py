@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, final
 
-from amqbroker.core.work import TurnOver, Work
-from amqbroker.message import HELD_ELSEWHERE
-from amqbroker.sessions.settling import SETTLED_AT_ONCE
-from amqbroker.sessions.transactions import carry_out
+from amqbroker.core.work import TurnExhausted, Work
+from amqbroker.message import ON_REMOTE_NODE
+from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
+from amqbroker.sessions.transactions import apply_commit
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 @final
-class Deliveries(Work):
+class RequeueJob(Work):
     """A job that requeues the unacknowledged deliveries of a closed channel.
 
     A commit in progress is finished first. Its deliveries are requeued instead of settled if its
@@ -27,33 +27,33 @@ class Deliveries(Work):
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Requeue deliveries until the turn's budget is used up."""
         channel = self._channel
         broker = channel.client.broker
         turn = broker.turn
-        work_max = turn.share()
+        work_max = turn.connection_work_limit()
         try:
             if channel.transaction is not None:
-                if not carry_out(channel, channel.transaction):
-                    channel.unacked.restore(channel.transaction.taken())
+                if not apply_commit(channel, channel.transaction):
+                    channel.unacked.restore(channel.transaction.settled_entries())
                 channel.transaction = None
-        except TurnOver:
+        except TurnExhausted:
             pass
         else:
             while channel.unacked.count > 0 and turn.work < work_max:
-                entries = channel.unacked.take_first(SETTLED_AT_ONCE)
-                own = [entry for entry in entries if entry.file != HELD_ELSEWHERE]
+                entries = channel.unacked.take_first(SETTLE_BATCH_SIZE)
+                own = [entry for entry in entries if entry.file != ON_REMOTE_NODE]
                 channel.requeue(own, True)
         if channel.transaction is not None or channel.unacked.count > 0:
-            broker.leaving[id(channel)] = channel
-            broker.works.append(self)
+            broker.closing_channels[id(channel)] = channel
+            broker.deferred.append(self)
         else:
-            broker.leaving.pop(id(channel), None)
+            broker.closing_channels.pop(id(channel), None)
 
 
 @final
-class ExclusiveQueues(Work):
+class ExclusiveQueueCleanup(Work):
     """A job that deletes the exclusive queues of a closed connection.
 
     `queues` holds the queues still to delete, and `position` is the journal position at which the
@@ -67,25 +67,25 @@ class ExclusiveQueues(Work):
         self.queues = list(broker.exclusive.get(owner, {}).values())
         self.queues.reverse()
 
-    def are_gone(self, owner: Client) -> bool:
+    def is_complete(self, owner: Client) -> bool:
         """Return whether the queues are deleted on all nodes. If not, the owner's close is retried.
 
         Raises TurnOver while this node still has queues to delete.
         """
         if self.queues:
-            raise TurnOver
+            raise TurnExhausted
         if self._broker.is_durable(self.position) or self._broker.journal.broken:
             return True
-        self._broker.parting.append(owner)
+        self._broker.closing_clients.append(owner)
         return False
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Delete queues until the turn's budget is used up."""
         turn = self._broker.turn
-        work_max = turn.share()
+        work_max = turn.connection_work_limit()
         while self.queues:
             if turn.work >= work_max:
-                self._broker.works.append(self)
+                self._broker.deferred.append(self)
                 return
             queue = self.queues.pop()
             if not queue.deleted:

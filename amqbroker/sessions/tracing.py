@@ -16,7 +16,7 @@ from amqbroker.errors import AmqpError
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.registry import TRACE_EXCHANGE
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters import shown
+from amqbroker.queues.dead_letters import without_bcc
 from amqbroker.wire.properties import HEADERS, decode_properties, encode_header, find
 from amqbroker.wire.tables import table_end
 
@@ -48,7 +48,7 @@ def trace_delivery(channel: Channel, queue: str, message: Message, redelivered: 
     _publish_copy(channel.client.broker, channel.vhost, message, "deliver." + queue, extra_headers)
 
 
-def trace_loan(
+def trace_lease(
     broker: Broker, vhost: VirtualHost, queue: str, message: Message, redelivered: bool
 ) -> None:
     """Trace a message delivered through a lease, which has no connection."""
@@ -80,7 +80,7 @@ def _publish_copy(
         return
     if _is_nested_too_deep(message.header):
         return
-    properties = decode_properties(shown(message.header))
+    properties = decode_properties(without_bcc(message.header))
     headers: Table = {
         "exchange_name": exchange,
         "routing_keys": [_key_of(message)],
@@ -93,7 +93,7 @@ def _publish_copy(
     # Truncate the routing key, which is encoded with a one-byte length.
     address = short(TRACE_EXCHANGE) + short(key[:255])
     copy = Message(0, address, 0, header, message.body, False)
-    for queue in vhost.walk(trace, [key], headers, header).queues.values():
+    for queue in vhost.find_queues(trace, [key], headers, header).queues.values():
         queue.enqueue(copy)
 
 

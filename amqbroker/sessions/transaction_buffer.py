@@ -21,12 +21,12 @@ FAIL: Final = 3
 # (commit_checks.py).
 UNDECIDED: Final = 0
 ACCEPTED: Final = 1
-NO_ROOM: Final = 2
-TAKEN_BACK: Final = 3
+QUEUE_FULL: Final = 2
+DELIVERY_REVOKED: Final = 3
 
 
 @final
-class HeldPublish:
+class BufferedPublish:
     """A buffered publish and the queues it was routed to on arrival."""
 
     __slots__ = ("message", "queues")
@@ -37,7 +37,7 @@ class HeldPublish:
 
 
 @final
-class HeldSettle:
+class BufferedSettlement:
     """Deliveries to be settled with the same outcome when the transaction commits."""
 
     __slots__ = ("entries", "outcome")
@@ -52,39 +52,39 @@ class Transaction:
     """The publishes and settlements of a channel since its last commit or rollback."""
 
     __slots__ = (
-        "has_begun",
-        "has_room",
+        "capacity_checked",
+        "commit_started",
         "is_atomic",
         "position",
         "publishes",
         "refused",
-        "settles",
+        "settlements",
         "verdict",
     )
 
     def __init__(self) -> None:
-        self.publishes: list[HeldPublish] = []
-        self.settles: list[HeldSettle] = []
-        # Commit progress. Once `has_begun` is set, the commit continues even if the channel closes,
-        # and the lists above hold the remaining work (publishes in reverse order). `is_atomic`
-        # means that the journal writes the whole commit as one batch. `position` is the journal
-        # position to wait for, and `refused` is set if a queue rejected a message.
-        self.has_begun = False
+        self.publishes: list[BufferedPublish] = []
+        self.settlements: list[BufferedSettlement] = []
+        # Commit progress. Once `commit_started` is set, the commit continues even if the channel
+        # closes, and the lists above hold the remaining work (publishes in reverse order).
+        # `is_atomic` means that the journal writes the whole commit as one batch. `position` is the
+        # journal position to wait for, and `refused` is set if a queue rejected a message.
+        self.commit_started = False
         self.is_atomic = False
         self.position = 0
         self.refused = False
         # The result of the commit checks, and whether all target queues were checked for capacity.
         self.verdict = UNDECIDED
-        self.has_room = True
+        self.capacity_checked = True
 
     def settle(self, entries: list[QueueEntry], outcome: int) -> None:
         """Buffer a settlement, merging it into the previous one if the outcome is the same."""
-        last = self.settles[-1] if self.settles else None
+        last = self.settlements[-1] if self.settlements else None
         if last is None or last.outcome != outcome:
-            self.settles.append(HeldSettle(entries, outcome))
+            self.settlements.append(BufferedSettlement(entries, outcome))
         else:
             last.entries.extend(entries)
 
-    def taken(self) -> list[QueueEntry]:
+    def settled_entries(self) -> list[QueueEntry]:
         """Return all deliveries that the commit will settle."""
-        return [entry for settle in self.settles for entry in settle.entries]
+        return [entry for settle in self.settlements for entry in settle.entries]

@@ -26,15 +26,15 @@ from mypy_extensions import i64
 from pamqp.base import Frame
 
 from amqbroker import log
-from amqbroker.core.work import TurnOver
+from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import broken_journal, precondition_failed
 from amqbroker.queues.dead_letters import has_bcc
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.unacked import delivery_tag_of
-from amqbroker.sessions.commit_checks import check, refusal, targets
+from amqbroker.sessions.commit_checks import check, current_targets, partial_commit_error
 from amqbroker.sessions.publishing import deliver, expect_expiry
-from amqbroker.sessions.settling import SETTLED_AT_ONCE, finish
-from amqbroker.sessions.transaction_buffer import HeldPublish, Transaction
+from amqbroker.sessions.settling import SETTLE_BATCH_SIZE, apply_outcome
+from amqbroker.sessions.transaction_buffer import BufferedPublish, Transaction
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Method
 
@@ -59,15 +59,15 @@ def select(channel: Channel, frame: Frame) -> None:
 def commit(channel: Channel, frame: Frame) -> None:
     """Handle tx.commit. Raises TurnOver, to be called again, until all the work is done."""
     transaction = _require_transaction(channel)
-    if not transaction.has_begun:
+    if not transaction.commit_started:
         if not check(channel, transaction, frame):
             return
         _begin(channel, transaction)
-    if not carry_out(channel, transaction):
+    if not apply_commit(channel, transaction):
         # From here on, closing the channel requeues the deliveries instead of settling them.
-        transaction.has_begun = False
+        transaction.commit_started = False
         if transaction.refused:
-            raise refusal()
+            raise partial_commit_error()
         if channel.client.broker.journal.broken:
             raise broken_journal()
         channel.committing = True
@@ -84,14 +84,14 @@ def _begin(channel: Channel, transaction: Transaction) -> None:
     """Prepare a commit that has passed its checks, and hold the journal if it is to be atomic."""
     broker = channel.client.broker
     count: i64 = len(transaction.publishes)
-    for settle in transaction.settles:
+    for settle in transaction.settlements:
         count += len(settle.entries)
     size: i64 = 0
     for publish in transaction.publishes:
         size += len(publish.message.body)
     if count <= ATOMIC_COUNT_MAX and size <= ATOMIC_BYTES_MAX:
-        transaction.is_atomic = broker.others is None
-    elif broker.others is None:
+        transaction.is_atomic = broker.cluster is None
+    elif broker.cluster is None:
         broker.log(
             log.WARNING,
             f"connection {channel.client.name}, channel {channel.number}: a transaction is not "
@@ -99,15 +99,15 @@ def _begin(channel: Channel, transaction: Transaction) -> None:
             f"limits are {ATOMIC_COUNT_MAX} and {ATOMIC_BYTES_MAX}. A crash may leave it partly "
             "applied: use smaller transactions",
         )
-    transaction.has_begun = True
+    transaction.commit_started = True
     transaction.publishes.reverse()
-    for settle in transaction.settles:
+    for settle in transaction.settlements:
         settle.entries.sort(key=delivery_tag_of)
     if transaction.is_atomic:
         broker.journal.hold()
 
 
-def carry_out(channel: Channel, transaction: Transaction) -> bool:
+def apply_commit(channel: Channel, transaction: Transaction) -> bool:
     """Apply a commit's publishes and settlements. Raises TurnOver if the turn's budget runs out.
 
     Return False, without settling, if a queue rejected a publish or the publishes have not yet
@@ -116,51 +116,51 @@ def carry_out(channel: Channel, transaction: Transaction) -> bool:
     broker = channel.client.broker
     turn = broker.turn
     # An atomic commit gets a whole turn's budget, because it holds up the journal for all clients.
-    work_max = turn.work + turn.work_max if transaction.is_atomic else turn.share()
+    work_max = turn.work + turn.work_max if transaction.is_atomic else turn.connection_work_limit()
     while transaction.publishes:
         if turn.work >= work_max:
-            raise TurnOver
+            raise TurnExhausted
         _publish(channel, transaction, transaction.publishes.pop())
     if transaction.refused:
         return False
-    must_wait = transaction.settles and broker.others is not None
+    must_wait = transaction.settlements and broker.cluster is not None
     if must_wait and not broker.is_durable(transaction.position):
         return False
     journal = broker.journal
-    journal.replaces = transaction.position > 0 and broker.others is None
+    journal.is_replacing = transaction.position > 0 and broker.cluster is None
     is_complete = _settle(channel, transaction, work_max)
-    journal.replaces = False
+    journal.is_replacing = False
     if not is_complete:
-        raise TurnOver
+        raise TurnExhausted
     if transaction.is_atomic:
-        journal.go_on(is_whole=transaction.position > 0)
+        journal.end_hold(is_whole=transaction.position > 0)
     return True
 
 
 def _settle(channel: Channel, transaction: Transaction, work_max: i64) -> bool:
     """Apply settlements until the turn's budget is used up. Return whether all were applied."""
-    while transaction.settles:
-        settle = transaction.settles[0]
-        entries = settle.entries[:SETTLED_AT_ONCE]
-        del settle.entries[:SETTLED_AT_ONCE]
+    while transaction.settlements:
+        settle = transaction.settlements[0]
+        entries = settle.entries[:SETTLE_BATCH_SIZE]
+        del settle.entries[:SETTLE_BATCH_SIZE]
         if not settle.entries:
-            del transaction.settles[0]
-        finish(channel, entries, settle.outcome)
-        if channel.client.broker.turn.work >= work_max and transaction.settles:
+            del transaction.settlements[0]
+        apply_outcome(channel, entries, settle.outcome)
+        if channel.client.broker.turn.work >= work_max and transaction.settlements:
             return False
     return True
 
 
-def _publish(channel: Channel, transaction: Transaction, publish: HeldPublish) -> None:
-    queues = targets(channel, publish)
+def _publish(channel: Channel, transaction: Transaction, publish: BufferedPublish) -> None:
+    queues = current_targets(channel, publish)
     expect_expiry(publish.message, queues)
     if has_bcc(publish.message.header):
         for queue in queues:
             queue.expect_bcc()
     turn = channel.client.broker.turn
-    turn.room_is_known = transaction.has_room
+    turn.limits_checked = transaction.capacity_checked
     needed = deliver(channel, publish.message, queues)
-    turn.room_is_known = False
+    turn.limits_checked = False
     transaction.position = max(transaction.position, needed)
     if needed == REFUSED:
         transaction.refused = True
@@ -169,7 +169,7 @@ def _publish(channel: Channel, transaction: Transaction, publish: HeldPublish) -
 
 def rollback(channel: Channel, frame: Frame) -> None:
     """Handle tx.rollback. Settled deliveries become unacknowledged again and are not requeued."""
-    channel.unacked.restore(_require_transaction(channel).taken())
+    channel.unacked.restore(_require_transaction(channel).settled_entries())
     channel.transaction = Transaction()
     channel.send(m.TxRollbackOk())
 

@@ -40,7 +40,7 @@ from amqbroker.store.records import FILE_HEADER_BYTES
 from amqbroker.store.segment import Segment, bisect_segments, holes_between
 from amqbroker.store.segment_outbox import SegmentOutbox
 from amqbroker.store.segments import (
-    KEPT,
+    FLAG_DURABLE,
     SegmentReader,
     SegmentWriter,
     segment_header,
@@ -50,7 +50,7 @@ INDEX_MAX: Final = (1 << 62) - 1
 
 
 @final
-class SegmentPiece:
+class SegmentSlice:
     """A byte range to read from a segment file."""
 
     def __init__(self, name: str, offset: i64, length: i64, generation: i64) -> None:
@@ -77,7 +77,7 @@ class Backlog:
         "_searching",
         "dropped",
         "generation",
-        "is_cut_up",
+        "is_partial_block",
         "is_reading",
         "next_index",
         "queue_id",
@@ -115,7 +115,7 @@ class Backlog:
         self._reading: Segment | None = None
         # Filter for the records of the current block, set by `wants_block`.
         self.wanted_flags: i64 = 0
-        self.is_cut_up = False
+        self.is_partial_block = False
         self._read_length: i64 = 0
 
     def recover(self, segments: list[Segment], redelivered: Ranges, next_number: i64) -> None:
@@ -123,7 +123,7 @@ class Backlog:
         self._next_number = next_number
         for segment in segments:
             segment.recovered = True
-            segment.settled_before = segment.settled.total
+            segment.settled_at_recovery = segment.settled.total
             segment.readable = segment.size
             segment.unread = segment.live()
             segment.unread_bytes = segment.body_bytes * segment.unread // segment.count
@@ -135,25 +135,25 @@ class Backlog:
 
     # Role changes of a replica. No consumer may be reading.
 
-    def begin_anew(self) -> None:
+    def reset_to_unread(self) -> None:
         """Reset all messages to unread, as after a restart, and flag them as redelivered."""
         self._reset()
         for segment in self.segments:
-            segment.forget_reads()
+            segment.reset_reads()
             self.unread += segment.unread
             self.unread_bytes += segment.unread_bytes
             self.redelivered.add(segment.first, segment.last)
         self._seek_first_unread()
 
-    def lie_still(self) -> None:
+    def mark_all_read(self) -> None:
         """Mark all messages as read, because the leader on another node now serves consumers."""
         self._reset()
         for segment in self.segments:
-            segment.hand_all()
+            segment.mark_all_read()
 
     def _reset(self) -> None:
         self.generation += 1
-        self.forget_read()
+        self.cancel_read()
         self._open_segment = None
         self._cursor = 0
         self.unread = 0
@@ -166,7 +166,7 @@ class Backlog:
                 self._outbox.unlink(segment)
         self.segments = kept
 
-    def hand(self, indexes: list[int]) -> list[int]:
+    def mark_unacked(self, indexes: list[int]) -> list[int]:
         """Mark messages as unacknowledged before any reading starts.
 
         Return the indexes that could not be marked, because they are not in the backlog or their
@@ -185,7 +185,7 @@ class Backlog:
             wanted = [index for index in group if not segment.settled.contains(index)]
             remaining.extend([index for index in group if segment.settled.contains(index)])
             before, bytes_before = segment.unread, segment.unread_bytes
-            if not wanted or not segment.hand(wanted):
+            if not wanted or not segment.mark_unacked(wanted):
                 remaining.extend(wanted)
             self.unread += segment.unread - before
             self.unread_bytes += segment.unread_bytes - bytes_before
@@ -210,7 +210,7 @@ class Backlog:
             return self.segments[position]
         return None
 
-    def parts_of(self, first: i64, last: i64) -> list[tuple[int, int]]:
+    def stored_ranges(self, first: i64, last: i64) -> list[tuple[int, int]]:
         """Return the parts of an index range that lie within segments."""
         parts: list[tuple[int, int]] = []
         position = bisect_segments(self.segments, first)
@@ -258,7 +258,7 @@ class Backlog:
             self._restart_reading()
         return holes
 
-    def insert_out(self, writer: SegmentWriter, entries: list[Entry]) -> list[tuple[int, int]]:
+    def insert_unacked(self, writer: SegmentWriter, entries: list[Entry]) -> list[tuple[int, int]]:
         """Insert unacknowledged entries as `insert` does, but mark them as already read."""
         self._open_segment = None
         segment = self._new_segment(entries[0].index)
@@ -268,13 +268,13 @@ class Backlog:
         self._write(writer, segment, entries, holes)
         self.unread -= segment.unread
         self.unread_bytes -= segment.unread_bytes
-        segment.hand_out(writer)
+        segment.mark_new_as_read(writer)
         if position <= self._cursor:
             self._cursor += 1
         # Settling anything in a segment without durable messages would delete the segment.
         return holes if segment.count > 0 else []
 
-    def gap(self, index: i64) -> i64:
+    def next_stored_index(self, index: i64) -> i64:
         """Return the lowest index from `index` onward that lies in a segment, or INDEX_MAX."""
         position = bisect_segments(self.segments, index)
         if position == len(self.segments):
@@ -299,14 +299,14 @@ class Backlog:
         for entry in entries:
             writer.add(entry)
         chunks = writer.take()
-        kept = writer.kept
+        kept = writer.durable_count
         if offset == 0:
             chunks.insert(0, segment_header(self.queue_id, segment.seed))
             segment.size += FILE_HEADER_BYTES
         segment.last = entries[-1].index
         segment.grow(writer, len(entries))
         if kept > 0 and holes:
-            segment.punch(holes)
+            segment.add_holes(holes)
         self.unread += len(entries)
         self.unread_bytes += writer.body_bytes
         added_from: i64 = entries[0].index if kept > 0 else -1
@@ -316,7 +316,7 @@ class Backlog:
         """Close the open segment, so that the next message starts a new one."""
         self._open_segment = None
 
-    def growing(self) -> list[str]:
+    def growing_segments(self) -> list[str]:
         """Return the names of the segments that the next batch may extend."""
         return [
             segment.name
@@ -326,7 +326,7 @@ class Backlog:
 
     # Reading.
 
-    def next_read(self, length: i64) -> SegmentPiece | None:
+    def next_read(self, length: i64) -> SegmentSlice | None:
         """Start a read of about `length` bytes and return its byte range.
 
         Return None if a read is already in flight or nothing is readable.
@@ -343,8 +343,8 @@ class Backlog:
         self._reading = segment
         self._read_length = length
         if not self._is_rereading:
-            segment.mark()
-        return SegmentPiece(segment.name, self._offset, length, self.generation)
+            segment.add_seek_point()
+        return SegmentSlice(segment.name, self._offset, length, self.generation)
 
     def begin_read(self, data: bytes) -> SegmentReader:
         """Return a reader for the data of the current read. Call `end_read` afterwards."""
@@ -368,18 +368,18 @@ class Backlog:
         first, last = reader.first, reader.last
         if self._is_rereading:
             self.wanted_flags = 0
-            self.is_cut_up = not segment.again.covers(first, last)
-            return segment.again.touches(first, last)
-        self.wanted_flags = KEPT if segment.recovered else 0
-        self.is_cut_up = segment.recovered and segment.settled.touches(first, last)
-        return not self.is_cut_up or not segment.settled.covers(first, last)
+            self.is_partial_block = not segment.evicted.covers(first, last)
+            return segment.evicted.overlaps(first, last)
+        self.wanted_flags = FLAG_DURABLE if segment.recovered else 0
+        self.is_partial_block = segment.recovered and segment.settled.overlaps(first, last)
+        return not self.is_partial_block or not segment.settled.covers(first, last)
 
     def wants(self, index: i64) -> bool:
         """Return whether a message in a partially wanted block is still unread."""
         segment = self._reading
         assert segment is not None
         if self._is_rereading:
-            return segment.again.contains(index)
+            return segment.evicted.contains(index)
         return not segment.settled.contains(index)
 
     def end_read(
@@ -394,7 +394,7 @@ class Backlog:
         assert segment is not None
         end = self._read_limit(segment)
         moved = reader.offset > self._offset
-        self._min_read_bytes = reader.wanted
+        self._min_read_bytes = reader.needed_bytes
         self._searching = reader.searching
         self._offset = reader.offset
         if reader.last >= self.next_index:
@@ -402,7 +402,7 @@ class Backlog:
         if size < self._read_length and reader.offset < end:
             reader.problems.append((reader.offset, "the file ends unexpectedly"))
             self._offset = segment.size
-        elif not moved and reader.wanted <= size:
+        elif not moved and reader.needed_bytes <= size:
             reader.problems.append((reader.offset, "the rest of the file is unreadable"))
             self._offset = segment.size
         return self._finish_read(segment, loaded, durable, body_bytes, bool(reader.problems))
@@ -420,7 +420,7 @@ class Backlog:
         """Return whether damage was found in the segment being read."""
         return self._reading is not None and self._reading.is_damaged
 
-    def forget_read(self) -> None:
+    def cancel_read(self) -> None:
         """Cancel the current read, so that the same range can be requested again."""
         self.is_reading = False
         self._reading = None
@@ -428,7 +428,7 @@ class Backlog:
     def _finish_read(
         self, segment: Segment, loaded: i64, durable: i64, body_bytes: i64, damaged: bool
     ) -> i64:
-        self.forget_read()
+        self.cancel_read()
         lost: i64 = 0
         if self._is_rereading:
             lost = self._finish_reread(segment, loaded, durable)
@@ -436,7 +436,7 @@ class Backlog:
             segment.offset = self._offset
             segment.read_to = self.next_index
             segment.searching = self._searching
-        segment.handed += durable
+        segment.durable_read += durable
         segment.unread -= loaded + lost
         self.unread -= loaded + lost
         if segment.unread == 0:
@@ -447,29 +447,30 @@ class Backlog:
         if damaged:
             segment.is_damaged = True
         if self._is_rereading:
-            if segment.again.total == 0:
+            if segment.evicted.total == 0:
                 self._seek_first_unread()
         elif self._offset >= segment.size and (segment.unread > 0 or segment.is_damaged):
             lost = segment.unread
             self.unread -= lost
             self.unread_bytes -= segment.unread_bytes
-            segment.cut(segment.last, segment.size)
+            segment.drop_unread_after(segment.last, segment.size)
         self._drop_if_done(segment)
         if self.unread > 0:
             # Keep `next_index` current, since in-memory messages below it are delivered first.
             segment = self.next_segment()
             if self._is_rereading:
-                self.next_index = segment.again.first()
+                self.next_index = segment.evicted.first()
         return lost
 
     def _finish_reread(self, segment: Segment, loaded: i64, durable: i64) -> i64:
         """Account for a reread of evicted messages, and return how many of them were lost."""
         is_over = self._offset >= segment.offset
         return (
-            segment.take_again(segment.last if is_over else self.next_index - 1, durable) - loaded
+            segment.finish_reread(segment.last if is_over else self.next_index - 1, durable)
+            - loaded
         )
 
-    def give_back(self, entries: list[Entry]) -> list[Entry]:
+    def evict(self, entries: list[Entry]) -> list[Entry]:
         """Evict ready entries, sorted by index, so that they are reread from their segments.
 
         Return the entries that have no copy in a segment and must stay in memory.
@@ -480,7 +481,7 @@ class Backlog:
             index = entry.index
             if position >= len(self.segments) or self.segments[position].last < index:
                 position = bisect_segments(self.segments, index)
-            if position >= len(self.segments) or not self.segments[position].give_back(entry):
+            if position >= len(self.segments) or not self.segments[position].evict(entry):
                 remaining.append(entry)
                 continue
             self.unread += 1
@@ -504,21 +505,21 @@ class Backlog:
 
     # Unacknowledged messages.
 
-    def copy_of(self, index: i64) -> Segment | None:
+    def segment_with_copy(self, index: i64) -> Segment | None:
         """Return the segment that holds, or is about to hold, a message that counts as read."""
         position = bisect_segments(self.segments, index)
         if position < len(self.segments) and self.segments[position].was_read(index):
             return self.segments[position]
         return None
 
-    def hold_out(self, index: i64, count: i64) -> None:
+    def adjust_unacked_transient(self, index: i64, count: i64) -> None:
         """Adjust the number of unacknowledged transient messages that pin `index`'s segment.
 
         `count` may be negative. The segment is deleted if it is no longer needed.
         """
-        segment = self.copy_of(index)
+        segment = self.segment_with_copy(index)
         if segment is not None:
-            segment.out += count
+            segment.unacked_transient += count
             self._drop_if_done(segment)
 
     # Settling.
@@ -550,13 +551,13 @@ class Backlog:
         self.unread -= dropped
         self.unread_bytes -= segment.unread_bytes
         was_live = segment.live() > 0
-        self.dropped.extend(segment.keep_again())
-        if segment.handed > 0:
-            segment.cut(segment.read_to - 1, segment.offset)
+        self.dropped.extend(segment.cancel_rereads())
+        if segment.durable_read > 0:
+            segment.drop_unread_after(segment.read_to - 1, segment.offset)
         else:
-            segment.forget()
+            segment.invalidate()
         if was_live:
-            self._outbox.parts.append(segment.part(segment.last + 1))
+            self._outbox.parts.append(segment.to_record(segment.last + 1))
         self._restart_reading()
         self._drop_if_done(segment)
         return dropped
@@ -564,7 +565,7 @@ class Backlog:
     def drop_unread(self) -> None:
         """Drop all unread messages, in time proportional to the number of segments."""
         self.generation += 1
-        self.forget_read()
+        self.cancel_read()
         self._open_segment = None
         while self.unread > 0:
             self.drop_next()
@@ -572,7 +573,7 @@ class Backlog:
     def close(self) -> None:
         """Delete all segments, because the queue was deleted."""
         self.generation += 1
-        self.forget_read()
+        self.cancel_read()
         for segment in self.segments:
             self._outbox.unlink(segment)
         self.segments = []
@@ -595,14 +596,14 @@ class Backlog:
 
     def _drop_if_done(self, segment: Segment) -> bool:
         """Remove the segment if none of its messages is needed, and return whether it was."""
-        if segment.unread > 0 or segment.live() > 0 or segment.out > 0:
+        if segment.unread > 0 or segment.live() > 0 or segment.unacked_transient > 0:
             return False
         if segment is self._open_segment:
             self._open_segment = None
         outbox = self._outbox
         if segment.is_damaged:
             # Keep the file for manual inspection.
-            outbox.keep_aside(segment)
+            outbox.quarantine(segment)
         else:
             outbox.unlink(segment)
         position = i64(self.segments.index(segment))
@@ -620,7 +621,7 @@ class Backlog:
     def _restart_reading(self) -> None:
         """Cancel any read in flight and reposition the cursor within its segment."""
         self.generation += 1
-        self.forget_read()
+        self.cancel_read()
         self._seek_first_unread()
 
     def _seek_first_unread(self) -> None:
@@ -630,9 +631,9 @@ class Backlog:
         self._offset = FILE_HEADER_BYTES
         if self._cursor < len(self.segments):
             segment = self.segments[self._cursor]
-            if segment.again.total > 0:
+            if segment.evicted.total > 0:
                 self._is_rereading = True
-                self.next_index = segment.again.first()
+                self.next_index = segment.evicted.first()
                 self._offset = segment.offset_of(self.next_index)
             else:
                 self._searching = segment.searching

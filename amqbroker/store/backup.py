@@ -21,7 +21,7 @@ from amqbroker.store.directory import DAMAGED_SUFFIX
 from amqbroker.store.mark import MARK_NAME
 from amqbroker.store.open_file import sync_all
 from amqbroker.store.records import SNAPSHOT_NAME, journal_number
-from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_FOLDER
+from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
 
 PARTIAL_SUFFIX: Final = ".partial"
 # Maximum number of bytes copied per step, which bounds the delay in cancelling a backup.
@@ -52,7 +52,7 @@ class _PlannedFile:
 class Backup:
     """A backup in progress.
 
-    Call `begin`, record the file list between two batches, call `copy_some` until it returns False,
+    Call `begin`, record the file list between two batches, call `copy_step` until it returns False,
     and then call `finish`. Each step may raise DiskError, after which the caller must call
     `discard`.
     """
@@ -89,11 +89,11 @@ class Backup:
         try:
             partial.mkdir(mode=0o700)
             self._incomplete_path = partial
-            (partial / SEGMENTS_FOLDER).mkdir(mode=0o700)
+            (partial / SEGMENTS_DIRECTORY).mkdir(mode=0o700)
         except OSError as error:
             raise _disk_error("create", partial, error) from error
 
-    def look(self, growing: GrowingFiles) -> None:
+    def list_files(self, growing: GrowingFiles) -> None:
         """Record the files to copy. No batch may be in flight, and deletions must be suspended."""
         try:
             numbers = {
@@ -102,8 +102,8 @@ class Backup:
             last = max(numbers, default=0)
             for number in sorted(numbers):
                 self._add(numbers[number], number == last)
-            for name in sorted(os.listdir(self._source / SEGMENTS_FOLDER)):
-                segment = f"{SEGMENTS_FOLDER}/{name}"
+            for name in sorted(os.listdir(self._source / SEGMENTS_DIRECTORY)):
+                segment = f"{SEGMENTS_DIRECTORY}/{name}"
                 queue_id = name.partition("-")[0]
                 if name.endswith(SEGMENT_SUFFIX) and not (
                     queue_id.isdigit() and int(queue_id) in growing.transient_queues
@@ -116,7 +116,7 @@ class Backup:
         except OSError as error:
             raise _disk_error("read", self._source, error) from error
 
-    def copy_some(self) -> bool:
+    def copy_step(self) -> bool:
         """Link one file or copy part of one. Return False if nothing is left to do."""
         if not self._plan:
             return False
@@ -145,7 +145,7 @@ class Backup:
                 _write_synced(partial / name, data)
                 self.files += 1
                 self.bytes += len(data)
-            _sync_directory(partial / SEGMENTS_FOLDER)
+            _sync_directory(partial / SEGMENTS_DIRECTORY)
             _sync_directory(partial)
             if os.path.lexists(self.destination):
                 raise DiskError(f"{self.destination} was created during the backup")

@@ -22,8 +22,8 @@ class Batch:
        set. Sync the file if `sync` is set.
     3. Replace the definitions file with `snapshot`, if there is one.
     4. Delete the `deletable` journal files.
-    5. Rename the damaged segments in `set_aside`, delete the segments in `unlinks`, and truncate
-       those in `cuts`. Truncation deletes a large segment in steps.
+    5. Rename the damaged segments in `quarantined`, delete the segments in `unlinks`, and truncate
+       those in `truncations`. Truncation deletes a large segment in steps.
 
     `sequence` is the sequence number of the last block. `is_last` marks the batch of a clean
     shutdown.
@@ -48,12 +48,14 @@ class Batch:
         self.deletable = deletable
         self.segments: list[SegmentWrite] = []
         self.unlinks: list[str] = []
-        self.cuts: list[tuple[str, int]] = []
-        self.set_aside: list[str] = []
+        self.truncations: list[tuple[str, int]] = []
+        self.quarantined: list[str] = []
 
     def only_appends(self) -> bool:
         """Return whether the batch appends to the current journal file and does nothing else."""
-        others = self.segments or self.deletable or self.unlinks or self.cuts or self.set_aside
+        others = (
+            self.segments or self.deletable or self.unlinks or self.truncations or self.quarantined
+        )
         return not (self.starts_file or self.snapshot is not None or others)
 
     def size(self) -> i64:

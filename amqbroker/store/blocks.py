@@ -56,7 +56,7 @@ class BlockReader:
         self.sequence: i64 = 0
         self.damage: list[tuple[int, str]] = []
         self.tail: i64 = -1
-        self.tail_what = ""
+        self.tail_description = ""
         self._data = data
         self._file_crc = file_crc
         self._offset: i64 = FILE_HEADER_BYTES
@@ -84,14 +84,14 @@ class BlockReader:
             following = self._find_header(search_from)
             if following < 0:
                 self.tail = offset
-                self.tail_what = description
+                self.tail_description = description
                 self._offset = size
             else:
                 self.damage.append((offset, description))
                 self._offset = following
         return False
 
-    def tail_is_room(self) -> bool:
+    def tail_is_padding(self) -> bool:
         """Return whether the tail contains only zeros, which makes it unused padding."""
         return self._data.count(0, self.tail) == len(self._data) - self.tail
 

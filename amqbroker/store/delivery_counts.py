@@ -29,7 +29,7 @@ class DeliveryCounts:
         self._pending: dict[int, int] = {}
         self.in_segments = in_segments
 
-    def note(self, entry: Entry) -> bool:
+    def record(self, entry: Entry) -> bool:
         """Record the new count of a requeued entry. Return True if no other count was pending."""
         is_first = not self._pending
         self._pending[entry.index] = entry.deliveries
@@ -50,13 +50,13 @@ class DeliveryCounts:
             self._pending.setdefault(index, count)
         return is_first
 
-    def kept(self, backlog: Backlog) -> list[tuple[int, int]]:
+    def for_snapshot(self, backlog: Backlog) -> list[tuple[int, int]]:
         """Return the counts for a snapshot, dropping those of messages that left the backlog."""
         self.in_segments = {
             index: count for index, count in self.in_segments.items() if backlog.has(index)
         }
         return list(self.in_segments.items())
 
-    def of(self, index: i64, written: i64) -> i64:
+    def current_count(self, index: i64, written: i64) -> i64:
         """Return the current count of a message whose segment record has the count `written`."""
         return max(written, self.in_segments.get(index, 0))

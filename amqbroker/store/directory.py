@@ -35,8 +35,8 @@ from typing import Final, final
 
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.store.disk import Disk, DiskFile
-from amqbroker.store.journal import JOURNAL_FILE_BYTES, RELIEF, Batch, Journal
-from amqbroker.store.journal_end import JournalEnd
+from amqbroker.store.journal import JOURNAL_FILE_BYTES, RELIEF_POSITION, Batch, Journal
+from amqbroker.store.journal_appender import JournalAppender
 from amqbroker.store.mark import MARK_NAME, MARK_NEW_NAME, Mark
 from amqbroker.store.records import (
     FILE_HEADER_BYTES,
@@ -55,9 +55,9 @@ from amqbroker.store.reserve import (
     RESERVE_NAME,
     Reserve,
 )
-from amqbroker.store.segment import cut_short
+from amqbroker.store.segment import describe_truncation
 from amqbroker.store.segment_outbox import SegmentWrite
-from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_FOLDER
+from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
 
 # Locked while a node is running, and contains its process id.
 LOCK_NAME: Final = "lock"
@@ -85,12 +85,12 @@ class JournalFiles:
         self._numbers = numbers
         # Files in which recovery found damage. They are kept for inspection instead of deleted.
         self._damaged = damaged
-        self._end = None if file is None else JournalEnd(file)
+        self._end = None if file is None else JournalAppender(file)
         self._first_header = first_header
         self._number = numbers[-1]
         self._name = journal_name(self._number)
         # Every startup creates a new file, so its number identifies this incarnation of the node.
-        self.began = numbers[-1]
+        self.first_file_number = numbers[-1]
         self._size = FILE_HEADER_BYTES
         self._synced_size = FILE_HEADER_BYTES
         self._failure = ""
@@ -107,7 +107,7 @@ class JournalFiles:
         # Reserve files, in the order in which they are released.
         self._reserves: list[Reserve] = []
 
-    def keep_reserve(self) -> None:
+    def create_reserves(self) -> None:
         """Create the reserve files, whose space is released when the disk is full."""
         self._reserves = [
             Reserve(self._disk, RESERVE_NAME, FREE_BYTES_MIN),
@@ -159,12 +159,12 @@ class JournalFiles:
         if self._end is not None:
             self._end.close()
 
-    def cut_room(self) -> None:
+    def truncate_padding(self) -> None:
         """Truncate the journal's padding, so that its existing bytes no longer change."""
         if self._end is not None:
-            self._end.cut_room()
+            self._end.truncate_padding()
 
-    def _current_file(self) -> JournalEnd:
+    def _current_file(self) -> JournalAppender:
         """Return the current journal file, which must be open."""
         assert self._end is not None
         return self._end
@@ -185,7 +185,7 @@ class JournalFiles:
         try:
             self._write_or_undo(batch)
         except DiskFullError:
-            deletes = batch.position == RELIEF and bool(batch.deletable or batch.unlinks)
+            deletes = batch.position == RELIEF_POSITION and bool(batch.deletable or batch.unlinks)
             if not (deletes and self._reserves and self._reserves[-1].release()):
                 raise
             self._write_or_undo(batch)
@@ -194,7 +194,7 @@ class JournalFiles:
         number, size = self._number, self._size
         try:
             if self._end is None:
-                self._end = JournalEnd(
+                self._end = JournalAppender(
                     _create_journal_file(self._disk, self._number, self._first_header)
                 )
             self._write(batch)
@@ -226,14 +226,14 @@ class JournalFiles:
                 raise DiskError(str(error)) from error
         # Failures are harmless here: these files are unreferenced, and the next startup removes
         # them.
-        for name in batch.set_aside:
+        for name in batch.quarantined:
             with suppress(DiskError):
                 disk.rename(name, name + DAMAGED_SUFFIX)
-                disk.sync_folder(SEGMENTS_FOLDER)
+                disk.sync_directory(SEGMENTS_DIRECTORY)
         for name in batch.unlinks:
             with suppress(DiskError):
                 disk.delete(name)
-        for name, size in batch.cuts:
+        for name, size in batch.truncations:
             with suppress(DiskError):
                 disk.shorten(name, size)
 
@@ -241,13 +241,13 @@ class JournalFiles:
         # Sync the previous file first. It may have unsynced batches, and recovery accepts a torn
         # tail only in the last file.
         before = self._current_file()
-        before.cut_room()
+        before.truncate_padding()
         before.sync()
         self._synced_size = self._size
         file = self._disk.create(journal_name(number))
         self._undo.append((journal_name(number), 0))
         self._numbers.append(number)
-        self._end = JournalEnd(file)
+        self._end = JournalAppender(file)
         self._number = number
         self._name = journal_name(number)
         self._size = 0
@@ -294,7 +294,7 @@ class JournalFiles:
                 file.close()
             creates = creates or is_new
         if creates:
-            disk.sync_folder(SEGMENTS_FOLDER)
+            disk.sync_directory(SEGMENTS_DIRECTORY)
 
     def _write_snapshot(self, snapshot: bytes) -> None:
         disk = self._disk
@@ -327,7 +327,7 @@ class JournalFiles:
             self._mark_file = None
         _write_mark(self._disk, self._make_mark(batch))
         self._marked_file_number = self._number
-        self._mark_file = self._disk.open_fixed(MARK_NAME)
+        self._mark_file = self._disk.open_overwrite(MARK_NAME)
 
     def _make_mark(self, batch: Batch) -> Mark:
         oldest = self._numbers[0]
@@ -336,7 +336,7 @@ class JournalFiles:
         return Mark(batch.file_number, batch.sequence, oldest)
 
     def _sync_directory(self) -> None:
-        self._disk.sync_folder()
+        self._disk.sync_directory()
         self._has_unsynced_delete = False
 
     # Handling a full disk.
@@ -362,7 +362,7 @@ class JournalFiles:
                 disk.delete(name)
             else:
                 disk.truncate(name, before)
-        self._end = JournalEnd(disk.open_append(journal_name(number)))
+        self._end = JournalAppender(disk.open_append(journal_name(number)))
         if number != self._number:
             self._numbers.pop()
             self._number = number
@@ -382,10 +382,10 @@ def _write_mark(disk: Disk, mark: Mark) -> None:
     finally:
         file.close()
     disk.rename(MARK_NEW_NAME, MARK_NAME)
-    disk.sync_folder()
+    disk.sync_directory()
 
 
-def read_folder(disk: Disk) -> Recovered:
+def read_directory(disk: Disk) -> Recovered:
     """Recover the state without modifying any file. Raise DiskError if startup must abort."""
     names = disk.list_names()
     recovery = Recovery()
@@ -399,7 +399,7 @@ def read_folder(disk: Disk) -> Recovered:
     return recovery.finish()
 
 
-def open_folder(
+def open_directory(
     disk: Disk, seed: bytes, file_bytes_max: int = JOURNAL_FILE_BYTES
 ) -> tuple[Recovered, Journal, JournalFiles]:
     """Recover the data directory and prepare it for the first batch. `seed` must be random.
@@ -424,14 +424,14 @@ def _open_directory(
         # There may be no space to rewrite the file's tail, so bypass the page cache and read the
         # data that is really on disk.
         disk.drop_cache(journal_name(existing[-1]))
-    recovered = read_folder(disk)
+    recovered = read_directory(disk)
     number = max([recovered.marked_number, *existing]) + 1
     if SNAPSHOT_NEW_NAME in names:
         disk.delete(SNAPSHOT_NEW_NAME)
     _cut_torn_tail(disk, recovered)
     if not is_full:
         _make_last_durable(disk, recovered)
-    disk.make_folder(SEGMENTS_FOLDER)
+    disk.make_directory(SEGMENTS_DIRECTORY)
     _check_segments(disk, recovered)
     header = file_header(JOURNAL_MAGIC, number, seed)
     numbers = [found.number for found in recovered.files if found.blocks]
@@ -468,7 +468,7 @@ def _create_journal_file(disk: Disk, number: int, header: bytes) -> DiskFile:
     try:
         file.write([header])
         file.sync()
-        disk.sync_folder()
+        disk.sync_directory()
     except DiskError as error:
         file.close()
         if isinstance(error, DiskFullError):
@@ -484,13 +484,13 @@ def _cut_torn_tail(disk: Disk, recovered: Recovered) -> None:
     torn = recovered.torn_tail
     if torn is None:
         return
-    if recovered.misses_blocks():
+    if recovered.has_missing_blocks():
         _keep_copy(disk, torn.file)
     if torn.offset == 0 and recovered.files[-1].size > FILE_HEADER_BYTES:
         # A crash can tear a header only along with the file's first batch. More than that may be
         # lost here, so keep the file for inspection.
         disk.rename(torn.file, torn.file + DAMAGED_SUFFIX)
-        disk.sync_folder()
+        disk.sync_directory()
     else:
         disk.truncate(torn.file, torn.offset)
 
@@ -519,7 +519,7 @@ def _make_last_durable(disk: Disk, recovered: Recovered) -> None:
         last = recovered.files[-1]
         name = journal_name(last.number)
         if name in disk.list_names():
-            disk.write_again(name, last.marked_size)
+            disk.rewrite_from(name, last.marked_size)
 
 
 def _check_segments(disk: Disk, recovered: Recovered) -> None:
@@ -531,19 +531,19 @@ def _check_segments(disk: Disk, recovered: Recovered) -> None:
     problems = recovered.problems
     is_damaged = bool(problems)
     referenced = {
-        segment.name.removeprefix(SEGMENTS_FOLDER + "/"): segment
+        segment.name.removeprefix(SEGMENTS_DIRECTORY + "/"): segment
         for segments in recovered.segments.values()
         for segment in segments
     }
-    for name, size in disk.sizes(SEGMENTS_FOLDER).items():
+    for name, size in disk.sizes(SEGMENTS_DIRECTORY).items():
         found = referenced.pop(name, None)
         if found is not None:
             if size < found.size:
-                problems.append(Problem(found.name, size, cut_short(found)))
+                problems.append(Problem(found.name, size, describe_truncation(found)))
             continue
         if not name.endswith(SEGMENT_SUFFIX):
             continue
-        path = f"{SEGMENTS_FOLDER}/{name}"
+        path = f"{SEGMENTS_DIRECTORY}/{name}"
         if is_damaged:
             disk.rename(path, path + DAMAGED_SUFFIX)
         else:

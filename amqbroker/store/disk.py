@@ -15,7 +15,8 @@ SOCKET_NAME: Final = "control.sock"
 
 
 class DiskFile(Protocol):
-    """A file that is open for writing. Writes append, unless it was opened with `open_fixed`."""
+    """A file that is open for writing. Writes append, unless it was opened with
+    `open_overwrite`."""
 
     def write(self, chunks: list[bytes]) -> None:
         """Write all chunks.
@@ -24,13 +25,13 @@ class DiskFile(Protocol):
         that overwrote padding.
         """
 
-    def write_with_room(self, chunks: list[bytes], padding: int) -> int:
+    def write_with_padding(self, chunks: list[bytes], padding: int) -> int:
         """Write all chunks, followed by up to `padding` zero bytes for later writes to overwrite.
 
         Return the number of zeros that fit on the disk.
         """
 
-    def cut(self) -> None:
+    def truncate_padding(self) -> None:
         """Truncate the unused padding."""
 
     def sync(self) -> None:
@@ -52,7 +53,7 @@ class Disk(Protocol):
     def read(self, name: str) -> bytes:
         """Return the contents of a file."""
 
-    def make_folder(self, directory: str) -> None:
+    def make_directory(self, directory: str) -> None:
         """Create a subdirectory if needed. It is durable only after its parent is synced."""
 
     def read_at(self, name: str, offset: int, length: int) -> bytes:
@@ -64,13 +65,13 @@ class Disk(Protocol):
     def open_append(self, name: str) -> DiskFile:
         """Open an existing file for appending."""
 
-    def open_fixed(self, name: str) -> DiskFile:
+    def open_overwrite(self, name: str) -> DiskFile:
         """Open an existing file so that every write starts at offset 0. A crash may undo it."""
 
     def truncate(self, name: str, size: int) -> None:
         """Truncate a file and sync it."""
 
-    def write_again(self, name: str, offset: int) -> None:
+    def rewrite_from(self, name: str, offset: int) -> None:
         """Rewrite a file in place from `offset` to its end, and sync it."""
 
     def drop_cache(self, name: str) -> None:
@@ -85,7 +86,7 @@ class Disk(Protocol):
     def delete(self, name: str) -> None:
         """Delete a file. This is durable only after a directory sync."""
 
-    def sync_folder(self, directory: str = "") -> None:
+    def sync_directory(self, directory: str = "") -> None:
         """Block until all creations, renames and deletions in a directory are durable."""
 
     def free_bytes(self) -> int:

@@ -22,7 +22,7 @@ INDEX_MAX: Final = (1 << 63) - 1
 Value = TypeVar("Value")
 
 
-def without(table: dict[int, Value], first: i64, last: i64) -> dict[int, Value]:
+def remove_range(table: dict[int, Value], first: i64, last: i64) -> dict[int, Value]:
     """Remove the keys from `first` to `last` and return the result, which may be `table` itself.
 
     The cost is proportional to the smaller of the range and the table.
@@ -66,7 +66,7 @@ class FileIndex:
         """Remove any messages with indexes from `first` to `last`."""
         self._dropped.add(first, last)
         self._largest = max(self._largest, last)
-        self._out_of_order = without(self._out_of_order, first, last)
+        self._out_of_order = remove_range(self._out_of_order, first, last)
 
     def offsets(self) -> list[int]:
         """Return the offsets of the remaining records. For a repeated index, the last one wins."""

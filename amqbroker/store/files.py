@@ -23,7 +23,7 @@ from anyio import to_thread
 
 from amqbroker.errors import DiskError
 from amqbroker.store.backup import Backup, GrowingFiles
-from amqbroker.store.directory import LOCK_NAME, JournalFiles, open_folder
+from amqbroker.store.directory import LOCK_NAME, JournalFiles, open_directory
 from amqbroker.store.journal import JOURNAL_FILE_BYTES, Journal
 from amqbroker.store.open_file import OpenFile, OsErrors, sync_all
 from amqbroker.store.pinned_disk import PinnedDisk
@@ -35,7 +35,7 @@ from amqbroker.store.writer import JournalWriter
 READ_AHEAD_BYTES: Final = 2 * 1024 * 1024
 # Largest read from the page cache that is faster than waking a thread.
 READ_CACHED_BYTES_MAX: Final = 256 * 1024
-WRITE_AGAIN_BYTES: Final = 1024 * 1024
+REWRITE_CHUNK_BYTES: Final = 1024 * 1024
 
 # A burst of connections can exhaust the file descriptors until the excess is refused, so opening a
 # file is retried.
@@ -134,7 +134,7 @@ class RealDisk:
         with OsErrors(path, "read"):
             return path.read_bytes()
 
-    def make_folder(self, directory: str) -> None:
+    def make_directory(self, directory: str) -> None:
         path = self._directory / directory
         with OsErrors(path, "create", is_write=True):
             path.mkdir(mode=0o700, exist_ok=True)
@@ -163,7 +163,7 @@ class RealDisk:
             os.lseek(descriptor, 0, os.SEEK_END)
             return OpenFile(descriptor, path)
 
-    def open_fixed(self, name: str) -> OpenFile:
+    def open_overwrite(self, name: str) -> OpenFile:
         path = self._directory / name
         with OsErrors(path, "open"):
             return OpenFile(_open(path, os.O_WRONLY), path, is_fixed=True)
@@ -178,7 +178,7 @@ class RealDisk:
             finally:
                 os.close(descriptor)
 
-    def write_again(self, name: str, offset: int) -> None:
+    def rewrite_from(self, name: str, offset: int) -> None:
         path = self._directory / name
         with OsErrors(path, "open"):
             descriptor = _open(path, os.O_RDWR)
@@ -186,7 +186,7 @@ class RealDisk:
         try:
             with OsErrors(path, "read"):
                 os.lseek(descriptor, offset, os.SEEK_SET)
-                while data := os.pread(descriptor, WRITE_AGAIN_BYTES, offset):
+                while data := os.pread(descriptor, REWRITE_CHUNK_BYTES, offset):
                     file.write([data])
                     offset += len(data)
             file.sync()
@@ -221,7 +221,7 @@ class RealDisk:
         with OsErrors(path, "delete"):
             path.unlink()
 
-    def sync_folder(self, directory: str = "") -> None:
+    def sync_directory(self, directory: str = "") -> None:
         path = self._directory / directory
         with OsErrors(path, "sync"):
             descriptor = _open(path, os.O_RDONLY | os.O_DIRECTORY)
@@ -237,7 +237,7 @@ class RealDisk:
 
 
 @final
-class FolderLock:
+class DirectoryLock:
     """An exclusive lock on a data directory, held until it is released or the process exits.
 
     Where possible the directory itself is locked too, because operators sometimes delete lock
@@ -307,7 +307,7 @@ def _lock_directory(descriptor: int, kind: int) -> bool:
     return True
 
 
-def folder_user(directory: Path) -> str:
+def lock_holder(directory: Path) -> str:
     """Return the id of the process that has locked a data directory, without modifying it.
 
     Return "unknown" if the id cannot be read, and an empty string if the directory is not locked.
@@ -336,13 +336,13 @@ def _holder_without_lock_file(directory: Path) -> str:
 
 
 @final
-class DataFolder:
+class DataDirectory:
     """An open data directory, with its recovered state, journal and journal writer."""
 
     def __init__(
         self,
         path: Path,
-        lock: FolderLock,
+        lock: DirectoryLock,
         disk: PinnedDisk,
         files: JournalFiles,
         recovered: Recovered,
@@ -352,7 +352,7 @@ class DataFolder:
         self._backup_is_running = False
         self.recovered = recovered
         self.journal = journal
-        self.began_file = files.began
+        self.first_file_number = files.first_file_number
         self.writer = JournalWriter(files)
         self._lock = lock
         self._disk = disk
@@ -398,10 +398,10 @@ class DataFolder:
         between_batches = self.writer.between_batches
         try:
             async with between_batches():
-                self._files.cut_room()
+                self._files.truncate_padding()
                 self._disk.hold()
-                await to_thread.run_sync(backup.look, growing())
-            while await to_thread.run_sync(backup.copy_some):
+                await to_thread.run_sync(backup.list_files, growing())
+            while await to_thread.run_sync(backup.copy_step):
                 pass
         finally:
             with anyio.CancelScope(shield=True):
@@ -419,7 +419,7 @@ class DataFolder:
             self._lock.release()
 
 
-def open_data_folder(path: Path, file_bytes_max: int = JOURNAL_FILE_BYTES) -> DataFolder:
+def open_data_directory(path: Path, file_bytes_max: int = JOURNAL_FILE_BYTES) -> DataDirectory:
     """Create the data directory if necessary, lock it, and recover its contents.
 
     Raise DiskError if it is locked by another process, is not writable, has an unsupported format,
@@ -430,16 +430,16 @@ def open_data_folder(path: Path, file_bytes_max: int = JOURNAL_FILE_BYTES) -> Da
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
         except FileExistsError:
             raise DiskError(f"the data directory {path} is not a directory") from None
-    lock = FolderLock(path)
+    lock = DirectoryLock(path)
     try:
         disk = PinnedDisk(RealDisk(path))
-        recovered, journal, files = open_folder(disk, os.urandom(SEED_BYTES), file_bytes_max)
+        recovered, journal, files = open_directory(disk, os.urandom(SEED_BYTES), file_bytes_max)
         try:
-            files.keep_reserve()
+            files.create_reserves()
         except DiskError:
             files.close()
             raise
     except DiskError:
         lock.release()
         raise
-    return DataFolder(path, lock, disk, files, recovered, journal)
+    return DataDirectory(path, lock, disk, files, recovered, journal)

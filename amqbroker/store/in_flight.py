@@ -14,7 +14,7 @@ from amqbroker.message import Entry
 from amqbroker.store.batch import Batch
 from amqbroker.store.pending_numbers import PendingNumbers
 from amqbroker.store.queue_log import QueueLog
-from amqbroker.store.records import SegmentPart
+from amqbroker.store.records import SegmentRecord
 
 
 @final
@@ -27,7 +27,7 @@ class JournalFile:
 
 
 @final
-class Rewritten:
+class RewrittenEntry:
     """An entry that compaction rewrote, and the number of the file it came from."""
 
     def __init__(self, entry: Entry, file: i64) -> None:
@@ -44,23 +44,23 @@ class InFlightBatch:
     """
 
     def __init__(self, is_relief: bool, sequence: i64, covered: i64, file_bytes: i64) -> None:
-        self.relieves = is_relief
+        self.is_relief = is_relief
         self.sequence: i64 = sequence
-        self.covered: i64 = covered
+        self.first_uncovered_file: i64 = covered
         self.file_bytes: i64 = file_bytes
         # Size of the pending data in this batch, and the portion of it that goes to segments.
         self.pending_bytes: i64 = 0
         self.moved_bytes: i64 = 0
-        self.stops = False
-        self.is_whole = False
+        self.is_last = False
+        self.is_atomic = False
         self.batch: Batch | None = None
         self.appended: list[Entry] = []
         self.numbers: PendingNumbers | None = None
-        self.defined: list[tuple[bytes, bytes | None]] = []
-        self.rewritten: list[Rewritten] = []
+        self.definitions: list[tuple[bytes, bytes | None]] = []
+        self.rewritten: list[RewrittenEntry] = []
         self.replaced: list[Entry] = []
-        self.parts: list[SegmentPart] = []
+        self.parts: list[SegmentRecord] = []
         self.counts: list[tuple[QueueLog, list[tuple[int, int]]]] = []
         self.ranges: list[tuple[i64, list[tuple[int, int]]]] = []
         # Journal files that the batch deletes.
-        self.files: list[JournalFile] = []
+        self.deleted_files: list[JournalFile] = []

@@ -39,7 +39,7 @@ from amqbroker.store.records import (
     FileHeader,
     RecordError,
     RecordVisitor,
-    SegmentPart,
+    SegmentRecord,
     header_crc,
     journal_name,
     journal_number,
@@ -48,13 +48,13 @@ from amqbroker.store.records import (
 )
 from amqbroker.store.recovery import Problem, Recovered, Recovery
 from amqbroker.store.reserve import RESERVE_NAMES
-from amqbroker.store.segment import Segment, cut_short
+from amqbroker.store.segment import Segment, describe_truncation
 from amqbroker.store.segments import (
-    KEPT,
-    REDELIVERED,
+    FLAG_DURABLE,
+    FLAG_REDELIVERED,
     SEGMENT_MAGIC,
     SEGMENT_SUFFIX,
-    SEGMENTS_FOLDER,
+    SEGMENTS_DIRECTORY,
     SegmentReader,
     segment_header,
 )
@@ -64,7 +64,7 @@ from amqbroker.store.segments import (
 SECTOR_BYTES: Final = 512
 UNKNOWN: Final = -1
 # Names that belong in a data directory, besides the journal files and the lock.
-KNOWN_NAMES: Final = (SNAPSHOT_NAME, MARK_NAME, SEGMENTS_FOLDER, SOCKET_NAME, *RESERVE_NAMES)
+KNOWN_NAMES: Final = (SNAPSHOT_NAME, MARK_NAME, SEGMENTS_DIRECTORY, SOCKET_NAME, *RESERVE_NAMES)
 
 
 @final
@@ -88,18 +88,18 @@ class FileReport:
 class SegmentReport:
     """Statistics of one segment. `live` is its number of unsettled durable messages.
 
-    If the journal references the segment, indexes `first` to `last` and the first `counted` bytes
-    are valid.
+    If the journal references the segment, indexes `first` to `last` and the first `valid_bytes`
+    bytes are valid.
     """
 
     def __init__(self, name: str, size: int) -> None:
         self.name = name
         self.size = size
-        self.named = False
+        self.is_referenced = False
         self.queue_id = 0
         self.first = 0
         self.last = 0
-        self.counted = 0
+        self.valid_bytes = 0
         self.live = 0
         # Number of live messages that can actually be read.
         self.readable = 0
@@ -123,7 +123,7 @@ class QueueReport:
 
 
 @final
-class FolderReport:
+class DirectoryReport:
     """The result of an inspection.
 
     If the node would refuse to start, `recovered` is None and `refusal` gives the reason.
@@ -133,7 +133,7 @@ class FolderReport:
         self.files: list[FileReport] = []
         self.segments: list[SegmentReport] = []
         self.queues: list[QueueReport] = []
-        self.others: list[str] = []
+        self.unknown_files: list[str] = []
         self.problems: list[Problem] = []
         self.notes: list[Problem] = []
         self.recovered: Recovered | None = None
@@ -185,7 +185,7 @@ class _Counter(RecordVisitor):
     def on_deliveries(self, queue_id: i64, index: i64, deliveries: i64) -> None:
         self.records += 1
 
-    def on_number(self, queue_id: i64, source: i64, number: i64) -> None:
+    def on_publish_number(self, queue_id: i64, source: i64, number: i64) -> None:
         self.records += 1
 
     def on_define(self, key: bytes, value: bytes) -> None:
@@ -207,7 +207,7 @@ class _Counter(RecordVisitor):
         self.records += 1
         self.has_end = True
 
-    def on_segment(self, part: SegmentPart) -> None:
+    def on_segment(self, part: SegmentRecord) -> None:
         self.records += 1
 
 
@@ -221,7 +221,7 @@ class _Inspection:
         # Sequence number of the last intact block so far.
         self._sequence = UNKNOWN
         self._snapshot_sequence = 0
-        self.report = FolderReport()
+        self.report = DirectoryReport()
 
     def run(self) -> None:
         """Inspect every file and fill in the report."""
@@ -245,7 +245,7 @@ class _Inspection:
             elif name.endswith(DAMAGED_SUFFIX):
                 self._note(name, 0, "damaged file, kept for inspection")
             elif name not in KNOWN_NAMES and name not in known:
-                self.report.others.append(name)
+                self.report.unknown_files.append(name)
         if not self.report.refusal:
             recovered = self.report.recovered = self._recovery.finish()
             self.report.problems += [
@@ -274,7 +274,7 @@ class _Inspection:
             reader = BlockReader(data, header.crc)
             self._check_blocks(file, data, reader, counter, found)
             if reader.tail >= 0:
-                found.append(Problem(name, reader.tail, reader.tail_what))
+                found.append(Problem(name, reader.tail, reader.tail_description))
             elif not counter.has_end:
                 found.append(Problem(name, len(data), "the end is missing"))
         if is_current:
@@ -324,7 +324,7 @@ class _Inspection:
             reader = BlockReader(data, crc)
             self._check_blocks(file, data, reader, counter, problems)
             if reader.tail >= 0:
-                self._check_tail(name, reader.tail, reader.tail_what, data, is_last)
+                self._check_tail(name, reader.tail, reader.tail_description, data, is_last)
         if not self.report.refusal:
             try:
                 self._recovery.add_file(number, data, is_last)
@@ -369,7 +369,7 @@ class _Inspection:
             try:
                 read_records(data, reader.start, reader.end, counter)
             except RecordError as error:
-                found.append(Problem(file.name, error.offset, error.what))
+                found.append(Problem(file.name, error.offset, error.description))
         file.records = counter.records
         file.messages = counter.messages
 
@@ -421,12 +421,12 @@ class _Inspection:
             for segments in recovered.segments.values():
                 referenced.update({segment.name: segment for segment in segments})
         try:
-            names = self._disk.list_names(SEGMENTS_FOLDER)
+            names = self._disk.list_names(SEGMENTS_DIRECTORY)
         except DiskError as error:
-            self.report.problems.append(Problem(SEGMENTS_FOLDER, 0, str(error)))
+            self.report.problems.append(Problem(SEGMENTS_DIRECTORY, 0, str(error)))
             return
         for short_name in names:
-            name = f"{SEGMENTS_FOLDER}/{short_name}"
+            name = f"{SEGMENTS_DIRECTORY}/{short_name}"
             segment = referenced.pop(name, None)
             if segment is not None:
                 self._check_referenced_segment(segment)
@@ -435,7 +435,7 @@ class _Inspection:
             elif name.endswith(DAMAGED_SUFFIX):
                 self._note(name, 0, "damaged file, kept for inspection")
             else:
-                self.report.others.append(name)
+                self.report.unknown_files.append(name)
         for name, segment in referenced.items():
             self._problem(name, 0, f"missing, with {segment.live()} messages")
 
@@ -446,11 +446,11 @@ class _Inspection:
         if data is None:
             return
         report = SegmentReport(name, len(data))
-        report.named = True
+        report.is_referenced = True
         report.queue_id = segment.queue_id
         report.first = segment.first
         report.last = segment.last
-        report.counted = segment.size
+        report.valid_bytes = segment.size
         report.live = segment.live()
         report.settled = segment.settled.items()
         self.report.segments.append(report)
@@ -460,7 +460,7 @@ class _Inspection:
                 self._problem(name, offset, "the file header is damaged")
                 break
         if len(data) < segment.size:
-            self._problem(name, len(data), cut_short(segment))
+            self._problem(name, len(data), describe_truncation(segment))
         reader = SegmentReader(
             data[FILE_HEADER_BYTES:], FILE_HEADER_BYTES, len(data), segment.crc, False
         )
@@ -561,13 +561,13 @@ class _Inspection:
 
 def _is_live(segment: Segment, reader: SegmentReader) -> bool:
     return (
-        reader.flags & KEPT != 0
+        reader.flags & FLAG_DURABLE != 0
         and segment.first <= reader.index <= segment.last
         and not segment.settled.contains(reader.index)
     )
 
 
-def inspect_folder(disk: Disk) -> FolderReport:
+def inspect_directory(disk: Disk) -> DirectoryReport:
     """Inspect a data directory. Raise DiskError only if the directory cannot be listed."""
     inspection = _Inspection(disk)
     inspection.run()
@@ -603,7 +603,7 @@ def stored_messages(disk: Disk, recovered: Recovered, queue_id: int) -> Iterator
                     message,
                     reader.expires_at,
                     max(reader.deliveries, is_current.get(reader.index, 0)),
-                    reader.flags & REDELIVERED != 0
+                    reader.flags & FLAG_REDELIVERED != 0
                     or (redelivered is not None and redelivered.contains(reader.index)),
                 )
         for offset, description in reader.problems:
@@ -620,7 +620,7 @@ def _read_valid_part(disk: Disk, segment: Segment, problems: list[Problem]) -> b
         problems.append(Problem(segment.name, 0, str(error)))
         return b""
     if len(data) < segment.size:
-        problems.append(Problem(segment.name, len(data), cut_short(segment)))
+        problems.append(Problem(segment.name, len(data), describe_truncation(segment)))
     return data[FILE_HEADER_BYTES : segment.size]
 
 

@@ -38,8 +38,8 @@ from mypy_extensions import i64
 from amqbroker.message import IN_SEGMENT, PENDING, WRITTEN, Entry
 from amqbroker.store import encoding, replacing, rewriting
 from amqbroker.store.batch import Batch as Batch
+from amqbroker.store.compaction_policy import CompactionPolicy
 from amqbroker.store.in_flight import InFlightBatch, JournalFile
-from amqbroker.store.old_files import OldFiles
 from amqbroker.store.pending_numbers import PendingNumbers
 from amqbroker.store.queue_log import ENTRY_OVERHEAD_BYTES, QueueLog
 from amqbroker.store.ranges import split
@@ -49,7 +49,7 @@ from amqbroker.store.records import (
     JOURNAL_MAGIC,
     SETTLED_RANGES,
     BlockWriter,
-    SegmentPart,
+    SegmentRecord,
     file_header,
     header_crc,
 )
@@ -65,9 +65,9 @@ JOURNAL_FILE_BYTES: Final = 64 * 1024 * 1024
 # write per acknowledgement.
 SETTLE_DELAY_S: Final = 0.05
 # This many pending ranges trigger a write without delay. Each uses about 100 bytes of memory.
-WAITING_RANGES_MAX: Final = 10_000
+PENDING_RANGES_MAX: Final = 10_000
 # The position of a relief batch, which only frees disk space.
-RELIEF: Final = -1
+RELIEF_POSITION: Final = -1
 
 # Write modes, which determine the contents of the next batch.
 WRITE_ALL: Final = 0  # normal operation: write everything pending
@@ -106,19 +106,19 @@ class Journal:
         self.moved_bytes: i64 = 0
         self._pending_definitions: list[tuple[bytes, bytes | None]] = []
         # Position of the latest change to each definition, oldest first, until it is committed.
-        self.changed: dict[bytes, int] = {}
-        self.can_wait = False  # if set, definitions are delayed like settled ranges
+        self.change_positions: dict[bytes, int] = {}
+        self.delays_definitions = False  # if set, definitions are delayed like settled ranges
         self._definitions_are_due = False
         # The controller collects definition changes for replication: (key, value, is transient).
-        self.shares = False
-        self.shared: list[tuple[bytes, bytes | None, bool]] = []
+        self.replicates_definitions = False
+        self.definitions_to_replicate: list[tuple[bytes, bytes | None, bool]] = []
         self.awaits_turn = False  # other nodes must receive this turn's output before it commits
         # In a cluster, the publish numbers waiting for the next batch.
         self.numbers = PendingNumbers()
-        self.dirty: list[QueueLog] = []
-        self.ranges: i64 = 0  # number of unwritten settled ranges in all logs
-        self.counted: list[QueueLog] = []  # logs with new delivery counts
-        self.replaces = False  # while set, settled entries become REPLACED
+        self.dirty_logs: list[QueueLog] = []
+        self.pending_ranges: i64 = 0  # number of unwritten settled ranges in all logs
+        self.logs_with_new_counts: list[QueueLog] = []  # logs with new delivery counts
+        self.is_replacing = False  # while set, settled entries become REPLACED
         self.replaced: list[Entry] = []  # REPLACED entries that no batch has recorded yet
         self._holds: i64 = 0  # number of transactions being applied
         self._is_atomic = False  # whether the next batch must be atomic
@@ -127,7 +127,7 @@ class Journal:
         self._is_stopping = False
         self._redelivered: list[Entry] = []
         self._rewrites: list[Entry] = []
-        self.old_files = OldFiles()
+        self.old_files = CompactionPolicy()
         self.segments = SegmentOutbox(seed)
         # Position of the batch in flight, or 0 if there is none.
         self._in_flight_position: i64 = 0
@@ -181,7 +181,7 @@ class Journal:
         self.queue_states = {}
         return dropped
 
-    def moved(self, count: i64) -> None:
+    def record_moved(self, count: i64) -> None:
         """Record that `count` pending entries moved to segments.
 
         They are removed from `appended` once they make up half of it, which amortizes the cost.
@@ -191,7 +191,7 @@ class Journal:
             self.appended = [entry for entry in self.appended if entry.state == PENDING]
             self._moved_entries = 0
 
-    def let_go(self) -> None:
+    def discard_pending(self) -> None:
         """Discard the pending entries of a journal that will not be written again."""
         self.appended = []
         self.replaced = []
@@ -209,16 +209,16 @@ class Journal:
 
     def note_changed(self, key: bytes) -> None:
         """Make requests that use this definition wait until the current position is committed."""
-        self.changed.pop(key, None)
-        self.changed[key] = int(self.position)
+        self.change_positions.pop(key, None)
+        self.change_positions[key] = int(self.position)
 
-    def forget(self, reached: i64) -> None:
+    def forget_committed_changes(self, reached: i64) -> None:
         """Stop tracking the definition changes that are committed, up to position `reached`."""
-        while self.changed:
-            key = next(iter(self.changed))
-            if self.changed[key] > reached:
+        while self.change_positions:
+            key = next(iter(self.change_positions))
+            if self.change_positions[key] > reached:
                 break
-            del self.changed[key]
+            del self.change_positions[key]
 
     def hold(self) -> None:
         """Prevent batches from being taken while a transaction is applied."""
@@ -228,12 +228,12 @@ class Journal:
         """Return whether a transaction is being applied."""
         return self._holds > 0
 
-    def go_on(self, *, is_whole: bool) -> None:
+    def end_hold(self, *, is_whole: bool) -> None:
         """End a `hold`, optionally making the next batch atomic."""
         self._holds -= 1
         self._is_atomic = self._is_atomic or is_whole
 
-    def be_whole(self) -> None:
+    def make_atomic(self) -> None:
         """Make the next batch atomic: after a crash, either all or none of it is recovered."""
         self._is_atomic = True
 
@@ -258,11 +258,11 @@ class Journal:
         """Return whether `take_batch` should be called now. False while a write is in flight."""
         if self.broken:
             return False
-        if (self.ranges or self._pending_definitions) and not self._settles_are_due:
+        if (self.pending_ranges or self._pending_definitions) and not self._settles_are_due:
             if self._settle_deadline < 0:
                 self._settle_deadline = now + self.settle_delay_s
             self._settles_are_due = (
-                now >= self._settle_deadline or self.ranges >= WAITING_RANGES_MAX
+                now >= self._settle_deadline or self.pending_ranges >= PENDING_RANGES_MAX
             )
         if not self.is_idle():
             return False
@@ -287,21 +287,21 @@ class Journal:
         """Return whether `take_batch` may be called."""
         return self._in_flight_position == 0 and self._holds == 0 and not self.broken
 
-    def is_full(self) -> bool:
+    def is_disk_full(self) -> bool:
         """Return whether pending data is waiting for free disk space."""
         return self._mode != WRITE_ALL
 
-    def crowded_file(self, resident_bytes: i64) -> int:
+    def excess_file(self, resident_bytes: i64) -> int:
         """Return the number of a file to compact because there are too many files, or 0."""
-        if self._rewrites or self.is_full():
+        if self._rewrites or self.is_disk_full():
             return 0
-        return self.old_files.crowded(self._files, self.file_bytes_max, resident_bytes)
+        return self.old_files.select_excess(self._files, self.file_bytes_max, resident_bytes)
 
     def sparse_file(self) -> int:
         """Return the number of a file with few live entries, to compact if they are small, or 0."""
-        if self._rewrites or self.is_full():
+        if self._rewrites or self.is_disk_full():
             return 0
-        return self.old_files.sparse(self._files, self.file_bytes_max)
+        return self.old_files.select_sparse(self._files, self.file_bytes_max)
 
     def rewrite(self, entries: list[Entry]) -> None:
         """Schedule entries to be rewritten to the current file, so their old file can be
@@ -311,7 +311,7 @@ class Journal:
 
     def deadline(self) -> float | None:
         """Return the time at which delayed records become due, as computed by the last `due`."""
-        waits = bool(self.ranges or self._pending_definitions)
+        waits = bool(self.pending_ranges or self._pending_definitions)
         if not self.is_idle() or not waits or self._settle_deadline < 0:
             return None
         if self._mode == WRITE_NOTHING:
@@ -332,7 +332,7 @@ class Journal:
         if self.broken:
             return None
         is_relief = self._mode >= RELIEF_ONLY
-        if self.is_full():
+        if self.is_disk_full():
             # These segment writes were cancelled, so record their messages as settled instead.
             for part in self.segments.prune():
                 self._ready_ranges.append((part.queue_id, [(part.added_from, part.last)]))
@@ -358,7 +358,7 @@ class Journal:
         if writer.is_empty() and not (outbox.can_unlink() if is_relief else outbox.has_work()):
             if is_relief:
                 return None
-            if had_pending or self.is_full():
+            if had_pending or self.is_disk_full():
                 self._mode = WRITE_ALL
                 self.synced_position = self.position
                 self.position += 1
@@ -376,7 +376,7 @@ class Journal:
         self._file_bytes += writer.chunk_bytes
         if not is_relief:
             self._count_appended()
-        rewriting.count(taken, self.logs)
+        rewriting.update_live_counts(taken, self.logs)
         return self._make_batch(taken, chunks, sync, starts_file, had_pending)
 
     def _make_batch(
@@ -391,7 +391,7 @@ class Journal:
         # While segment writes wait for space, old journal files may hold the only copy of their
         # entries. And if a new file could not be created, its predecessor is still the last file on
         # disk.
-        keeps_files = self._must_create_file or (taken.relieves and outbox.has_awaiting())
+        keeps_files = self._must_create_file or (taken.is_relief and outbox.has_unwritten())
         number = self._file.number - (1 if self._must_create_file else 0)
         deletable = [] if keeps_files else self._take_deletable(taken)
         snapshot: bytes | None = None
@@ -399,11 +399,11 @@ class Journal:
             snapshot = encode_snapshot(self, self._writer.sequence, taken.replaced)
             self._first_uncovered_file = self._file.number
         batch = Batch(number, chunks, starts_file, snapshot, deletable)
-        if taken.relieves:
-            outbox.hand_over_idle(batch)
-            self._in_flight_position = RELIEF
+        if taken.is_relief:
+            outbox.fill_relief_batch(batch)
+            self._in_flight_position = RELIEF_POSITION
         else:
-            outbox.hand_over(batch, is_awaited)
+            outbox.fill_batch(batch, is_awaited)
             taken.pending_bytes = self.pending_bytes
             taken.moved_bytes = self.moved_bytes
             self.moved_bytes = 0
@@ -412,11 +412,11 @@ class Journal:
             self.position += 1
         batch.position = self._in_flight_position
         batch.sequence = self._writer.sequence
-        batch.is_last = taken.stops
+        batch.is_last = taken.is_last
         # The blocks that a snapshot covers must be durable before the snapshot is. Likewise, the
         # settlement of a segment's messages must be durable before the segment is deleted.
         batch.sync = sync or starts_file or snapshot is not None
-        batch.sync = batch.sync or bool(batch.unlinks or batch.cuts or batch.set_aside)
+        batch.sync = batch.sync or bool(batch.unlinks or batch.truncations or batch.quarantined)
         taken.batch = batch
         self._in_flight_batch = taken
         return batch
@@ -430,7 +430,7 @@ class Journal:
         taken = self._in_flight_batch
         self._in_flight_batch = None
         assert taken is not None, position
-        if taken.relieves:
+        if taken.is_relief:
             return
         self._mode = WRITE_ALL
         self.segments.refused = {}
@@ -438,33 +438,33 @@ class Journal:
         self.pending_bytes -= taken.pending_bytes
         assert taken.batch is not None, position
         for write in taken.batch.segments:
-            write.landed()
-        replacing.forget(taken.replaced, self.logs)
+            write.mark_readable()
+        replacing.release_replaced(taken.replaced, self.logs)
         self._skip_idle_positions()
 
     def await_turn(self) -> None:
         """Delay the commit of this turn's changes until the turn ends, even if none is written."""
         self.awaits_turn = True
 
-    def pass_turn(self) -> None:
+    def advance_position(self) -> None:
         """Advance the position after this turn's changes were sent to other nodes."""
         self.position += 1
         self.awaits_turn = False
         self._skip_idle_positions()
 
-    def covers(self) -> i64:
+    def barrier_position(self) -> i64:
         """Return the position at which all changes so far are durable and replicated."""
-        is_due = self._definitions_are_due or self.awaits_turn or self.is_full()
-        if self.appended or is_due or self.shared or self.moved_bytes:
+        is_due = self._definitions_are_due or self.awaits_turn or self.is_disk_full()
+        if self.appended or is_due or self.definitions_to_replicate or self.moved_bytes:
             return self.position
         return self._in_flight_position if self._in_flight_position > 0 else self.synced_position
 
     def _skip_idle_positions(self) -> None:
         """Advance `synced_position` over positions that had nothing to write."""
-        if self.covers() == self.synced_position and not self.broken:
+        if self.barrier_position() == self.synced_position and not self.broken:
             self.synced_position = self.position - 1
 
-    def refused(self, reason: str) -> None:
+    def on_disk_full(self, reason: str) -> None:
         """Roll back the batch in flight, which the full disk refused and which left no trace.
 
         During shutdown the journal fails instead of waiting for space.
@@ -472,19 +472,19 @@ class Journal:
         taken = self._in_flight_batch
         assert taken is not None
         assert taken.batch is not None
-        if taken.stops:
+        if taken.is_last:
             self.failed(reason)
             return
         self._in_flight_batch = None
         self._in_flight_position = 0
         self.moved_bytes += taken.moved_bytes
-        self._mode = WRITE_NOTHING if taken.relieves else RELIEF_ONLY
-        self._files[:0] = taken.files
-        for file in taken.files:
+        self._mode = WRITE_NOTHING if taken.is_relief else RELIEF_ONLY
+        self._files[:0] = taken.deleted_files
+        for file in taken.deleted_files:
             self.files_by_number[file.number] = file
         self._roll_back(taken)
-        self.segments.take_back(taken.batch)
-        self._first_uncovered_file = taken.covered
+        self.segments.roll_back(taken.batch)
+        self._first_uncovered_file = taken.first_uncovered_file
         self._writer.sequence = taken.sequence
         self._file_bytes = taken.file_bytes
         if taken.batch.starts_file:
@@ -493,7 +493,7 @@ class Journal:
 
     def retry(self, *, tries_all: bool) -> None:
         """Retry writing to a full disk: everything if `tries_all`, otherwise a relief batch."""
-        if self.is_full():
+        if self.is_disk_full():
             self._mode = RETRY_ALL if tries_all else RELIEF_ONLY
 
     def encoded_bytes(self) -> i64:
@@ -501,9 +501,9 @@ class Journal:
         taken = self._in_flight_batch
         return 0 if taken is None else taken.pending_bytes - taken.moved_bytes
 
-    def wanted_bytes(self) -> int:
+    def needed_disk_bytes(self) -> int:
         """Estimate the disk space needed to write all pending data."""
-        return self.pending_bytes - self.moved_bytes + self.segments.waiting_bytes()
+        return self.pending_bytes - self.moved_bytes + self.segments.pending_bytes()
 
     def failed(self, reason: str) -> None:
         """Mark the journal as permanently broken after a failed write or sync.
@@ -512,9 +512,9 @@ class Journal:
         """
         taken = self._in_flight_batch
         if taken is not None and taken.batch is not None:
-            self.segments.take_back(taken.batch)
+            self.segments.roll_back(taken.batch)
         else:
-            self.segments.keep_here()
+            self.segments.serve_from_memory()
         self.broken = True
         self.failure = reason
         self._in_flight_position = 0
@@ -522,12 +522,12 @@ class Journal:
         self.pending_bytes = 0
         self._pending_definitions = []
         self._definitions_are_due = False
-        self.let_go()
+        self.discard_pending()
 
     def _define(self, key: bytes, value: bytes | None, durable: bool) -> i64:
-        if self.shares:
-            self.shared.append((key, value, not durable))
-        if self.shares or (durable and not self.can_wait):
+        if self.replicates_definitions:
+            self.definitions_to_replicate.append((key, value, not durable))
+        if self.replicates_definitions or (durable and not self.delays_definitions):
             self.note_changed(key)
         if self.broken or not durable:
             return self.position
@@ -537,7 +537,7 @@ class Journal:
             self.definitions[key] = value
             self.pending_bytes += len(value)
         self._pending_definitions.append((key, value))
-        self._definitions_are_due = self._definitions_are_due or not self.can_wait
+        self._definitions_are_due = self._definitions_are_due or not self.delays_definitions
         self.pending_bytes += len(key) + ENTRY_OVERHEAD_BYTES
         return self.position
 
@@ -563,13 +563,13 @@ class Journal:
         """Encode all pending records. Return whether the batch must be synced."""
         self._encode_definitions(taken)
         if self._is_atomic:
-            self._writer.be_whole()
-            taken.is_whole = True
+            self._writer.make_atomic()
+            taken.is_atomic = True
             self._is_atomic = False
         self._encode_appended(number, taken)
         rewriting.encode(self._writer, self._rewrites, number, taken)
         self._encode_segments(taken)
-        sync = not self._writer.is_empty() or self._is_stopping or taken.is_whole
+        sync = not self._writer.is_empty() or self._is_stopping or taken.is_atomic
         if sync or not had_pending or self._settles_are_due:
             self._ready_ranges = self._deferred_ranges + self._ready_ranges
             self._deferred_ranges = []
@@ -579,7 +579,7 @@ class Journal:
             self._encode_settled(taken, {})
             self._encode_segments(taken)
         if self._is_stopping:
-            taken.stops = True
+            taken.is_last = True
             encoding.encode_stop(self._writer, self._redelivered, self.logs.values())
             self._is_stopping = False
             self._redelivered = []
@@ -588,10 +588,10 @@ class Journal:
     def _encode_relief(self, number: i64, had_pending: bool, taken: InFlightBatch) -> bool:
         """Encode the records that free space, except those that depend on unwritten data."""
         self._encode_definitions(taken)
-        rewriting.encode_kept(self._writer, self.replaced, number, taken)
+        rewriting.encode_replaced(self._writer, self.replaced, number, taken)
         outbox = self.segments
-        awaiting = outbox.awaiting()
-        kept: list[SegmentPart] = []
+        awaiting = outbox.unwritten_segments()
+        kept: list[SegmentRecord] = []
         # For each queue, the first index whose settlement must not be recorded yet.
         limits: dict[int, int] = {}
         for part in outbox.parts:
@@ -615,7 +615,7 @@ class Journal:
 
     def _encode_definitions(self, taken: InFlightBatch) -> None:
         encoding.encode_definitions(self._writer, self._pending_definitions)
-        taken.defined = self._pending_definitions
+        taken.definitions = self._pending_definitions
         self._pending_definitions = []
         self._definitions_are_due = False
 
@@ -640,14 +640,14 @@ class Journal:
     def _encode_settled(self, taken: InFlightBatch, limits: dict[int, int]) -> None:
         """Encode delivery counts and settled ranges, deferring indexes from a queue's limit on."""
         writer = self._writer
-        for log in self.counted:
+        for log in self.logs_with_new_counts:
             counts = log.counts.take()
             writer.ranges(DELIVERIES, log.queue_id, counts)
             taken.counts.append((log, counts))
-        self.counted = []
+        self.logs_with_new_counts = []
         ranges_of = self._ready_ranges
         self._ready_ranges = []
-        for log in self.dirty:
+        for log in self.dirty_logs:
             ranges = log.take_ranges()
             if ranges:
                 ranges_of.append((log.queue_id, ranges))
@@ -663,27 +663,27 @@ class Journal:
             if ranges:
                 writer.ranges(SETTLED_RANGES, queue_id, ranges)
                 taken.ranges.append((queue_id, ranges))
-        self.ranges = 0
+        self.pending_ranges = 0
         self._settle_deadline = -1.0
         self._settles_are_due = False
 
     def _count_appended(self) -> None:
         still_dirty: list[QueueLog] = []
-        for log in self.dirty:
+        for log in self.dirty_logs:
             self._file.live += log.take_appended(self._file.number)
             log.is_dirty = log.has_ranges()
             if log.is_dirty:
                 still_dirty.append(log)
-        self.dirty = still_dirty
+        self.dirty_logs = still_dirty
 
     def _roll_back(self, taken: InFlightBatch) -> None:
         """Make the records of a refused batch pending again, ahead of any newer ones."""
         number = self._file.number
-        self._pending_definitions = taken.defined + self._pending_definitions
+        self._pending_definitions = taken.definitions + self._pending_definitions
         self._ready_ranges = taken.ranges + self._ready_ranges
         for log, counts in taken.counts:
             if log.queue_id in self.logs and log.counts.put_back(counts):
-                self.counted.append(log)
+                self.logs_with_new_counts.append(log)
         waiting: list[Entry] = []
         for entry in taken.appended:
             entry_log = self.logs.get(entry.queue_id)
@@ -694,7 +694,7 @@ class Journal:
         self.appended = waiting + self.appended
         self._rewrites = rewriting.put_back(taken, self.logs, number) + self._rewrites
         self.replaced = taken.replaced + self.replaced
-        self._is_atomic = self._is_atomic or taken.is_whole
+        self._is_atomic = self._is_atomic or taken.is_atomic
         if taken.numbers is not None:
             self.numbers.put_back(taken.numbers)
         self.segments.parts = taken.parts + self.segments.parts
@@ -704,6 +704,6 @@ class Journal:
         while self._files[0] is not self._file and self._files[0].live == 0:
             file = self._files.pop(0)
             del self.files_by_number[file.number]
-            taken.files.append(file)
+            taken.deleted_files.append(file)
             deletable.append(file.number)
         return deletable

@@ -24,7 +24,7 @@ class LogObserver:
         """Handle an entry that moves from the journal to a segment."""
         raise NotImplementedError
 
-    def returned(self, entry: Entry) -> None:
+    def requeued(self, entry: Entry) -> None:
         """Handle an entry that was requeued after a delivery."""
         raise NotImplementedError
 

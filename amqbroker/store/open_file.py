@@ -94,7 +94,7 @@ class OpenFile:
             for start in range(0, len(chunks), CHUNKS_PER_WRITE_MAX):
                 _write_all(self._descriptor, chunks[start : start + CHUNKS_PER_WRITE_MAX])
 
-    def write_with_room(self, chunks: list[bytes], padding: int) -> int:
+    def write_with_padding(self, chunks: list[bytes], padding: int) -> int:
         """Write all chunks, followed by up to `padding` zero bytes for later writes to overwrite.
 
         Return the number of zeros that fit on the disk.
@@ -108,7 +108,7 @@ class OpenFile:
             os.lseek(self._descriptor, len(data) - written, os.SEEK_CUR)
             return written - len(data)
 
-    def cut(self) -> None:
+    def truncate_padding(self) -> None:
         """Truncate the unused padding."""
         with OsErrors(self._path, "truncate"):
             os.ftruncate(self._descriptor, os.lseek(self._descriptor, 0, os.SEEK_CUR))

@@ -48,8 +48,8 @@ class PinnedDisk:
     def read(self, name: str) -> bytes:
         return self._disk.read(name)
 
-    def make_folder(self, directory: str) -> None:
-        self._disk.make_folder(directory)
+    def make_directory(self, directory: str) -> None:
+        self._disk.make_directory(directory)
 
     def read_at(self, name: str, offset: int, length: int) -> bytes:
         return self._disk.read_at(name, offset, length)
@@ -64,14 +64,14 @@ class PinnedDisk:
     def open_append(self, name: str) -> DiskFile:
         return self._disk.open_append(name)
 
-    def open_fixed(self, name: str) -> DiskFile:
-        return self._disk.open_fixed(name)
+    def open_overwrite(self, name: str) -> DiskFile:
+        return self._disk.open_overwrite(name)
 
     def truncate(self, name: str, size: int) -> None:
         self._disk.truncate(name, size)
 
-    def write_again(self, name: str, offset: int) -> None:
-        self._disk.write_again(name, offset)
+    def rewrite_from(self, name: str, offset: int) -> None:
+        self._disk.rewrite_from(name, offset)
 
     def drop_cache(self, name: str) -> None:
         self._disk.drop_cache(name)
@@ -97,8 +97,8 @@ class PinnedDisk:
             self._run_deferred()
         self._disk.delete(name)
 
-    def sync_folder(self, directory: str = "") -> None:
-        self._disk.sync_folder(directory)
+    def sync_directory(self, directory: str = "") -> None:
+        self._disk.sync_directory(directory)
 
     def free_bytes(self) -> int:
         return self._disk.free_bytes()
@@ -115,4 +115,4 @@ class PinnedDisk:
                 self._disk.delete(name)
             del self._deferred[0]
             # Sync after each operation, so that a crash cannot reorder them.
-            self._disk.sync_folder(directory)
+            self._disk.sync_directory(directory)

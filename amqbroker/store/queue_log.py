@@ -10,7 +10,15 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64
 
-from amqbroker.message import IN_SEGMENT, LET_GO, PENDING, REPLACED, SETTLED, WRITTEN, Entry
+from amqbroker.message import (
+    IN_SEGMENT,
+    PENDING,
+    RELEASED_MESSAGE,
+    REPLACED,
+    SETTLED,
+    WRITTEN,
+    Entry,
+)
 from amqbroker.store.backlog import Backlog
 from amqbroker.store.delivery_counts import DeliveryCounts
 from amqbroker.store.ranges import merged
@@ -43,8 +51,8 @@ class QueueLog:
         "journal",
         "live",
         "next_index",
+        "observer",
         "queue_id",
-        "witness",
     )
 
     def __init__(
@@ -69,7 +77,7 @@ class QueueLog:
         self.is_dirty = False
         self._is_closed = False
         # Set only if the queue is replicated to other nodes.
-        self.witness: LogObserver | None = None
+        self.observer: LogObserver | None = None
 
     def append(self, entry: Entry) -> i64:
         """Add an entry to the next batch, and return the position to wait for."""
@@ -85,8 +93,8 @@ class QueueLog:
         self._appended += 1
         if not self.is_dirty:
             self._make_dirty()
-        if self.witness is not None:
-            self.witness.appended(entry)
+        if self.observer is not None:
+            self.observer.appended(entry)
         return journal.position
 
     def settle(self, entry: Entry) -> None:
@@ -95,12 +103,12 @@ class QueueLog:
         An entry that was never appended leaves no record in the journal.
         """
         state = entry.state
-        if state == WRITTEN and self.journal.replaces:
+        if state == WRITTEN and self.journal.is_replacing:
             self._replace(entry)
         elif state == WRITTEN:
             entry.state = SETTLED
             # The batch in flight may still reference the entry, so release the message now.
-            entry.message = LET_GO
+            entry.message = RELEASED_MESSAGE
             if entry.index == self._last + 1:
                 self._last += 1
             else:
@@ -111,26 +119,26 @@ class QueueLog:
         elif state == PENDING:
             entry.state = SETTLED
             self._appended -= 1
-        if self.witness is not None:
-            self.witness.settled(entry.index, entry.index)
+        if self.observer is not None:
+            self.observer.settled(entry.index, entry.index)
 
     def _replace(self, entry: Entry) -> None:
         journal = self.journal
         entry.state = REPLACED
         if not self._is_closed and not journal.broken:
             journal.replaced.append(entry)
-            journal.ranges += 1
+            journal.pending_ranges += 1
 
-    def returned(self, entry: Entry) -> None:
+    def record_requeue(self, entry: Entry) -> None:
         """Persist the delivery count of an entry that was requeued."""
-        if self.witness is not None:
-            self.witness.returned(entry)
+        if self.observer is not None:
+            self.observer.requeued(entry)
         journal = self.journal
         if entry.state != WRITTEN or self._is_closed or journal.broken:
             return
-        if self.counts.note(entry):
-            journal.counted.append(self)
-            journal.ranges += 1
+        if self.counts.record(entry):
+            journal.logs_with_new_counts.append(self)
+            journal.pending_ranges += 1
 
     def settle_ranges(self, ranges: list[tuple[int, int]]) -> None:
         """Settle ranges of messages that are all in segments."""
@@ -139,22 +147,22 @@ class QueueLog:
         for first, last in ranges:
             self._begin_range(first)
             self._last = last
-            if self.witness is not None:
-                self.witness.settled(first, last)
+            if self.observer is not None:
+                self.observer.settled(first, last)
 
-    def learn_holes(self, segment: Segment, data: bytes) -> None:
+    def scan_holes(self, segment: Segment, data: bytes) -> None:
         """Find the indexes without a message in a segment's `data`, and record them as settled."""
-        holes = segment.learn_holes(data)
-        self.journal.segments.parts.append(segment.part(segment.last + 1))
+        holes = segment.scan_holes(data)
+        self.journal.segments.parts.append(segment.to_record(segment.last + 1))
         self.settle_ranges(holes)
 
-    def stored(self, entries: list[Entry]) -> None:
+    def moved_to_segment(self, entries: list[Entry]) -> None:
         """Remove entries from the journal's accounts, as the next batch moves them to a segment."""
         journal = self.journal
         moved: i64 = 0
         for entry in entries:
-            if self.witness is not None:
-                self.witness.moved(entry)
+            if self.observer is not None:
+                self.observer.moved(entry)
             state = entry.state
             if state == WRITTEN:
                 if entry.file != self._file:
@@ -170,7 +178,7 @@ class QueueLog:
                 moved += 1
         self._appended -= moved
         if moved > 0:
-            journal.moved(moved)
+            journal.record_moved(moved)
         self._flush_settled_count()
 
     def close(self) -> None:
@@ -190,7 +198,7 @@ class QueueLog:
 
     def _make_dirty(self) -> None:
         self.is_dirty = True
-        self.journal.dirty.append(self)
+        self.journal.dirty_logs.append(self)
 
     def _begin_range(self, index: i64) -> None:
         if self._is_closed or self.journal.broken:
@@ -199,7 +207,7 @@ class QueueLog:
             self._ranges.append((self._first, self._last))
         self._first = index
         self._last = index
-        self.journal.ranges += 1
+        self.journal.pending_ranges += 1
         if not self.is_dirty:
             self._make_dirty()
 
@@ -210,11 +218,11 @@ class QueueLog:
     def _flush_settled_count(self) -> None:
         """Subtract the accumulated settlements in `_file` from the live counts."""
         if self._file_settled and not self._is_closed and self._file != IN_SEGMENT:
-            self.leave(self._file, self._file_settled)
+            self.subtract_live(self._file, self._file_settled)
         self._file = UNSET
         self._file_settled = 0
 
-    def leave(self, number: i64, count: i64) -> None:
+    def subtract_live(self, number: i64, count: i64) -> None:
         """Subtract `count` entries from the live count of journal file `number`."""
         live = self.live[number] - count
         if live:
@@ -223,7 +231,7 @@ class QueueLog:
             del self.live[number]
         self.journal.files_by_number[number].live -= count
 
-    def look_ahead(self) -> None:
+    def apply_pending_settlements(self) -> None:
         """Apply pending settlements to the backlog before a batch records them."""
         ranges = self.journal.replaced_in(self.queue_id)
         if self._last != UNSET:
@@ -247,7 +255,7 @@ class QueueLog:
 
     def move(self, old: int, number: int) -> None:
         """Move one live entry from journal file `old` to file `number`."""
-        self.leave(old, 1)
+        self.subtract_live(old, 1)
         self.live[number] = self.live.get(number, 0) + 1
         self.journal.files_by_number[number].live += 1
 
@@ -258,7 +266,7 @@ class QueueLog:
     def put_back(self, number: i64) -> None:
         """Make one entry pending again after its write to journal file `number` was refused."""
         self._appended += 1
-        self.leave(number, 1)
+        self.subtract_live(number, 1)
         if not self.is_dirty:
             self._make_dirty()
 

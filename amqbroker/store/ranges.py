@@ -51,7 +51,7 @@ class Ranges:
         position = bisect_right(self._firsts, first) - 1
         return position >= 0 and self._lasts[position] >= last
 
-    def touches(self, first: i64, last: i64) -> bool:
+    def overlaps(self, first: i64, last: i64) -> bool:
         """Return whether any index from `first` to `last` is in the set."""
         position = bisect_left(self._lasts, first)
         return position < len(self._firsts) and self._firsts[position] <= last
@@ -64,7 +64,7 @@ class Ranges:
         """Return the smallest index. The set must not be empty."""
         return self._firsts[0]
 
-    def take_until(self, last: i64) -> i64:
+    def remove_through(self, last: i64) -> i64:
         """Remove all indexes up to and including `last`, and return how many were removed."""
         before = self.total
         done = bisect_right(self._lasts, last)
@@ -77,7 +77,7 @@ class Ranges:
             self._firsts[0] = last + 1
         return before - self.total
 
-    def cut(self, last: i64) -> None:
+    def remove_after(self, last: i64) -> None:
         """Remove all indexes greater than `last`."""
         while self._firsts and self._firsts[-1] > last:
             self.total -= self._lasts.pop() - self._firsts.pop() + 1

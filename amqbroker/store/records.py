@@ -66,7 +66,7 @@ NEXT_QUEUE_BYTES: Final = 9
 BLOCK_BYTES: Final = 256 * 1024
 # Size at which an atomic block is closed. The 31-bit length field must leave space for one more
 # body.
-WHOLE_BLOCK_BYTES: Final = 1024 * 1024 * 1024
+ATOMIC_BLOCK_BYTES: Final = 1024 * 1024 * 1024
 # Bodies of at least this size are written as separate chunks, to avoid copying them.
 LARGE_BODY_BYTES: Final = 64 * 1024
 # Limit on ranges per record, so that a record always fits in a block.
@@ -105,7 +105,7 @@ def as_i16(deliveries: i64) -> i16:
 
 
 @final
-class SegmentPart:
+class SegmentRecord:
     """A SEGMENT record, which describes the valid part of a segment file.
 
     The first `size` bytes hold the messages with indexes from `first` to `last`. `count` of them
@@ -200,9 +200,9 @@ class BlockWriter:
         self._block_bytes = BLOCK_BYTES
         self.chunk_bytes = 0
 
-    def be_whole(self) -> None:
+    def make_atomic(self) -> None:
         """Put all records until `take` into one block, so that they survive a crash atomically."""
-        self._block_bytes = WHOLE_BLOCK_BYTES
+        self._block_bytes = ATOMIC_BLOCK_BYTES
 
     def is_empty(self) -> bool:
         """Return whether no record has been added since `begin`."""
@@ -305,7 +305,7 @@ class BlockWriter:
         """Add the record that marks a snapshot as complete."""
         self._begin_record(END)
 
-    def segment(self, part: SegmentPart) -> None:
+    def segment(self, part: SegmentRecord) -> None:
         """Add a record that describes the valid part of a segment."""
         self._begin_record(SEGMENT)
         writer = self._records
@@ -358,7 +358,7 @@ class RecordError(Exception):
     def __init__(self, offset: int, description: str) -> None:
         super().__init__(offset, description)
         self.offset = offset
-        self.what = description
+        self.description = description
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -377,7 +377,7 @@ class RecordVisitor:
     def on_deliveries(self, queue_id: i64, index: i64, deliveries: i64) -> None:
         """Handle an updated delivery count."""
 
-    def on_number(self, queue_id: i64, source: i64, number: i64) -> None:
+    def on_publish_number(self, queue_id: i64, source: i64, number: i64) -> None:
         """Handle the number of the last publish that a queue has stored from `source`."""
 
     def on_define(self, key: bytes, value: bytes) -> None:
@@ -398,7 +398,7 @@ class RecordVisitor:
     def on_end(self) -> None:
         """Handle the end of a snapshot."""
 
-    def on_segment(self, part: SegmentPart) -> None:
+    def on_segment(self, part: SegmentRecord) -> None:
         """Handle a record that describes the valid part of a segment."""
 
 
@@ -487,7 +487,7 @@ def _read_ranges(data: bytes, offset: i64, end: i64, visitor: RecordVisitor) -> 
         elif kind == DELIVERIES:
             visitor.on_deliveries(queue_id, first, last)
         elif kind == NUMBERS:
-            visitor.on_number(queue_id, first, last)
+            visitor.on_publish_number(queue_id, first, last)
         else:
             visitor.on_redelivered(queue_id, first, last)
         at += RANGE_BYTES
@@ -530,8 +530,8 @@ def _read_other_record(data: bytes, offset: i64, end: i64, visitor: RecordVisito
     return offset + 1
 
 
-def _read_segment(data: bytes, offset: i64) -> SegmentPart:
-    return SegmentPart(
+def _read_segment(data: bytes, offset: i64) -> SegmentRecord:
+    return SegmentRecord(
         read_i64_be(data, offset + 1),
         read_i64_be(data, offset + 9),
         data[offset + 17 : offset + 25],

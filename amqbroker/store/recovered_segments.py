@@ -11,7 +11,7 @@ from typing import final
 
 from mypy_extensions import i64
 
-from amqbroker.store.records import SegmentPart
+from amqbroker.store.records import SegmentRecord
 from amqbroker.store.segment import Segment, bisect_segments
 
 
@@ -29,7 +29,7 @@ class RecoveredSegments:
     def is_empty(self) -> bool:
         return not self._by_number
 
-    def put(self, part: SegmentPart) -> None:
+    def put(self, part: SegmentRecord) -> None:
         """Apply a SEGMENT record, which adds, changes or removes a segment."""
         segment = self._by_number.pop(part.number, None)
         if segment is not None:
@@ -45,11 +45,11 @@ class RecoveredSegments:
         segment.last = part.last
         segment.count = part.count
         segment.size = part.size
-        segment.kept_size = part.size
+        segment.durable_size = part.size
         segment.body_bytes = part.body_bytes
         segment.expires_from = part.expires_from
         segment.expires_until = part.expires_until
-        segment.settled.cut(part.last)
+        segment.settled.remove_after(part.last)
         self._by_number[part.number] = segment
         position = bisect_segments(self._sorted, segment.first)
         while position < len(self._sorted) and self._sorted[position].first <= segment.last:
@@ -58,7 +58,7 @@ class RecoveredSegments:
 
     def settle(self, first: i64, last: i64) -> None:
         """Settle an index range in the segments that it overlaps."""
-        for segment in self.touching(first, last):
+        for segment in self.overlapping(first, last):
             segment.settled.add(max(first, segment.first), min(last, segment.last))
 
     def has(self, index: i64) -> bool:
@@ -68,9 +68,9 @@ class RecoveredSegments:
         """
         if not self._overlapped and (not self._sorted or index > self._sorted[-1].last):
             return False
-        return any(not each.settled.contains(index) for each in self.touching(index, index))
+        return any(not each.settled.contains(index) for each in self.overlapping(index, index))
 
-    def touching(self, first: i64, last: i64) -> list[Segment]:
+    def overlapping(self, first: i64, last: i64) -> list[Segment]:
         """Return the segments that overlap an index range."""
         found = [each for each in self._overlapped if each.first <= last and first <= each.last]
         position = bisect_segments(self._sorted, first)

@@ -28,7 +28,7 @@ from mypy_extensions import i64
 from amqbroker.errors import DiskError
 from amqbroker.message import WRITTEN, Entry, Message, index_of
 from amqbroker.store.blocks import BlockReader, guess_header_crc
-from amqbroker.store.file_index import FileIndex, without
+from amqbroker.store.file_index import FileIndex, remove_range
 from amqbroker.store.mark import MARK_NAME, read_mark
 from amqbroker.store.ranges import Ranges
 from amqbroker.store.records import (
@@ -39,7 +39,7 @@ from amqbroker.store.records import (
     SNAPSHOT_NAME,
     RecordError,
     RecordVisitor,
-    SegmentPart,
+    SegmentRecord,
     journal_name,
     read_entry,
     read_file_header,
@@ -60,10 +60,10 @@ class Problem:
     def __init__(self, file: str, offset: int, description: str) -> None:
         self.file = file
         self.offset = offset
-        self.what = description
+        self.description = description
 
     def __str__(self) -> str:
-        return f"{self.file}, offset {self.offset}: {self.what}"
+        return f"{self.file}, offset {self.offset}: {self.description}"
 
 
 @final
@@ -96,7 +96,7 @@ class Recovered:
     For the journal as a whole:
     - `sequence` is the last block, and `snapshot_sequence` the last that the snapshot covers.
     - The snapshot lists every surviving queue with an id below `snapshot_queue_id`.
-    - `undone` lists the definitions that were replaced or deleted after the snapshot.
+    - `superseded` lists the definitions that were replaced or deleted after the snapshot.
     - The mark requires files `marked_oldest` (0 if unknown) and `marked_number`, and block
       `marked_sequence`, to exist.
     """
@@ -117,7 +117,7 @@ class Recovered:
         self.sequence = 0
         self.snapshot_sequence = 0
         self.snapshot_queue_id = 1
-        self.undone: list[tuple[bytes, bytes]] = []
+        self.superseded: list[tuple[bytes, bytes]] = []
         self.marked_number = 0
         self.marked_sequence = 0
         self.marked_oldest = 0
@@ -125,9 +125,9 @@ class Recovered:
         self.problems: list[Problem] = []
         self.torn_tail: Problem | None = None
         # Whether the tail is only unused zero padding.
-        self.tail_is_room = False
+        self.tail_is_padding = False
 
-    def misses_blocks(self) -> bool:
+    def has_missing_blocks(self) -> bool:
         """Return whether synced blocks are missing from the end, which a crash cannot explain."""
         return self.marked_sequence > self.sequence
 
@@ -152,14 +152,14 @@ class QueueState:
 class _Queue:
     """The state of one queue during replay.
 
-    `entries` come from earlier files. `fresh` indexes the queue's messages in the current file, and
-    is None if there are none.
+    `entries` come from earlier files. `file_index` indexes the queue's messages in the current
+    file, and is None if there are none.
     """
 
     __slots__ = (
         "deliveries",
         "entries",
-        "fresh",
+        "file_index",
         "next_index",
         "next_segment",
         "redelivered",
@@ -168,7 +168,7 @@ class _Queue:
 
     def __init__(self) -> None:
         self.entries: dict[int, Entry] = {}
-        self.fresh: FileIndex | None = None
+        self.file_index: FileIndex | None = None
         self.next_index: i64 = 0
         self.next_segment: i64 = 1
         self.segments = RecoveredSegments()
@@ -191,9 +191,9 @@ class _Queue:
 
     def forget(self, first: i64, last: i64) -> None:
         """Remove a range of entries that were settled or moved to a segment."""
-        if self.fresh is not None:
-            self.fresh.drop(first, last)
-        self.entries = without(self.entries, first, last)
+        if self.file_index is not None:
+            self.file_index.drop(first, last)
+        self.entries = remove_range(self.entries, first, last)
 
 
 class Recovery(RecordVisitor):
@@ -226,11 +226,11 @@ class Recovery(RecordVisitor):
             try:
                 read_records(data, reader.start, reader.end, self)
             except RecordError as error:
-                raise _damaged_snapshot(error.offset, error.what) from error
+                raise _damaged_snapshot(error.offset, error.description) from error
         if reader.damage:
             raise _damaged_snapshot(*reader.damage[0])
         if reader.tail >= 0:
-            raise _damaged_snapshot(reader.tail, reader.tail_what)
+            raise _damaged_snapshot(reader.tail, reader.tail_description)
         if not self._snapshot_is_complete:
             raise _damaged_snapshot(len(data), "the end is missing")
         self._result.snapshot_sequence = header.number
@@ -287,8 +287,8 @@ class Recovery(RecordVisitor):
             self._add_block(name, data, reader, file)
         self._decode_live_messages(data)
         if reader.tail >= 0:
-            self._report_tail(name, reader.tail, reader.tail_what, len(data), is_last)
-            self._result.tail_is_room = reader.tail_is_room()
+            self._report_tail(name, reader.tail, reader.tail_description, len(data), is_last)
+            self._result.tail_is_padding = reader.tail_is_padding()
 
     def finish(self) -> Recovered:
         """Return the recovered state. Call this after the last file."""
@@ -337,7 +337,7 @@ class Recovery(RecordVisitor):
             )
         elif result.marked_number > last:
             description = f"{journal_name(result.marked_number)} was the newest file and is missing"
-        elif result.misses_blocks():
+        elif result.has_missing_blocks():
             description = (
                 f"blocks up to {result.marked_sequence} were synced, but the journal files end with"
                 f" block {result.sequence}"
@@ -346,7 +346,9 @@ class Recovery(RecordVisitor):
             description = f"{journal_name(result.marked_oldest)} was the oldest file and is missing"
         torn = result.torn_tail
         if torn is not None:
-            torn.what = ("" if result.misses_blocks() else "torn by a crash: ") + torn.what
+            torn.description = (
+                "" if result.has_missing_blocks() else "torn by a crash: "
+            ) + torn.description
         if description:
             # Data is missing, so any STOPPED record found may not be from the last shutdown.
             result.clean = False
@@ -373,10 +375,10 @@ class Recovery(RecordVisitor):
             queue.next_index = index + 1
         elif queue.segments.has(index):
             return
-        if queue.fresh is None:
-            queue.fresh = FileIndex()
+        if queue.file_index is None:
+            queue.file_index = FileIndex()
             self._queues_in_file.append(queue)
-        queue.fresh.add(index, record_at)
+        queue.file_index.add(index, record_at)
         if record_at != message_at:
             self._message_offsets[record_at] = message_at
 
@@ -385,8 +387,8 @@ class Recovery(RecordVisitor):
         messages: dict[int, Message] = {}
         message: Message | None = None
         for queue in self._queues_in_file:
-            assert queue.fresh is not None
-            for record_at in queue.fresh.offsets():
+            assert queue.file_index is not None
+            for record_at in queue.file_index.offsets():
                 if not self._message_offsets:
                     message = read_message(data, record_at, message)
                 else:
@@ -398,7 +400,7 @@ class Recovery(RecordVisitor):
                 entry.state = WRITTEN
                 entry.file = self._file
                 queue.entries[entry.index] = entry
-            queue.fresh = None
+            queue.file_index = None
         self._queues_in_file = []
         self._message_offsets = {}
 
@@ -411,7 +413,7 @@ class Recovery(RecordVisitor):
         if self._is_after_snapshot and not queue.segments.is_empty():
             queue.segments.settle(first, last)
 
-    def on_segment(self, part: SegmentPart) -> None:
+    def on_segment(self, part: SegmentRecord) -> None:
         """Apply a SEGMENT record, which moves entries into a segment or shrinks its valid part."""
         queue = self._queue_of(part.queue_id)
         if part.last >= queue.next_index:
@@ -438,7 +440,7 @@ class Recovery(RecordVisitor):
             queue.next_index = index + 1
         queue.deliveries[index] = deliveries
 
-    def on_number(self, queue_id: i64, source: i64, number: i64) -> None:
+    def on_publish_number(self, queue_id: i64, source: i64, number: i64) -> None:
         self._result.numbers.setdefault(queue_id, {})[source] = int(number)
 
     def on_define(self, key: bytes, value: bytes) -> None:
@@ -454,7 +456,7 @@ class Recovery(RecordVisitor):
     def _record_superseded(self, key: bytes, value: bytes) -> None:
         before = self._result.definitions.get(key, value)
         if before != value:
-            self._result.undone.append((key, before))
+            self._result.superseded.append((key, before))
 
     def on_stopped(self) -> None:
         """Record a clean shutdown. Any later block or file cancels this."""
@@ -518,7 +520,7 @@ class Recovery(RecordVisitor):
         try:
             read_records(data, reader.start, reader.end, self)
         except RecordError as error:
-            self._report(name, error.offset, error.what)
+            self._report(name, error.offset, error.description)
 
     def _report(self, name: str, offset: int, description: str) -> None:
         self._result.problems.append(Problem(name, offset, description))
@@ -556,7 +558,7 @@ def _damaged_snapshot(offset: int, description: str) -> DiskError:
     )
 
 
-def fold(snapshot: bytes | None, files: list[tuple[int, bytes]]) -> Recovered:
+def recover_from_bytes(snapshot: bytes | None, files: list[tuple[int, bytes]]) -> Recovered:
     """Recover the state from an optional snapshot and journal files, given oldest first."""
     recovery = Recovery()
     if snapshot is not None:

@@ -32,12 +32,12 @@ def encode(writer: BlockWriter, entries: list[Entry], logs: dict[int, QueueLog])
             writer.ranges(SETTLED_RANGES, queue_id, ranges)
 
 
-def forget(entries: list[Entry], logs: dict[int, QueueLog]) -> None:
+def release_replaced(entries: list[Entry], logs: dict[int, QueueLog]) -> None:
     """Release the entries' files and segments, now that their settlement is durable."""
     for entry in entries:
         log = logs.get(entry.queue_id)
         if log is not None and entry.file != IN_SEGMENT:
-            log.leave(entry.file, 1)
+            log.subtract_live(entry.file, 1)
     for queue_id, ranges in ranges_of(in_segments(entries)).items():
         if queue_id in logs:
             logs[queue_id].backlog.settle(ranges)

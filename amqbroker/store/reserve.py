@@ -60,4 +60,4 @@ class Reserve:
                 file.sync()
             finally:
                 file.close()
-            disk.sync_folder()
+            disk.sync_directory()

@@ -7,7 +7,7 @@ from typing import Final
 from mypy_extensions import i64
 
 from amqbroker.message import IN_SEGMENT, REPLACED, WRITTEN, Entry
-from amqbroker.store.in_flight import InFlightBatch, Rewritten
+from amqbroker.store.in_flight import InFlightBatch, RewrittenEntry
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.records import BlockWriter
 
@@ -29,7 +29,7 @@ def encode(writer: BlockWriter, entries: list[Entry], number: i64, taken: InFlig
     del entries[:done]
 
 
-def encode_kept(
+def encode_replaced(
     writer: BlockWriter, entries: list[Entry], number: i64, taken: InFlightBatch
 ) -> None:
     """Rewrite REPLACED entries in a relief batch, if their total size is small.
@@ -44,13 +44,13 @@ def encode_kept(
 
 
 def _write(writer: BlockWriter, entry: Entry, number: i64, taken: InFlightBatch) -> i64:
-    taken.rewritten.append(Rewritten(entry, entry.file))
+    taken.rewritten.append(RewrittenEntry(entry, entry.file))
     entry.file = number
     writer.message(entry)
     return entry.message.cost
 
 
-def count(taken: InFlightBatch, logs: dict[int, QueueLog]) -> None:
+def update_live_counts(taken: InFlightBatch, logs: dict[int, QueueLog]) -> None:
     """Move the live counts of the batch's rewritten entries to their new file."""
     for each in taken.rewritten:
         log = logs.get(each.entry.queue_id)

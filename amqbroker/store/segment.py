@@ -9,9 +9,9 @@ from mypy_extensions import i64
 
 from amqbroker.message import IN_SEGMENT, WRITTEN, Entry
 from amqbroker.store.ranges import Ranges, difference
-from amqbroker.store.records import FILE_HEADER_BYTES, SegmentPart
+from amqbroker.store.records import FILE_HEADER_BYTES, SegmentRecord
 from amqbroker.store.segments import (
-    KEPT,
+    FLAG_DURABLE,
     SegmentReader,
     SegmentWriter,
     segment_crc,
@@ -27,40 +27,41 @@ class Segment:
     - `count` is the number of durable messages, including the `settled` ones. Their bodies total
       `body_bytes`.
     - `size` is the valid length of the file, of which `readable` bytes have been written. No
-      durable message lies beyond `kept_size`.
+      durable message lies beyond `durable_size`.
     - `expires_from` is the earliest expiry time, or 0 if no message expires. `expires_until` is the
       latest, or 0 if some message never expires.
 
     Read progress:
     - `unread` messages, with bodies totalling `unread_bytes`, are ready and only on disk.
-    - `handed` durable messages were read, and are now in memory or settled. `settled_before` were
+    - `durable_read` durable messages were read, and are now in memory or settled.
+    `settled_at_recovery` were
       already settled at recovery.
     - The part that was never read starts at index `read_to` and byte `offset`.
-    - Below that index, only the evicted messages in `again` are unread. `again_transient` is the
+    - Below that index, only the evicted messages in `evicted` are unread. `evicted_transient` is
+    the
       subset that is not durable.
-    - `out` transient messages are unacknowledged and exist only in this file.
+    - `unacked_transient` transient messages are unacknowledged and exist only in this file.
     """
 
     __slots__ = (
         "_seek_indexes",
         "_seek_offsets",
-        "again",
-        "again_transient",
         "body_bytes",
         "count",
         "crc",
+        "durable_read",
+        "durable_size",
+        "evicted",
+        "evicted_transient",
         "expires_from",
         "expires_until",
         "first",
-        "handed",
         "is_damaged",
-        "kept_size",
         "last",
         "messages",
         "name",
         "number",
         "offset",
-        "out",
         "queue_id",
         "read_to",
         "readable",
@@ -68,8 +69,9 @@ class Segment:
         "searching",
         "seed",
         "settled",
-        "settled_before",
+        "settled_at_recovery",
         "size",
+        "unacked_transient",
         "unread",
         "unread_bytes",
     )
@@ -85,22 +87,22 @@ class Segment:
         self.count: i64 = 0
         self.messages: i64 = 0
         self.settled = Ranges()
-        self.settled_before: i64 = 0
+        self.settled_at_recovery: i64 = 0
         self.size: i64 = 0
-        self.kept_size: i64 = 0
+        self.durable_size: i64 = 0
         self.readable: i64 = 0
         self.unread: i64 = 0
         self.unread_bytes: i64 = 0
         self.body_bytes: i64 = 0
         self.expires_from: i64 = 0
         self.expires_until: i64 = 0
-        self.handed: i64 = 0
+        self.durable_read: i64 = 0
         self.read_to: i64 = first
         self.offset: i64 = FILE_HEADER_BYTES
         self.searching = False
-        self.again = Ranges()
-        self.again_transient = Ranges()
-        self.out: i64 = 0
+        self.evicted = Ranges()
+        self.evicted_transient = Ranges()
+        self.unacked_transient: i64 = 0
         # Seek points: the index and offset at which each earlier read started.
         self._seek_indexes: list[int] = []
         self._seek_offsets: list[int] = []
@@ -111,9 +113,9 @@ class Segment:
         """Return the number of messages that would be recovered after a crash."""
         return self.count - self.settled.total
 
-    def part(self, added_from: i64) -> SegmentPart:
+    def to_record(self, added_from: i64) -> SegmentRecord:
         """Build the SEGMENT record that describes the current state."""
-        return SegmentPart(
+        return SegmentRecord(
             self.queue_id,
             self.number,
             self.seed,
@@ -121,17 +123,17 @@ class Segment:
             self.last,
             added_from,
             self.count,
-            min(self.kept_size, self.size),
+            min(self.durable_size, self.size),
             self.body_bytes,
             self.expires_from,
             self.expires_until,
         )
 
-    def update(self, part: SegmentPart) -> None:
+    def update_record(self, part: SegmentRecord) -> None:
         """Update a pending SEGMENT record after the segment has grown."""
         part.last = self.last
         part.count = self.count
-        part.size = min(self.kept_size, self.size)
+        part.size = min(self.durable_size, self.size)
         part.body_bytes = self.body_bytes
         part.expires_from = self.expires_from
         part.expires_until = self.expires_until
@@ -147,15 +149,15 @@ class Segment:
         if self.expires_from == 0 or 0 < writer.expires_from < self.expires_from:
             self.expires_from = writer.expires_from
         self.size += writer.size
-        if writer.kept > 0:
-            self.kept_size = self.size
-        self.count += writer.kept
-        self.body_bytes += writer.kept_body_bytes
+        if writer.durable_count > 0:
+            self.durable_size = self.size
+        self.count += writer.durable_count
+        self.body_bytes += writer.durable_body_bytes
         self.messages += messages
         self.unread += messages
         self.unread_bytes += writer.body_bytes
 
-    def punch(self, holes: list[tuple[int, int]]) -> None:
+    def add_holes(self, holes: list[tuple[int, int]]) -> None:
         """Record the holes of a new segment: the indexes in its range that have no message.
 
         They are counted as settled messages, so it is harmless if the journal settles them again.
@@ -164,14 +166,14 @@ class Segment:
         for first, last in holes:
             self.settled.add(first, last)
         self.count += self.settled.total
-        self.handed += self.settled.total
+        self.durable_read += self.settled.total
         self.body_bytes = self.body_bytes * self.count // messages
 
     def knows_holes(self) -> bool:
         """Return whether `count` covers every index in the range, with holes counted as settled."""
         return self.count == self.last - self.first + 1
 
-    def learn_holes(self, data: bytes) -> list[tuple[int, int]]:
+    def scan_holes(self, data: bytes) -> list[tuple[int, int]]:
         """Find and record the holes of a segment that no consumer is reading, and return them.
 
         `data` is the file's content after its header.
@@ -182,7 +184,7 @@ class Segment:
         unknown = self.last - self.first + 1 - self.count
         self.body_bytes += self.body_bytes * unknown // max(self.count, 1)
         self.count += unknown
-        self.handed += unknown
+        self.durable_read += unknown
         return holes
 
     def _find_holes(self, data: bytes) -> list[tuple[int, int]]:
@@ -192,7 +194,7 @@ class Segment:
         expected = self.first
         while reader.next_block():
             while reader.next_record() is not None:
-                if reader.flags & KEPT != 0 and reader.index <= self.last:
+                if reader.flags & FLAG_DURABLE != 0 and reader.index <= self.last:
                     if reader.index > expected:
                         holes.append((int(expected), int(reader.index) - 1))
                     expected = reader.index + 1
@@ -200,36 +202,36 @@ class Segment:
             holes.append((int(expected), int(self.last)))
         return holes
 
-    def hand_out(self, writer: SegmentWriter) -> None:
+    def mark_new_as_read(self, writer: SegmentWriter) -> None:
         """Mark a new segment as fully read, because its messages are unacknowledged."""
         self._seek_indexes = writer.block_firsts
         self._seek_offsets = [offset + FILE_HEADER_BYTES for offset in writer.block_offsets]
-        self.handed += writer.kept
+        self.durable_read += writer.durable_count
         self.read_to = self.last + 1
         self.offset = self.size
         self.unread = 0
         self.unread_bytes = 0
 
-    def forget_reads(self) -> None:
+    def reset_reads(self) -> None:
         """Reset the read progress to the state that recovery would produce."""
         self.recovered = True
-        self.settled_before = self.settled.total
-        self.handed = 0
+        self.settled_at_recovery = self.settled.total
+        self.durable_read = 0
         self.read_to = self.first
         self.offset = FILE_HEADER_BYTES
         self.searching = False
-        self.again = Ranges()
-        self.again_transient = Ranges()
-        self.out = 0
+        self.evicted = Ranges()
+        self.evicted_transient = Ranges()
+        self.unacked_transient = 0
         self._seek_indexes = []
         self._seek_offsets = []
         self.unread = self.live()
         self.unread_bytes = self.body_bytes * self.unread // max(self.count, 1)
 
-    def hand_all(self) -> None:
+    def mark_all_read(self) -> None:
         """Mark every message as read, without loading any."""
-        self.forget_reads()
-        self.handed = self.unread
+        self.reset_reads()
+        self.durable_read = self.unread
         self.read_to = self.last + 1
         self.offset = self.size
         self._seek_indexes = [int(self.first)]
@@ -237,14 +239,14 @@ class Segment:
         self.unread = 0
         self.unread_bytes = 0
 
-    def hand(self, indexes: list[int]) -> bool:
+    def mark_unacked(self, indexes: list[int]) -> bool:
         """Mark the given messages as unacknowledged and all others as unread.
 
         Return False, and change nothing, if the segment's holes are unknown.
         """
         if self.last - self.first + 1 != self.count:
             return False
-        self.hand_all()
+        self.mark_all_read()
         unacknowledged = Ranges()
         for index in indexes:
             unacknowledged.add(index, index)
@@ -252,27 +254,29 @@ class Segment:
         for first, last in difference(
             difference(whole, self.settled.items()), unacknowledged.items()
         ):
-            self.again.add(first, last)
-        self.unread = self.again.total
-        self.handed -= self.unread
+            self.evicted.add(first, last)
+        self.unread = self.evicted.total
+        self.durable_read -= self.unread
         self.unread_bytes = self.body_bytes * self.unread // self.count
         return True
 
     def has_unread(self, index: i64, flags: i64) -> bool:
         """Return whether the record with this index and these flags is ready and only on disk."""
         if index < self.read_to:
-            return self.again.contains(index)
-        return not self.recovered or (flags & KEPT != 0 and not self.settled.contains(index))
+            return self.evicted.contains(index)
+        return not self.recovered or (
+            flags & FLAG_DURABLE != 0 and not self.settled.contains(index)
+        )
 
     def was_read(self, index: i64) -> bool:
         """Return whether `index` lies in the part that has been read."""
         return self.first <= index < self.read_to
 
-    def can_read_again(self) -> bool:
+    def can_reread(self) -> bool:
         """Return whether the part that counts as read has been written and can be reread."""
         return self.offset <= self.readable
 
-    def mark(self) -> None:
+    def add_seek_point(self) -> None:
         """Record the start of the never-read part as a seek point for later rereads."""
         self._seek_indexes.append(self.read_to)
         self._seek_offsets.append(self.offset)
@@ -281,50 +285,50 @@ class Segment:
         """Return the offset of the last seek point at or before `index`."""
         return self._seek_offsets[bisect_right(self._seek_indexes, index) - 1]
 
-    def give_back(self, entry: Entry) -> bool:
+    def evict(self, entry: Entry) -> bool:
         """Mark a ready entry to be reread. Return False if this segment has no copy of it."""
         index = entry.index
         is_durable = entry.state == WRITTEN
         if entry.file != IN_SEGMENT or not self.first <= index < self.read_to:
             return False
-        self.again.add(index, index)
+        self.evicted.add(index, index)
         self.unread += 1
         self.unread_bytes += entry.message.body_bytes()
         if is_durable:
-            self.handed -= 1
+            self.durable_read -= 1
         else:
-            self.again_transient.add(index, index)
+            self.evicted_transient.add(index, index)
         return True
 
-    def take_again(self, last: i64, durable: i64) -> i64:
+    def finish_reread(self, last: i64, durable: i64) -> i64:
         """Account for rereading the evicted messages up to `last`, and return how many were due.
 
         `durable` is the number of durable messages actually found. Any others were lost to damage
         and are subtracted from `count`.
         """
-        wanted = self.again.take_until(last)
-        self.count -= wanted - self.again_transient.take_until(last) - durable
+        wanted = self.evicted.remove_through(last)
+        self.count -= wanted - self.evicted_transient.remove_through(last) - durable
         return wanted
 
-    def keep_again(self) -> list[tuple[int, int]]:
+    def cancel_rereads(self) -> list[tuple[int, int]]:
         """Cancel the reread of all evicted messages, and return the ranges of the durable ones.
 
         Those remain live until the caller settles them.
         """
-        durable = self.again.without(self.again_transient)
+        durable = self.evicted.without(self.evicted_transient)
         if durable:
-            self.handed += self.again.total - self.again_transient.total
-        self.unread -= self.again.total
-        self.again = Ranges()
-        self.again_transient = Ranges()
+            self.durable_read += self.evicted.total - self.evicted_transient.total
+        self.unread -= self.evicted.total
+        self.evicted = Ranges()
+        self.evicted_transient = Ranges()
         return durable
 
-    def cut(self, last: i64, size: i64) -> None:
+    def drop_unread_after(self, last: i64, size: i64) -> None:
         """Drop all unread messages after index `last` and offset `size`."""
-        settled_since = self.settled.total - self.settled_before
-        self.settled.cut(last)
-        self.settled_before = self.settled.total - settled_since
-        count = self.settled_before + self.handed
+        settled_since = self.settled.total - self.settled_at_recovery
+        self.settled.remove_after(last)
+        self.settled_at_recovery = self.settled.total - settled_since
+        count = self.settled_at_recovery + self.durable_read
         if self.count > 0:
             self.body_bytes = self.body_bytes * count // self.count
         self.count = count
@@ -334,12 +338,12 @@ class Segment:
         self.unread = 0
         self.unread_bytes = 0
 
-    def forget(self) -> None:
+    def invalidate(self) -> None:
         """Invalidate all messages in the segment."""
         self.count = 0
         self.body_bytes = 0
         self.settled = Ranges()
-        self.settled_before = 0
+        self.settled_at_recovery = 0
         self.unread = 0
         self.unread_bytes = 0
 
@@ -360,7 +364,7 @@ def bisect_segments(segments: list[Segment], index: i64) -> i64:
     return low
 
 
-def cut_short(segment: Segment) -> str:
+def describe_truncation(segment: Segment) -> str:
     """Describe the problem of a segment file that is shorter than its valid part."""
     return f"the file is truncated: expected {segment.size} bytes"
 

@@ -12,7 +12,7 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.store.batch import Batch
-from amqbroker.store.records import SegmentPart
+from amqbroker.store.records import SegmentRecord
 from amqbroker.store.segment import Segment
 from amqbroker.store.segments import segment_name
 
@@ -42,9 +42,9 @@ class SegmentWrite:
         self.end: i64 = offset
         self.chunks: list[bytes] = []
         self.sync = False
-        self.part: SegmentPart | None = None
+        self.part: SegmentRecord | None = None
 
-    def landed(self) -> None:
+    def mark_readable(self) -> None:
         """Make the written data readable, up to the segment's current valid size."""
         segment = self.segment
         segment.readable = max(segment.readable, min(self.end, segment.size))
@@ -61,12 +61,12 @@ class SegmentOutbox:
         self.writes: list[SegmentWrite] = []
         # The pending writes that can still be extended, by segment name.
         self._open_writes: dict[str, SegmentWrite] = {}
-        self.parts: list[SegmentPart] = []
+        self.parts: list[SegmentRecord] = []
         # Files to delete, in order, with their remaining sizes.
         self.unlinks: dict[str, int] = {}
         # Number of those files that were already scheduled when the last batch was taken.
         self._older_unlinks: i64 = 0
-        self.set_aside: list[str] = []
+        self.quarantined: list[str] = []
         # Segments of deleted queues that are still being read, by name.
         self._pinned: dict[str, Segment] = {}
         # Segments whose messages were superseded, and which must stay until the replacements are on
@@ -79,7 +79,7 @@ class SegmentOutbox:
 
     def has_work(self) -> bool:
         """Return whether any operation is pending."""
-        return bool(self.writes or self.parts or self.unlinks or self.set_aside)
+        return bool(self.writes or self.parts or self.unlinks or self.quarantined)
 
     def write(self, segment: Segment, offset: i64, chunks: list[bytes], added_from: i64) -> None:
         """Schedule an append to a segment whose previous size was `offset`.
@@ -98,10 +98,10 @@ class SegmentOutbox:
             return
         write.sync = True
         if write.part is None:
-            write.part = segment.part(added_from)
+            write.part = segment.to_record(added_from)
             self.parts.append(write.part)
         else:
-            segment.update(write.part)
+            segment.update_record(write.part)
 
     def unlink(self, segment: Segment) -> None:
         """Schedule a segment for deletion."""
@@ -121,28 +121,28 @@ class SegmentOutbox:
         if self._pinned.pop(segment.name, None) is not None:
             self.unlink(segment)
 
-    def keep_aside(self, segment: Segment) -> None:
+    def quarantine(self, segment: Segment) -> None:
         """Schedule a damaged segment to be renamed instead of deleted."""
-        self.set_aside.append(segment.name)
+        self.quarantined.append(segment.name)
         self._invalidate(segment)
 
     def _invalidate(self, segment: Segment) -> None:
         """Record the segment as invalid, so that recovery does not look for its file."""
         if segment.count > 0:
-            segment.forget()
-            self.parts.append(segment.part(segment.last + 1))
+            segment.invalidate()
+            self.parts.append(segment.to_record(segment.last + 1))
 
-    def waiting_bytes(self) -> int:
+    def pending_bytes(self) -> int:
         """Return the total size of the pending writes."""
         return sum(len(chunk) for write in self.writes for chunk in write.chunks)
 
-    def hand_over(self, batch: Batch, is_awaited: bool) -> None:
+    def fill_batch(self, batch: Batch, is_awaited: bool) -> None:
         """Move the pending writes and renames into `batch`, and as many deletions as fit."""
         batch.segments = self.writes
-        batch.set_aside = self.set_aside
+        batch.quarantined = self.quarantined
         self.writes = []
         self._open_writes = {}
-        self.set_aside = []
+        self.quarantined = []
         self._replaced_before = self.replaced
         self.replaced = {}
         if self.unlinks:
@@ -159,7 +159,7 @@ class SegmentOutbox:
                 if left > 0:
                     # The file exceeds the budget, so truncate it now and finish in later batches.
                     self.unlinks[name] = size - left
-                    batch.cuts.append((name, int(size - left)))
+                    batch.truncations.append((name, int(size - left)))
                 break
             left -= size + DELETE_OVERHEAD_BYTES
             batch.unlinks.append(name)
@@ -167,24 +167,24 @@ class SegmentOutbox:
             del self.unlinks[name]
         self._older_unlinks = len(self.unlinks)
 
-    def take_back(self, batch: Batch) -> None:
+    def roll_back(self, batch: Batch) -> None:
         """Restore a refused batch's operations ahead of newer ones. Its deletions get size 0, so
         that the next batch's budget covers them.
         """
         self.writes = batch.segments + self.writes
         self.unlinks = {**dict.fromkeys(batch.unlinks, 0), **self.unlinks}
-        self.set_aside = batch.set_aside + self.set_aside
+        self.quarantined = batch.quarantined + self.quarantined
         self.replaced = {**self._replaced_before, **self.replaced}
-        self.keep_here()
+        self.serve_from_memory()
 
-    def keep_here(self) -> None:
+    def serve_from_memory(self) -> None:
         """Serve the pending writes from memory while the disk does not accept them."""
         self.refused = {}
         for write in self.writes:
             # Join the chunks once here instead of on every read.
             write.chunks = [b"".join(write.chunks)]
             self.refused.setdefault(write.name, []).append(write)
-            write.landed()
+            write.mark_readable()
 
     def read_length(self, name: str, offset: i64, length: i64) -> i64:
         """Shorten a read so that it lies either entirely on disk or entirely in memory."""
@@ -202,42 +202,42 @@ class SegmentOutbox:
         start = offset - writes[0].offset
         return b"".join(chunks)[start : start + length]
 
-    def awaiting(self) -> dict[str, bool]:
+    def unwritten_segments(self) -> dict[str, bool]:
         """Return the segments that have pending writes or are waiting for replacement messages."""
         return {**self.replaced, **{write.name: True for write in self.writes}}
 
-    def has_awaiting(self) -> bool:
+    def has_unwritten(self) -> bool:
         """Return whether any segment has pending writes or is waiting for replacement messages."""
         return bool(self.writes or self.replaced)
 
     def can_unlink(self) -> bool:
         """Return whether a file can be removed without first writing any segment data."""
-        return any(name not in self.replaced for name in [*self.unlinks, *self.set_aside])
+        return any(name not in self.replaced for name in [*self.unlinks, *self.quarantined])
 
-    def hand_over_idle(self, batch: Batch) -> None:
+    def fill_relief_batch(self, batch: Batch) -> None:
         """Move into a relief batch the removals that depend on no write. Call `prune` first."""
-        awaiting = self.awaiting()
+        awaiting = self.unwritten_segments()
         batch.unlinks = [name for name in self.unlinks if name not in awaiting]
-        batch.set_aside = [name for name in self.set_aside if name not in awaiting]
+        batch.quarantined = [name for name in self.quarantined if name not in awaiting]
         self.unlinks = {name: left for name, left in self.unlinks.items() if name in awaiting}
-        self.set_aside = [name for name in self.set_aside if name in awaiting]
+        self.quarantined = [name for name in self.quarantined if name in awaiting]
         self._older_unlinks = 0
         self._replaced_before = {}
 
-    def prune(self) -> list[SegmentPart]:
+    def prune(self) -> list[SegmentRecord]:
         """Cancel pending writes to segments that are about to be removed.
 
         Return the SEGMENT records of the cancelled writes. All their messages have left the queue.
         """
-        doomed = dict.fromkeys([*self.unlinks, *self.set_aside], True)
+        doomed = dict.fromkeys([*self.unlinks, *self.quarantined], True)
         is_new: dict[str, bool] = {}
         for write in self.writes:
             if write.name in doomed and write.name not in self.replaced:
                 is_new.setdefault(write.name, write.offset == 0)
         if not is_new:
             return []
-        pruned: list[SegmentPart] = []
-        kept: list[SegmentPart] = []
+        pruned: list[SegmentRecord] = []
+        kept: list[SegmentRecord] = []
         for part in self.parts:
             name = segment_name(part.queue_id, part.number)
             if name not in is_new:

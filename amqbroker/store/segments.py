@@ -28,17 +28,17 @@ from amqbroker.store.records import as_i16, as_i32, file_header, header_crc
 
 SEGMENT_MAGIC: Final = b"AMQBSEGM"
 SEGMENT_MARKER: Final = b"segb"
-SEGMENTS_FOLDER: Final = "queues"
+SEGMENTS_DIRECTORY: Final = "queues"
 SEGMENT_SUFFIX: Final = ".seg"
 SEGMENT_BLOCK_HEADER_BYTES: Final = 36
 # Size of a record's fixed fields, with and without the address and header lengths.
 RECORD_FIXED_BYTES: Final = 30
 SHORT_RECORD_FIXED_BYTES: Final = 24
 
-KEPT: Final = 1
-REDELIVERED: Final = 2
-PERSISTENT: Final = 4
-LIKE: Final = 8
+FLAG_DURABLE: Final = 1
+FLAG_REDELIVERED: Final = 2
+FLAG_PERSISTENT: Final = 4
+FLAG_SAME_HEADER: Final = 8
 
 # Bit layout of the 64-bit field at offset 16 of a record: delivery count, flags and body length.
 DELIVERIES_SHIFT: Final = 48
@@ -55,7 +55,7 @@ LARGE_BODY_BYTES: Final = 64 * 1024
 
 def segment_name(queue_id: int, number: int) -> str:
     """Return a segment's path relative to the data directory."""
-    return f"{SEGMENTS_FOLDER}/{queue_id}-{number}{SEGMENT_SUFFIX}"
+    return f"{SEGMENTS_DIRECTORY}/{queue_id}-{number}{SEGMENT_SUFFIX}"
 
 
 def segment_header(queue_id: int, seed: bytes) -> bytes:
@@ -79,10 +79,10 @@ class SegmentWriter:
         self.block_firsts: list[int] = []
         self.block_offsets: list[int] = []
         self.size: i64 = 0  # total size of the blocks closed since `begin`
-        self.kept: i64 = 0  # number of durable messages since `begin`
+        self.durable_count: i64 = 0  # number of durable messages since `begin`
         # Body sizes since `begin`, of all messages and of the durable ones.
         self.body_bytes: i64 = 0
-        self.kept_body_bytes: i64 = 0
+        self.durable_body_bytes: i64 = 0
         # Earliest expiry time since `begin` (0 if no message expires), and latest expiry time (0 if
         # some message never expires).
         self.expires_from: i64 = 0
@@ -106,9 +106,9 @@ class SegmentWriter:
         self.block_firsts = []
         self.block_offsets = []
         self.size = 0
-        self.kept = 0
+        self.durable_count = 0
         self.body_bytes = 0
-        self.kept_body_bytes = 0
+        self.durable_body_bytes = 0
         self.expires_from = 0
         self.expires_until = -1
 
@@ -122,19 +122,19 @@ class SegmentWriter:
         state = entry.state
         flags: i64 = 0
         if state in (WRITTEN, PENDING):
-            flags = KEPT
-            self.kept += 1
-            self.kept_body_bytes += len(body)
+            flags = FLAG_DURABLE
+            self.durable_count += 1
+            self.durable_body_bytes += len(body)
         self.body_bytes += len(body)
         self._note_expiry(entry.expires_at)
         if entry.redelivered:
-            flags |= REDELIVERED
+            flags |= FLAG_REDELIVERED
         if message.persistent:
-            flags |= PERSISTENT
+            flags |= FLAG_PERSISTENT
         if self._count == 0:
             self._first = entry.index
         elif header == self._header and address == self._address:
-            flags |= LIKE
+            flags |= FLAG_SAME_HEADER
         self._count += 1
         self._last = entry.index
         write_i64_be(writer, entry.index)
@@ -143,7 +143,7 @@ class SegmentWriter:
             writer,
             i64(as_i16(entry.deliveries)) << DELIVERIES_SHIFT | flags << FLAGS_SHIFT | len(body),
         )
-        if flags & LIKE == 0:
+        if flags & FLAG_SAME_HEADER == 0:
             write_i16_be(writer, i16(len(address)))
             write_i32_be(writer, i32(len(header)))
             writer.write(address)
@@ -236,7 +236,7 @@ class SegmentReader:
         self.searching = searching
         self.problems: list[tuple[int, str]] = []
         self.offset: i64 = base
-        self.wanted: i64 = 0
+        self.needed_bytes: i64 = 0
         # Header fields of the current block.
         self.count: i64 = 0
         self.first: i64 = -1
@@ -294,13 +294,13 @@ class SegmentReader:
         self.flags = flags
         self.deliveries = rest >> DELIVERIES_SHIFT
         body_at = at + SHORT_RECORD_FIXED_BYTES
-        if flags & LIKE == 0:
+        if flags & FLAG_SAME_HEADER == 0:
             body_at = self._read_address(data, at)
         end = body_at + (rest & BODY_MASK)
         assert end <= self._block_end, (self._base + at, end, self._block_end)
         self._next_record = end
         return Message(
-            0, self._address, 0, self._header, data[body_at:end], flags & PERSISTENT != 0
+            0, self._address, 0, self._header, data[body_at:end], flags & FLAG_PERSISTENT != 0
         )
 
     def _read_address(self, data: bytes, at: i64) -> i64:
@@ -317,7 +317,7 @@ class SegmentReader:
             if not self.searching:
                 self.problems.append((self.offset, "a block is incomplete"))
             self.offset = self._end
-        self.wanted = wanted
+        self.needed_bytes = wanted
         return False
 
     def _find_header(self, at: i64) -> bool:
@@ -333,7 +333,7 @@ class SegmentReader:
             found = self._data.find(SEGMENT_MARKER, found + 1)
         self._next_block_at = max(at + 1, len(self._data) - len(SEGMENT_MARKER) + 1)
         self.offset = min(self._base + self._next_block_at, self._end)
-        self.wanted = SEGMENT_BLOCK_HEADER_BYTES
+        self.needed_bytes = SEGMENT_BLOCK_HEADER_BYTES
         return False
 
     def _header_is_valid(self, at: i64) -> bool:

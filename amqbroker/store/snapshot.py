@@ -36,10 +36,10 @@ def encode_snapshot(journal: Journal, sequence: i64, replaced: list[Entry]) -> b
         writer.next_index(log.queue_id, log.next_index)
         for segment in log.backlog.segments:
             if segment.live() > 0:
-                writer.segment(segment.part(segment.last + 1))
+                writer.segment(segment.to_record(segment.last + 1))
                 if segment.settled.total:
                     writer.ranges(SETTLED_RANGES, log.queue_id, segment.settled.items())
-        writer.ranges(DELIVERIES, log.queue_id, log.counts.kept(log.backlog))
+        writer.ranges(DELIVERIES, log.queue_id, log.counts.for_snapshot(log.backlog))
     encode(writer, in_segments(replaced), journal.logs)
     for key, value in journal.definitions.items():
         writer.define(key, value)

@@ -26,7 +26,7 @@ from anyio import to_thread
 from amqbroker.store.batch import SMALL_BYTES, Batch
 
 # Completion callback for a batch. It receives the error, or None on success.
-Done = Callable[[Exception | None], object]
+WriteCallback = Callable[[Exception | None], object]
 
 # The disk counts as fast while small batches average less than this.
 FAST_WRITE_S: Final = 0.0005
@@ -49,12 +49,12 @@ class Files(Protocol):
 
 
 @final
-class Task:
+class WriteTask:
     """A batch to write, with its completion callback."""
 
     __slots__ = ("batch", "done", "is_small", "loop")
 
-    def __init__(self, batch: Batch, loop: asyncio.AbstractEventLoop, done: Done) -> None:
+    def __init__(self, batch: Batch, loop: asyncio.AbstractEventLoop, done: WriteCallback) -> None:
         self.batch = batch
         self.loop = loop
         self.done = done
@@ -87,8 +87,8 @@ class JournalWriter:
     def __init__(self, files: Files) -> None:
         self._files = files
         # Whether writes on the event loop are allowed.
-        self.is_direct = True
-        self.quick_s = FAST_WRITE_S
+        self.allows_direct_writes = True
+        self.fast_write_s = FAST_WRITE_S
         self._disk_is_fast = False
         # Moving average of the duration of direct writes.
         self._average_s = 0.0
@@ -96,21 +96,21 @@ class JournalWriter:
         self._trial_writes = 0
         self._fastest_s = math.inf
         # The batch scheduled for a direct write on the event loop.
-        self._direct_task: Task | None = None
+        self._direct_task: WriteTask | None = None
         self._is_mark_due = False
-        self._tasks: SimpleQueue[Task | None] = SimpleQueue()
+        self._tasks: SimpleQueue[WriteTask | None] = SimpleQueue()
         self._thread: Thread | None = None
         # Held while a batch is being written.
         self._write_lock = Lock()
 
-    def write(self, batch: Batch, done: Done) -> None:
+    def write(self, batch: Batch, done: WriteCallback) -> None:
         """Start writing a batch.
 
         `done` is called on the running event loop with None once the batch is written, and synced
         if required, or with the error if the write failed.
         """
-        task = Task(batch, asyncio.get_running_loop(), done)
-        if task.is_small and self.is_direct and self._disk_is_fast:
+        task = WriteTask(batch, asyncio.get_running_loop(), done)
+        if task.is_small and self.allows_direct_writes and self._disk_is_fast:
             self._direct_task = task
             task.loop.call_soon(self._write_directly)
         else:
@@ -153,7 +153,7 @@ class JournalWriter:
             self._files.mark()
             self._write_lock.release()
 
-    def _submit_to_thread(self, task: Task) -> None:
+    def _submit_to_thread(self, task: WriteTask) -> None:
         """Pass a batch to the writer thread, starting the thread if necessary."""
         self._tasks.put(task)
         if self._thread is None:
@@ -183,7 +183,7 @@ class JournalWriter:
     def _record_direct_write(self, duration_s: float) -> None:
         """Record a direct write's duration, and fall back to the thread if the disk is slow."""
         self._average_s += AVERAGE_WEIGHT * (duration_s - self._average_s)
-        if self._average_s >= self.quick_s:
+        if self._average_s >= self.fast_write_s:
             self._disk_is_fast = False
             self._trial_writes = 0
             self._fastest_s = math.inf
@@ -192,6 +192,6 @@ class JournalWriter:
         """Record a threaded write's duration, and switch to direct writes if the disk is fast."""
         self._trial_writes += 1
         self._fastest_s = min(self._fastest_s, duration_s)
-        if self._trial_writes >= TRIAL_WRITES and self._fastest_s < self.quick_s:
+        if self._trial_writes >= TRIAL_WRITES and self._fastest_s < self.fast_write_s:
             self._disk_is_fast = True
             self._average_s = self._fastest_s

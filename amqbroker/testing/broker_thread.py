@@ -35,7 +35,7 @@ T = TypeVar("T")
 _selectors: set[selectors.BaseSelector] = set()
 
 
-class Clocks(Environment):
+class ThreadEnvironment(Environment):
     """The environment of a test broker, with clocks that keep running if a test freezes `time`.
 
     `ahead_s` is an offset added to the wall clock.
@@ -52,12 +52,12 @@ class Clocks(Environment):
         """Return the wall-clock time, including the offset."""
         return time.clock_gettime(time.CLOCK_REALTIME) + self.ahead_s
 
-    def began(self, runner: Runner, commands: Commands) -> None:
+    def on_start(self, runner: Runner, commands: Commands) -> None:
         """Keep references to the broker's runner and commands once it has started."""
         self.runner, self.commands = runner, commands
 
 
-class Loop(asyncio.SelectorEventLoop):
+class RealTimeLoop(asyncio.SelectorEventLoop):
     """An event loop whose clock keeps running if a test freezes `time`."""
 
     def time(self) -> float:
@@ -69,9 +69,9 @@ class BrokerThread:
     thread.
     """
 
-    def __init__(self, config: Config, outside: Clocks) -> None:
+    def __init__(self, config: Config, outside: ThreadEnvironment) -> None:
         self.config = config
-        self.outside = outside
+        self.environment = outside
         self._stack = ExitStack()
         self._portal: BlockingPortal = self._stack.enter_context(loop_in_thread())
         self._stop = self._portal.call(anyio.Event)
@@ -85,7 +85,7 @@ class BrokerThread:
                 on_ready=self._ready.set_result,
                 stop=self._stop,
                 close_timeout_s=CLOSE_TIMEOUT_S,
-                environment=self.outside,
+                environment=self.environment,
             )
         except BaseException as error:
             if not self._ready.done():
@@ -105,10 +105,10 @@ class BrokerThread:
 
     @property
     def runner(self) -> Runner:
-        assert self.outside.runner is not None
-        return self.outside.runner
+        assert self.environment.runner is not None
+        return self.environment.runner
 
-    def links_to_nodes(self) -> list[asyncio.Transport | None]:
+    def peer_transports(self) -> list[asyncio.Transport | None]:
         """Return the transports connected to other cluster nodes."""
         return []
 
@@ -122,7 +122,7 @@ class BrokerThread:
 
     def kill(self) -> None:
         """Stop the broker immediately, without writing or sending anything more."""
-        if self.outside.runner is not None:
+        if self.environment.runner is not None:
             self.runner.halt()
         self._running.cancel()
         self._stack.close()
@@ -131,7 +131,7 @@ class BrokerThread:
         """Start a graceful shutdown, as SIGTERM does."""
         self._portal.call(self._stop.set)
 
-    def end(self) -> None:
+    def join(self) -> None:
         """Wait for the shutdown to finish, then stop the thread."""
         try:
             self._running.result(STOP_TIMEOUT_S)
@@ -139,7 +139,7 @@ class BrokerThread:
             self._stack.close()
 
 
-def temporary_folder() -> AbstractContextManager[str]:
+def temporary_data_dir() -> AbstractContextManager[str]:
     """Return a context manager that provides a temporary data directory."""
     return tempfile.TemporaryDirectory(prefix="amqbroker-", ignore_cleanup_errors=True)
 
@@ -148,7 +148,7 @@ def temporary_folder() -> AbstractContextManager[str]:
 def loop_in_thread() -> Iterator[BlockingPortal]:
     """Run an event loop in a background thread, and yield a portal to it."""
     selector = selectors.DefaultSelector()
-    options = {"loop_factory": lambda: Loop(selector)}
+    options = {"loop_factory": lambda: RealTimeLoop(selector)}
     with start_blocking_portal("asyncio", options) as portal:
         _selectors.add(selector)
         try:

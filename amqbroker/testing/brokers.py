@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from amqbroker.config import Config, Listener, User, load
 from amqbroker.core.broker import Broker as Core
 from amqbroker.server.listeners import Address, Listeners
-from amqbroker.testing.broker_thread import BrokerThread, Clocks, temporary_folder
+from amqbroker.testing.broker_thread import BrokerThread, ThreadEnvironment, temporary_data_dir
 from amqbroker.testing.inspection import Inspection, default_vhost
 from amqbroker.testing.quiescence import wait_for_input
 
@@ -82,7 +82,7 @@ class Broker(Inspection):
         """
         if not self._is_killed:
             self._end()
-        self._begin(self._running().outside)
+        self._begin(self._running().environment)
 
     def kill(self) -> None:
         """Stop the broker abruptly, like `kill -9`. Call `restart` to recover from the data on
@@ -100,7 +100,7 @@ class Broker(Inspection):
             self.kill()
         for path in Path(self.config.data_dir).iterdir():
             shutil.rmtree(path) if path.is_dir() else path.unlink()
-        self._begin(Clocks())
+        self._begin(ThreadEnvironment())
 
     def block(self) -> None:
         """Raise a disk alarm, which blocks all publishers until `unblock` is called."""
@@ -117,11 +117,11 @@ class Broker(Inspection):
         """
         thread = self._running()
         wait_for_input([thread])
-        thread.outside.ahead_s += seconds
+        thread.environment.ahead_s += seconds
 
         async def process_due_work() -> None:
             runner = thread.runner
-            runner.node.look_at_clock(runner.now)
+            runner.node.check_clock(runner.now)
             runner.end_turn()
             await runner.wait_turn()
             while runner.node.has_work():
@@ -155,7 +155,7 @@ class Broker(Inspection):
         assert self._life is not None, "this requires a broker started by `broker()`"
         return self._life
 
-    def _begin(self, outside: Clocks) -> None:
+    def _begin(self, outside: ThreadEnvironment) -> None:
         self._life = BrokerThread(self._next_config, outside)
         self._is_killed = False
         listeners = self._life.wait()
@@ -166,7 +166,7 @@ class Broker(Inspection):
 
     def _end(self) -> None:
         self._running().begin_stop()
-        self._running().end()
+        self._running().join()
 
 
 def _with_addresses(config: Config, listeners: Listeners) -> Config:
@@ -221,9 +221,9 @@ def broker(**settings: object) -> Iterator[Broker]:
     """
     with ExitStack() as stack:
         if "data_dir" not in settings:
-            settings["data_dir"] = stack.enter_context(temporary_folder())
-        found = Broker("", 0, 0, configured(settings))
-        found._begin(Clocks())
+            settings["data_dir"] = stack.enter_context(temporary_data_dir())
+        found = Broker("", 0, 0, build_config(settings))
+        found._begin(ThreadEnvironment())
         try:
             yield found
         finally:
@@ -231,7 +231,7 @@ def broker(**settings: object) -> Iterator[Broker]:
                 found._end()
 
 
-def configured(settings: Mapping[str, object]) -> Config:
+def build_config(settings: Mapping[str, object]) -> Config:
     """Return the configuration for a test broker. Raises ConfigError for an invalid setting."""
     environ = {"HOME": os.environ.get("HOME", "")}
     options = {"listeners": ["127.0.0.1:0"], "management": NO_MANAGEMENT, **settings}

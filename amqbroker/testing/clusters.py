@@ -11,24 +11,29 @@ from threading import Event
 from typing import Final, final
 
 from amqbroker.cluster.membership.coordinator import Coordinator
-from amqbroker.cluster.membership.in_memory import CoordinatorInMemory, Shelf
+from amqbroker.cluster.membership.in_memory import InMemoryCoordinator, InMemoryStore
 from amqbroker.config import Cluster as ClusterConfig
 from amqbroker.config import Config
 from amqbroker.server.cluster.peers import PeerAccess, Peers
 from amqbroker.server.runner import Runner
-from amqbroker.testing.broker_thread import STOP_TIMEOUT_S, BrokerThread, Clocks, temporary_folder
-from amqbroker.testing.brokers import Broker, configured
+from amqbroker.testing.broker_thread import (
+    STOP_TIMEOUT_S,
+    BrokerThread,
+    ThreadEnvironment,
+    temporary_data_dir,
+)
+from amqbroker.testing.brokers import Broker, build_config
 from amqbroker.testing.inspection import Inspection
 
 # The time allowed for the nodes to form a cluster.
-MEET_S: Final = 20.0
-LOOK_S: Final = 0.01
+FORMATION_TIMEOUT_S: Final = 20.0
+POLL_INTERVAL_S: Final = 0.01
 # The shared secret, which keeps unrelated local connections from being accepted as nodes.
 SECRET: Final = "of one process, on loopback only"
 
 
 @final
-class CutPeers(Peers):
+class PartitionablePeers(Peers):
     """Peer connections that can be partitioned. Data is delayed until healing, but not lost."""
 
     def __init__(self, runner: Runner, access: PeerAccess) -> None:
@@ -58,21 +63,21 @@ class CutPeers(Peers):
 
 
 @final
-class _NodeEnvironment(Clocks):
+class _NodeEnvironment(ThreadEnvironment):
     """The environment of a test node, with an in-memory coordinator and links that can be cut."""
 
-    def __init__(self, coordinator_state: Shelf, clock_ahead_s: float) -> None:
+    def __init__(self, coordinator_state: InMemoryStore, clock_ahead_s: float) -> None:
         super().__init__(clock_ahead_s)
         self._shelf = coordinator_state
-        self.links: CutPeers | None = None
+        self.links: PartitionablePeers | None = None
 
     def coordinator(self, cluster: ClusterConfig) -> Coordinator:
         """Return a coordinator backed by the state that all nodes of the cluster share."""
-        return CoordinatorInMemory(self._shelf)
+        return InMemoryCoordinator(self._shelf)
 
     def peers(self, runner: Runner, access: PeerAccess) -> Peers:
         """Return peer connections that support simulated partitions."""
-        self.links = CutPeers(runner, access)
+        self.links = PartitionablePeers(runner, access)
         return self.links
 
 
@@ -86,28 +91,28 @@ class _Node(BrokerThread):
         self._pause: Event | None = None
 
     @property
-    def links(self) -> CutPeers:
+    def links(self) -> PartitionablePeers:
         """The node's connections to its peers."""
         assert self._environment.links is not None
         return self._environment.links
 
-    def links_to_nodes(self) -> list[asyncio.Transport | None]:
+    def peer_transports(self) -> list[asyncio.Transport | None]:
         return [connection.transport for connection in self.links.connections.values()]
 
-    def can_answer(self) -> bool:
+    def is_responsive(self) -> bool:
         """Return whether the node is neither paused nor cut off from the cluster."""
         return self._pause is None and not self.call(self._is_cut_off)
 
     def _is_cut_off(self) -> bool:
-        others = self.runner.node.broker.others
+        others = self.runner.node.broker.cluster
         return others is None or others.is_cut_off()
 
-    def reach(self, action: Callable[[], None]) -> None:
+    def call_unless_paused(self, action: Callable[[], None]) -> None:
         """Call a function in the node's thread, unless the node is paused."""
         if self._pause is None:
             self.call(action)
 
-    def is_one_of(self, count: int) -> bool:
+    def is_ready_member(self, count: int) -> bool:
         """Return whether the node is ready and fully connected in a cluster of `count` members."""
         cluster = self.links.cluster
         register = cluster.election.register
@@ -125,7 +130,7 @@ class _Node(BrokerThread):
             self._pause = Event()
             self._portal.start_task_soon(_block_event_loop, self._pause)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Unfreeze a paused node."""
         if self._pause is not None:
             self._pause.set()
@@ -134,12 +139,12 @@ class _Node(BrokerThread):
     def kill(self) -> None:
         """Stop the node immediately, even if it is paused."""
         self.runner.halt()
-        self.go_on()
+        self.resume()
         super().kill()
 
     def begin_stop(self) -> None:
         """Unfreeze the node and start a graceful shutdown."""
-        self.go_on()
+        self.resume()
         super().begin_stop()
 
 
@@ -159,20 +164,20 @@ class Cluster(Inspection):
         self._settings = settings
         # Whether no node is paused and no link is cut.
         self._is_healthy = True
-        self._shelf = Shelf()
-        self._lives: dict[int, _Node] = {}
+        self._coordinator_state = InMemoryStore()
+        self._nodes: dict[int, _Node] = {}
         self.urls: list[str] = []
 
     def stop(self, node: int) -> None:
         """Kill a node abruptly. Its clients lose their connections."""
-        self._lives.pop(node).kill()
+        self._nodes.pop(node).kill()
 
     def start(self, node: int, *, clock_ahead_s: float = 0.0) -> None:
         """Start a stopped node and wait until it serves clients.
 
         `clock_ahead_s` simulates clock skew.
         """
-        assert node not in self._lives, f"node {node} is already running"
+        assert node not in self._nodes, f"node {node} is already running"
         self._begin(node, clock_ahead_s).wait()
         if self._is_healthy:
             self._wait_until_formed()
@@ -182,7 +187,7 @@ class Cluster(Inspection):
         respond.
         """
         self._is_healthy = False
-        self._lives[node].pause()
+        self._nodes[node].pause()
 
     def cut(self, one: int, other: int) -> None:
         """Partition two nodes from each other until `heal` is called. Clients can still reach
@@ -190,31 +195,33 @@ class Cluster(Inspection):
         """
         self._is_healthy = False
         for here, there in ((one, other), (other, one)):
-            links = self._lives[here].links
-            self._lives[here].reach(partial(links.cut, self._lives[there].links.cluster.own_id))
+            links = self._nodes[here].links
+            self._nodes[here].call_unless_paused(
+                partial(links.cut, self._nodes[there].links.cluster.own_id)
+            )
 
     def heal(self) -> None:
         """Undo all pauses and partitions, and wait until the running nodes form one cluster
         again.
         """
-        for thread in self._lives.values():
-            thread.go_on()
-            thread.reach(thread.links.heal)
+        for thread in self._nodes.values():
+            thread.resume()
+            thread.call_unless_paused(thread.links.heal)
         self._is_healthy = True
         self._wait_until_formed()
 
     def _serving(self) -> list[BrokerThread]:
         threads: list[BrokerThread] = [
-            thread for thread in self._lives.values() if thread.can_answer()
+            thread for thread in self._nodes.values() if thread.is_responsive()
         ]
         if not threads:
             raise RuntimeError("no node can answer: all are stopped, paused or cut off")
         return threads
 
     def _begin(self, node: int, clock_ahead_s: float = 0.0) -> _Node:
-        outside = _NodeEnvironment(self._shelf, clock_ahead_s)
-        self._lives[node] = _Node(configured(self._settings[node]), outside)
-        return self._lives[node]
+        outside = _NodeEnvironment(self._coordinator_state, clock_ahead_s)
+        self._nodes[node] = _Node(build_config(self._settings[node]), outside)
+        return self._nodes[node]
 
     def _open(self) -> None:
         """Start all nodes. The first one creates the cluster."""
@@ -222,7 +229,7 @@ class Cluster(Inspection):
             thread = self._begin(number)
             if number == 0:
                 thread.wait()
-        for number, thread in self._lives.items():
+        for number, thread in self._nodes.items():
             host, port = thread.wait().addresses[0]
             self.urls.append(Broker(host, port, 0, thread.config).url)
             # Pin the addresses, so that clients and peers can find the node after a restart.
@@ -234,17 +241,19 @@ class Cluster(Inspection):
 
     def _wait_until_formed(self) -> None:
         """Wait until all running nodes are members and are connected to each other."""
-        end = time.monotonic() + MEET_S
-        while not all(thread.is_one_of(len(self._lives)) for thread in self._lives.values()):
+        end = time.monotonic() + FORMATION_TIMEOUT_S
+        while not all(thread.is_ready_member(len(self._nodes)) for thread in self._nodes.values()):
             if time.monotonic() > end:
-                raise TimeoutError(f"the nodes did not form a cluster within {MEET_S:.0f} s")
-            time.sleep(LOOK_S)
+                raise TimeoutError(
+                    f"the nodes did not form a cluster within {FORMATION_TIMEOUT_S:.0f} s"
+                )
+            time.sleep(POLL_INTERVAL_S)
 
     def _close(self) -> None:
-        for thread in self._lives.values():
+        for thread in self._nodes.values():
             thread.begin_stop()
-        for thread in self._lives.values():
-            thread.end()
+        for thread in self._nodes.values():
+            thread.join()
 
 
 @contextmanager
@@ -272,7 +281,7 @@ def _node_settings(
         raise TypeError(f"the cluster setting must be a mapping, not {section!r}")
     return {
         **settings,
-        "data_dir": stack.enter_context(temporary_folder()),
+        "data_dir": stack.enter_context(temporary_data_dir()),
         "cluster": {
             "name": "testing",
             **section,

@@ -6,9 +6,9 @@ from base64 import b64decode
 from dataclasses import dataclass
 from typing import Any, Final, final
 
-from amqbroker.admin.commands.diagnostics import BLOCKED_GROUPS
+from amqbroker.admin.commands.diagnostics import BLOCKED_GROUP_COLUMNS
 from amqbroker.admin.commands.queues import MESSAGES_MAX
-from amqbroker.admin.dispatch import NodeAwayError
+from amqbroker.admin.dispatch import NodeUnreachableError
 from amqbroker.admin.registry import Rows
 from amqbroker.config import Config
 from amqbroker.config.model import DEFAULT_VHOST
@@ -91,7 +91,7 @@ class Inspection:
     def blocked_groups(self, queue: str, vhost: str = "/") -> dict[str, int]:
         """Return the number of blocked messages in each group that has any, by group key."""
         rows = self._query("list_blocked_groups", vhost, name=queue, count=MESSAGES_MAX)
-        key, count = BLOCKED_GROUPS
+        key, count = BLOCKED_GROUP_COLUMNS
         return {row[key]: row[count] for row in rows}
 
     def _serving(self) -> list[BrokerThread]:
@@ -101,7 +101,7 @@ class Inspection:
     def _query(self, command: str, vhost: str, **arguments: object) -> list[dict[str, Any]]:
         try:
             return self._query_once(command, vhost, arguments)
-        except NodeAwayError:
+        except NodeUnreachableError:
             # Retry once: the other nodes have only just noticed that a leader is paused or cut off.
             return self._query_once(command, vhost, arguments)
 
@@ -113,10 +113,10 @@ class Inspection:
         thread = threads[0]
 
         async def run_command() -> list[dict[str, Any]]:
-            assert thread.outside.commands is not None
+            assert thread.environment.commands is not None
             is_absent = vhost == DEFAULT_VHOST and vhost not in thread.runner.node.broker.vhosts
             name = default_vhost(thread.config) if is_absent else vhost
-            found = await thread.outside.commands.run(command, {**arguments, "vhost": name})
+            found = await thread.environment.commands.run(command, {**arguments, "vhost": name})
             assert isinstance(found, Rows)
             return [dict(zip(found.columns, row, strict=True)) for row in found.rows]
 

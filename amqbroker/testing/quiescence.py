@@ -22,7 +22,7 @@ from amqbroker.testing.broker_thread import BrokerThread
 # The wait is bounded because a broker under constant load is never idle. The bound is long enough
 # for a failover.
 WAIT_S_MAX: Final = 5.0
-LOOK_S: Final = 0.001
+POLL_INTERVAL_S: Final = 0.001
 
 
 def wait_for_input(threads: list[BrokerThread]) -> None:
@@ -36,43 +36,43 @@ def wait_for_input(threads: list[BrokerThread]) -> None:
     # Check each node twice, because an idle node may receive work from one checked after it.
     to_check = threads if len(threads) == 1 else threads * 2
     while any(thread.call(partial(_is_busy, thread)) for thread in to_check) and now() < end:
-        threads[0].run(partial(asyncio.sleep, LOOK_S))
+        threads[0].run(partial(asyncio.sleep, POLL_INTERVAL_S))
 
 
 def _is_busy(thread: BrokerThread) -> bool:
     runner = thread.runner
     broker = runner.node.broker
-    if runner.node.has_work() or any(_has_unread_data(each) for each in thread.links_to_nodes()):
+    if runner.node.has_work() or any(_has_unread_data(each) for each in thread.peer_transports()):
         return True
-    others = broker.others
+    others = broker.cluster
     if isinstance(others, ClusterGateway) and _waits_for_nodes(broker, others):
         return True
-    for client in broker.own_clients():
+    for client in broker.local_clients():
         if client.reading_blocked or client.is_over_limit or client.is_closing():
             continue
         connection = runner.connections.get(client.id)
         if connection is not None and _has_unread_data(connection.transport()):
             return True
-        if client.id in runner.waiting or _has_input(client):
+        if client.id in runner.paused_connections or _has_input(client):
             return True
     return bool(broker.turn.uncommitted)
 
 
 def _waits_for_nodes(broker: Broker, others: ClusterGateway) -> bool:
     """Return whether publishes are in flight to other nodes, or a queue is changing leader."""
-    if others.forwarding.answered_up_to() >= 0:
+    if others.forwarding.acked_up_to() >= 0:
         return True
     return any(
         queue.role == ELSEWHERE
-        and (queue.leader == others.home or not others.is_up(queue.leader))
-        and others.can_be_led(queue)
+        and (queue.leader == others.node_id or not others.is_up(queue.leader))
+        and others.can_have_leader(queue)
         for queue in broker.all_queues()
     )
 
 
 def _has_input(client: Client) -> bool:
     buffer = client.read_ahead
-    return bool(client.held.commands) or has_deferred(client) or bool(buffer and buffer.size)
+    return bool(client.pending.commands) or has_deferred(client) or bool(buffer and buffer.size)
 
 
 def _has_unread_data(transport: asyncio.Transport | None) -> bool:

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.core.cluster_api import must_lead
-from amqbroker.core.names import made_up_name
+from amqbroker.core.cluster_api import require_leader
+from amqbroker.core.names import generate_name
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import access_refused
 from amqbroker.message import Message
@@ -21,9 +21,9 @@ from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.unacked import Lender
-from amqbroker.sessions.access import locked
-from amqbroker.sessions.tracing import trace_loan
+from amqbroker.queues.unacked import ExternalHolder
+from amqbroker.sessions.access import locked_error
+from amqbroker.sessions.tracing import trace_lease
 from amqbroker.sessions.transaction_buffer import ACK, FAIL, REJECT
 from amqbroker.timers import Timer, TimerTarget
 
@@ -35,7 +35,7 @@ LEASE_BYTES_MAX: Final = 16 * 1024 * 1024
 
 
 @final
-class Lent:
+class LeasedMessage:
     """A snapshot of a leased message, with its 1-based number within the lease."""
 
     __slots__ = ("deliveries", "message", "number", "redelivered")
@@ -48,18 +48,18 @@ class Lent:
 
 
 @final
-class Leases(Lender):
+class Leases(ExternalHolder):
     """The registry of a broker's leases, by name."""
 
     def __init__(self, broker: Broker) -> None:
         self.broker = broker
         # The number of unsettled leased messages, and the number of leases waiting for messages.
-        self.lent = 0
+        self.leased_count = 0
         self.waiting = 0
         self._leases: dict[str, Lease] = {}
         broker.lenders.append(self)
 
-    def knows(self, name: str) -> bool:
+    def exists(self, name: str) -> bool:
         """Return whether a lease with this name exists."""
         return name in self._leases
 
@@ -72,13 +72,13 @@ class Leases(Lender):
         Raises AmqpError if the queue would refuse a consumer.
         """
         if queue.owner != 0:
-            raise locked(queue.name, vhost.name)
-        must_lead(queue)
+            raise locked_error(queue.name, vhost.name)
+        require_leader(queue)
         if queue.consumers.has_exclusive():
             raise access_refused(f"queue '{queue.name}' in vhost '{vhost.name}' in exclusive use")
         lease = Lease(self, name, vhost, queue, count, on_ready)
         self._leases[name] = lease
-        queue.consumers.add(lease.taker)
+        queue.consumers.add(lease.consumer)
         # Deliver now, so that a caller that does not wait still gets the ready messages.
         queue.serve()
         return lease
@@ -96,15 +96,15 @@ class Leases(Lender):
             return True
         return lease.settle(number, outcome)
 
-    def leave(self, queue: Queue) -> list[QueueEntry]:
+    def surrender(self, queue: Queue) -> list[QueueEntry]:
         """Abort the leases on a queue that this node no longer leads, and return their entries."""
         found: list[QueueEntry] = []
         for lease in list(self._leases.values()):
             if lease.queue is queue:
-                found.extend(lease.give_up())
+                found.extend(lease.abort())
         return found
 
-    def forget(self, lease: Lease) -> None:
+    def unregister(self, lease: Lease) -> None:
         """Unregister an empty lease, unless a newer lease has taken over its name."""
         if self._leases.get(lease.name) is lease:
             del self._leases[lease.name]
@@ -113,9 +113,9 @@ class Leases(Lender):
         return [entry for lease in self._leases.values() for entry in lease.entries.values()]
 
     def loaded(self) -> list[QueueEntry]:
-        return [entry for entry in self.held() if not entry.message.is_absent()]
+        return [entry for entry in self.held() if not entry.message.is_evicted()]
 
-    def let_go(self) -> None:
+    def release_entries(self) -> None:
         self._leases = {}
 
 
@@ -140,37 +140,37 @@ class Lease(TimerTarget):
         self.queue = queue
         # The unsettled entries by number, all messages received, and their total size.
         self.entries: dict[int, QueueEntry] = {}
-        self.taken: list[Lent] = []
+        self.taken: list[LeasedMessage] = []
         self.bytes: i64 = 0
         self.is_waiting = True
         self._leases = leases
         self._on_ready = on_ready
         self._timer: Timer | None = None
         leases.waiting += 1
-        self.taker = Taker(self, made_up_name("amq.lease", leases.broker.random), count)
+        self.consumer = LeaseConsumer(self, generate_name("amq.lease", leases.broker.random), count)
 
-    def came(self, entry: QueueEntry) -> None:
+    def add_entry(self, entry: QueueEntry) -> None:
         """Add a message that the queue has delivered to the lease."""
         queue = self.queue
-        entry.line.is_taken(entry)
+        entry.line.record_latency(entry)
         for traffic in (queue.traffic, self.vhost.traffic):
-            traffic.got += 1
+            traffic.gets += 1
             if entry.redelivered:
                 traffic.redelivered += 1
-        lent = Lent(len(self.taken) + 1, entry)
+        lent = LeasedMessage(len(self.taken) + 1, entry)
         entry.consumer = None
         entry.outstanding = True
-        queue.hand_out(entry)
+        queue.add_unacked(entry)
         self.bytes += entry.message.cost
         self.entries[lent.number] = entry
         self.taken.append(lent)
-        self._leases.lent += 1
+        self._leases.leased_count += 1
         if lent.number == 1:
             self._on_ready()
         if self.vhost.traced:
-            trace_loan(self._leases.broker, self.vhost, queue.name, lent.message, lent.redelivered)
+            trace_lease(self._leases.broker, self.vhost, queue.name, lent.message, lent.redelivered)
 
-    def must_come(self) -> bool:
+    def is_awaiting_page_in(self) -> bool:
         """Return whether the lease is empty only because the next message is still being paged
         in.
         """
@@ -178,17 +178,17 @@ class Lease(TimerTarget):
         consumers = queue.consumers
         if self.taken or not self.is_waiting or consumers.is_paused or queue.ready_count() == 0:
             return False
-        is_served = not consumers.single_active or consumers.active is self.taker
+        is_served = not consumers.single_active or consumers.active is self.consumer
         return is_served and not queue.first_line().is_loaded()
 
-    def begin(self, seconds: float) -> list[Lent]:
+    def start_expiry(self, seconds: float) -> list[LeasedMessage]:
         """Stop collecting, start the expiry timer, and return the unsettled messages."""
         self._stop_consuming()
         if self.entries:
             broker = self._leases.broker
             self._timer = broker.timers.set(broker.now + seconds, self, 0)
         else:
-            self._leases.forget(self)
+            self._leases.unregister(self)
         return [lent for lent in self.taken if lent.number in self.entries]
 
     def settle(self, number: int, outcome: int) -> bool:
@@ -212,13 +212,13 @@ class Lease(TimerTarget):
         if was_waiting:
             self._on_ready()
 
-    def give_up(self) -> list[QueueEntry]:
+    def abort(self) -> list[QueueEntry]:
         """Abort the lease after a leader change, and return its unsettled entries."""
         entries = list(self.entries.values())
         for entry in entries:
             entry.outstanding = False
         self.entries = {}
-        self._leases.lent -= len(entries)
+        self._leases.leased_count -= len(entries)
         self._close()
         if self.is_waiting:
             self.is_waiting = False
@@ -242,21 +242,21 @@ class Lease(TimerTarget):
             return
         self.is_waiting = False
         self._leases.waiting -= 1
-        self.queue.consumers.remove(self.taker)
+        self.queue.consumers.remove(self.consumer)
         self._leases.broker.consumer_left(self.vhost, self.queue)
 
     def _close(self) -> None:
         if self._timer is not None:
             self._leases.broker.timers.cancel(self._timer)
-        self._leases.forget(self)
+        self._leases.unregister(self)
 
     def _apply_outcome(self, entries: list[QueueEntry], outcome: int) -> None:
         queue = self.queue
-        self._leases.lent -= len(entries)
+        self._leases.leased_count -= len(entries)
         self._leases.broker.turn.work += len(entries)
         for entry in entries:
             entry.outstanding = False
-            queue.hand_in(entry)
+            queue.remove_unacked(entry)
         if outcome == ACK:
             for entry in entries:
                 queue.traffic.acknowledged += 1
@@ -269,7 +269,7 @@ class Lease(TimerTarget):
 
 
 @final
-class Taker(Consumer):
+class LeaseConsumer(Consumer):
     """The consumer through which a lease collects its messages."""
 
     def __init__(self, lease: Lease, tag: str, count: int) -> None:
@@ -290,9 +290,9 @@ class Taker(Consumer):
     def send(self, entry: QueueEntry) -> None:
         """Add the entry to the lease."""
         self.unacked += 1
-        self._lease.came(entry)
+        self._lease.add_entry(entry)
 
-    def pass_on(self, message: Message) -> None:
+    def send_direct(self, message: Message) -> None:
         """Never called, because a lease does not consume in no-ack mode."""
         raise AssertionError(self.tag)
 

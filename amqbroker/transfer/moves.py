@@ -1,6 +1,6 @@
 """Moves messages to another queue, or returns dead letters to their original queues.
 
-A move scans the ready, blocked and delayed messages of a queue (queues/walk.py) and publishes each
+A move scans the ready, blocked and delayed messages of a queue (queues/scan.py) and publishes each
 selected message directly to its target. A message is removed from the source only once it is
 durable in the target on all required nodes, so a crash can duplicate messages but cannot lose them.
 A message that the target rejects returns to its original position.
@@ -17,14 +17,14 @@ from amqbroker.core.cluster_api import Publisher
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.message import MOVED, Message
 from amqbroker.queues.consumers import WaitingGet
-from amqbroker.queues.dead_letters import Origin, as_address, has_bcc, origin_of
+from amqbroker.queues.dead_letters import Origin, encode_address, has_bcc, origin_of
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.placement import ALONE, ELSEWHERE
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT
-from amqbroker.queues.unacked import Lender
-from amqbroker.queues.walk import AGAIN, END, FOUND, HEAD, Found, Walk
+from amqbroker.queues.scan import AGAIN, END, FOUND, HEAD, QueueScan, ScannedMessage
+from amqbroker.queues.unacked import ExternalHolder
 from amqbroker.transfer.selection import Selection
 from amqbroker.wire.properties import EXPIRATION, flags_of
 
@@ -34,25 +34,25 @@ if TYPE_CHECKING:
 
 # The maximum number of ready messages that a move may skip. Each one keeps an entry in memory until
 # the move ends.
-HELD_MAX: Final = 1_000_000
+SKIPPED_MAX: Final = 1_000_000
 
 
 @final
-class Sent:
+class InFlightMessage:
     """A message that has been published to its target but not yet removed from the source.
 
     Unless it was rejected, it is safe once the journal is durable up to `position`. A message
     delayed by another node waits for an individual confirm instead.
     """
 
-    __slots__ = ("found", "is_apart", "is_refused", "position", "target")
+    __slots__ = ("awaits_confirm", "found", "is_refused", "position", "target")
 
-    def __init__(self, found: Found, target: Queue) -> None:
+    def __init__(self, found: ScannedMessage, target: Queue) -> None:
         self.found = found
         self.target = target
         self.position: i64 = 0
         self.is_refused = False
-        self.is_apart = False
+        self.awaits_confirm = False
 
 
 @final
@@ -61,22 +61,22 @@ class MovePublisher(Publisher):
     `sent`.
     """
 
-    __slots__ = ("full", "sent")
+    __slots__ = ("full_targets", "sent")
 
     def __init__(self) -> None:
         super().__init__(0)
-        self.sent: list[Sent] = []
+        self.sent: list[InFlightMessage] = []
         # The ids of targets that have rejected a message. Nothing more is sent to them in this
         # batch, so that smaller messages cannot overtake the rejected one.
-        self.full: list[int] = []
+        self.full_targets: list[int] = []
 
-    def waits(self, sequence: i64) -> None:
+    def defer_confirm(self, sequence: i64) -> None:
         """Mark the message as waiting for an individual confirm."""
-        self.sent[sequence - 1].is_apart = True
+        self.sent[sequence - 1].awaits_confirm = True
 
-    def taken(self, sequence: i64) -> None:
+    def accepted(self, sequence: i64) -> None:
         """Mark a message that was waiting for an individual confirm as durable."""
-        self.sent[sequence - 1].is_apart = False
+        self.sent[sequence - 1].awaits_confirm = False
         self.sent[sequence - 1].position = 0
 
     def refused(self, sequence: i64) -> None:
@@ -85,25 +85,25 @@ class MovePublisher(Publisher):
 
 
 @final
-class HeadWanted(WaitingGet):
+class HeadRequest(WaitingGet):
     """A request that resumes a move once the queue's first ready message is paged in."""
 
     def __init__(self, move: Move) -> None:
         self._move = move
 
-    def is_wanted(self) -> bool:
+    def is_active(self) -> bool:
         """Return whether the move is still waiting for the message."""
         return self._move.awaits_head
 
-    def can_be_answered(self, queue: Queue) -> bool:
+    def can_complete(self, queue: Queue) -> bool:
         """Return whether the first ready message is in memory, even if its group is blocked."""
         return self._move.walk.is_head_known()
 
-    def answer(self) -> None:
+    def complete(self) -> None:
         """Process the message immediately, before it can be paged out again."""
-        self._move.head_came()
+        self._move.on_head_loaded()
 
-    def give_up(self) -> None:
+    def abandon(self) -> None:
         """Stop waiting after a leader change, so that the move can end."""
         self._move.awaits_head = False
 
@@ -120,14 +120,16 @@ class Targets:
     def add(self, target: Queue) -> None:
         """Register a target. Must be called before publishing to it."""
         if target.id not in self._queues:
-            self._queues[target.id] = (target, target.pushed_out_count())
+            self._queues[target.id] = (target, target.overflow_drop_count())
 
-    def look(self) -> None:
+    def update_drop_counts(self) -> None:
         """Refresh the drop counts, including messages that will be dropped once they are paged
         in.
         """
         for target, before in self._queues.values():
-            self._dropped[target.id] = target.pushed_out_count() - before + _pending_drops(target)
+            self._dropped[target.id] = (
+                target.overflow_drop_count() - before + _pending_drops(target)
+            )
 
     def dropped(self) -> int:
         """Return the number of messages that length limits have dropped from local targets."""
@@ -171,7 +173,7 @@ def _pending_drops(queue: Queue) -> int:
 
 
 @final
-class Move(Lender):
+class Move(ExternalHolder):
     """An operation that moves selected messages from `queue` to `target`.
 
     If `target` is None, each message goes to the queue from which it was last dead-lettered.
@@ -194,15 +196,15 @@ class Move(Lender):
         # The number of selected dead letters that have no queue to return to.
         self.skipped = 0
         # The number of messages still to process. Consumers may take some of them first.
-        self.left = int(queue.waiting_count())
-        self.walk = Walk(queue)
+        self.remaining = int(queue.waiting_count())
+        self.walk = QueueScan(queue)
         self.targets = Targets()
         # Whether the first ready message is being paged in, and whether the scan has reached the
         # end.
         self.awaits_head = False
         self.is_done = False
         # Whether this node has stopped leading the source queue.
-        self.has_left = False
+        self.lost_leadership = False
         self._broker = broker
         self._selection = selection
         self._user = user
@@ -214,14 +216,14 @@ class Move(Lender):
         """Whether the next message is still being read from disk."""
         return self.awaits_head or self.walk.is_reading()
 
-    def take(self, count: int, scan_max: int) -> int:
+    def send_batch(self, count: int, scan_max: int) -> int:
         """Scan up to `scan_max` messages and publish the selected ones, until `count` are in
         flight.
 
         Return the number of messages scanned.
         """
         scanned = 0
-        if not self.is_over():
+        if not self.is_aborted():
             self.queue.catch_up()
         while scanned < scan_max and len(self._publisher.sent) < count and self._scan_next():
             scanned += 1
@@ -230,13 +232,13 @@ class Move(Lender):
 
     def _scan_next(self) -> bool:
         """Process the next message. Return False if the move is waiting, finished or aborted."""
-        if self.is_waiting or self.is_over():
+        if self.is_waiting or self.is_aborted():
             return False
-        outcome = self.walk.look()
+        outcome = self.walk.step()
         self.is_done = outcome == END
         if outcome == HEAD:
             self.awaits_head = True
-            self.queue.consumers.waiting_gets.append(HeadWanted(self))
+            self.queue.consumers.waiting_gets.append(HeadRequest(self))
             self.queue.wake()
         elif outcome == FOUND:
             found = self.walk.found
@@ -244,22 +246,22 @@ class Move(Lender):
             if not self._send(found):
                 self.walk.leave(found)
                 if found.is_new:
-                    self.left -= 1
+                    self.remaining -= 1
         return outcome in (FOUND, AGAIN)
 
-    def head_came(self) -> None:
+    def on_head_loaded(self) -> None:
         """Process the first ready message now that it has been paged in."""
         self.awaits_head = False
         self._scan_next()
 
-    def is_over(self) -> bool:
+    def is_aborted(self) -> bool:
         """Return whether the move must stop early.
 
         It stops if the queue is deleted or changes leader, or if too many messages were skipped.
         """
         skipped = self.queue.skipped
-        has_too_many = skipped is not None and skipped.entries.count >= HELD_MAX
-        return self.has_left or self.queue.deleted or has_too_many
+        has_too_many = skipped is not None and skipped.entries.count >= SKIPPED_MAX
+        return self.lost_leadership or self.queue.deleted or has_too_many
 
     def warning(self) -> str:
         """Return a warning about dropped or unreadable messages, or "" if there were none."""
@@ -268,20 +270,20 @@ class Move(Lender):
             found.append(f"{self.walk.unreadable} messages stayed because they are unreadable")
         return "; ".join(found)
 
-    def _send(self, found: Found) -> bool:
+    def _send(self, found: ScannedMessage) -> bool:
         """Publish a message if it is selected and has a target. Return whether it was published."""
         origin = origin_of(found.message.header)
-        if not self._selection.has(found.message, origin):
+        if not self._selection.matches(found.message, origin):
             return False
         if self.target is not None:
-            self._publish(found, self.target, as_address("", self.target.name))
+            self._publish(found, self.target, encode_address("", self.target.name))
             return True
         original = None if origin is None else self._original_queue(origin)
         if origin is None or original is None:
             if found.is_new:
                 self.skipped += 1
             return False
-        self._publish(found, original, as_address(origin.exchange, origin.routing_key))
+        self._publish(found, original, encode_address(origin.exchange, origin.routing_key))
         return True
 
     def _original_queue(self, origin: Origin) -> Queue | None:
@@ -293,14 +295,14 @@ class Move(Lender):
             return None
         return queue
 
-    def _publish(self, found: Found, target: Queue, address: bytes) -> None:
+    def _publish(self, found: ScannedMessage, target: Queue, address: bytes) -> None:
         self.walk.take(found)
         self.targets.add(target)
         known = found.message
         message = Message(0, address, MOVED, known.header, known.body, known.persistent)
-        sent = Sent(found, target)
+        sent = InFlightMessage(found, target)
         self._publisher.sent.append(sent)
-        if target.deleted or target.id in self._publisher.full:
+        if target.deleted or target.id in self._publisher.full_targets:
             sent.is_refused = True
             return
         if flags_of(message.header) & EXPIRATION != 0:
@@ -310,32 +312,32 @@ class Move(Lender):
         if target.role == ALONE:
             sent.position = target.publish(message, 0)
         else:
-            others = self._broker.others
+            others = self._broker.cluster
             assert others is not None, target.name
             number = len(self._publisher.sent)
             sent.position = others.publish(target, message, self._publisher, number)
         if sent.position == REFUSED:
             sent.is_refused = True
-            self._publisher.full.append(target.id)
+            self._publisher.full_targets.append(target.id)
 
-    def is_answered(self) -> bool:
+    def is_batch_resolved(self) -> bool:
         """Return whether every message in flight has been either stored durably or rejected."""
         for sent in self._publisher.sent:
             if not sent.is_refused and (
-                sent.is_apart or not self._broker.is_durable(sent.position)
+                sent.awaits_confirm or not self._broker.is_durable(sent.position)
             ):
                 return False
         return True
 
-    def settle(self) -> list[Sent]:
+    def settle(self) -> list[InFlightMessage]:
         """Remove the confirmed messages from the source queue, and put the others back.
 
         Return the messages that were put back.
         """
-        refused: list[Sent] = []
+        refused: list[InFlightMessage] = []
         done: list[QueueEntry] = []
         for sent in self._publisher.sent:
-            if sent.is_refused or sent.is_apart or not self._broker.is_durable(sent.position):
+            if sent.is_refused or sent.awaits_confirm or not self._broker.is_durable(sent.position):
                 refused.append(sent)
             else:
                 done.append(sent.found.entry)
@@ -344,49 +346,49 @@ class Move(Lender):
         for entry in done:
             entry.line.settle(entry)
         for traffic in (self.queue.traffic, self.vhost.traffic):
-            traffic.got += len(done)
+            traffic.gets += len(done)
             traffic.acknowledged += len(done)
         self.moved += len(done)
-        self.left -= len(done)
+        self.remaining -= len(done)
         self._put_back([sent.found for sent in refused])
-        self.targets.look()
+        self.targets.update_drop_counts()
         return refused
 
     def end(self) -> None:
         """Finish the move, and put back all messages that were not moved."""
         self.settle()
         self.awaits_head = False
-        if not self.has_left:
+        if not self.lost_leadership:
             self.walk.end()
         self._broker.lenders.remove(self)
 
-    def _put_back(self, taken: list[Found]) -> None:
+    def _put_back(self, taken: list[ScannedMessage]) -> None:
         entries = [each.entry for each in taken]
         self._release(entries)
         if self.queue.deleted:
             for entry in entries:
                 entry.line.settle(entry)
         elif entries:
-            self.walk.give_back(taken)
+            self.walk.put_back(taken)
             self.is_done = False
 
     def _release(self, entries: list[QueueEntry]) -> None:
         for entry in entries:
-            self.queue.hand_in(entry)
+            self.queue.remove_unacked(entry)
             entry.outstanding = False
 
-    # The `Lender` interface.
+    # The `ExternalHolder` interface.
 
     def held(self) -> list[QueueEntry]:
         return [sent.found.entry for sent in self._publisher.sent]
 
     def loaded(self) -> list[QueueEntry]:
-        return [entry for entry in self.held() if not entry.message.is_absent()]
+        return [entry for entry in self.held() if not entry.message.is_evicted()]
 
-    def let_go(self) -> None:
+    def release_entries(self) -> None:
         self._publisher = MovePublisher()
 
-    def leave(self, queue: Queue) -> list[QueueEntry]:
+    def surrender(self, queue: Queue) -> list[QueueEntry]:
         """Abort the move if `queue` is its source and changed leader. Return the entries in
         flight.
         """
@@ -395,6 +397,6 @@ class Move(Lender):
         found = self.held()
         for entry in found:
             entry.outstanding = False
-        self.let_go()
-        self.has_left = True
+        self.release_entries()
+        self.lost_leadership = True
         return found

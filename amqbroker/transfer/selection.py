@@ -45,7 +45,7 @@ class Selection:
         self._died_in = _string_field(fields, "died_in")
         self._reason = _string_field(fields, "reason")
 
-    def has(self, message: Message, origin: Origin | None) -> bool:
+    def matches(self, message: Message, origin: Origin | None) -> bool:
         """Return whether the message matches. `origin` is None unless it is a dead letter."""
         if origin is None:
             if self._died_in or self._reason:

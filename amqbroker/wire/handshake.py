@@ -133,7 +133,7 @@ class Offer:
 
 
 @final
-class Introduction:
+class ClientHello:
     """The contents of connection.start-ok: client properties, SASL mechanism and response."""
 
     def __init__(self, frame: ConnectionStartOk) -> None:
@@ -143,7 +143,7 @@ class Introduction:
             capabilities = {}
         self.properties = properties
         self.mechanism: str = frame.mechanism
-        self.response: bytes = octets_of(frame.response)
+        self.response: bytes = long_string_bytes(frame.response)
         self.connection_name = text_of(properties, "connection_name")
         self.product = text_of(properties, "product")
         self.version = text_of(properties, "version")
@@ -191,11 +191,11 @@ class Handshake:
             locales="en_US",
         )
 
-    def start_ok_received(self, frame: Frame) -> Introduction:
+    def start_ok_received(self, frame: Frame) -> ClientHello:
         """Handle connection.start-ok. The caller verifies the login, then calls `authenticated`."""
         if self.state != STARTING or not isinstance(frame, ConnectionStartOk):
             raise self.out_of_order(frame)
-        introduction = Introduction(frame)
+        introduction = ClientHello(frame)
         if introduction.mechanism not in self.offer.mechanisms:
             raise blame(
                 command_invalid(f"unknown authentication mechanism '{introduction.mechanism}'"),
@@ -328,7 +328,7 @@ def blame(error: ConnectionException, frame: Frame) -> ConnectionException:
     return error
 
 
-def octets_of(long_string: str | None) -> bytes:
+def long_string_bytes(long_string: str | None) -> bytes:
     """Return the original bytes of a decoded long string, even if they are not valid UTF-8."""
     return (long_string or "").encode(errors="surrogateescape")
 

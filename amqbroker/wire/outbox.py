@@ -32,24 +32,24 @@ GROWN_BUFFER_MAX_BYTES: Final = 262_144
 class Outbox:
     """Output waiting to be sent. `grown` is a shared pool of large, empty buffers."""
 
-    __slots__ = ("_closed_size", "_pieces", "_pool", "answered", "has_grown", "small")
+    __slots__ = ("_closed_size", "_pieces", "_pool", "reply_bytes", "small", "uses_pooled_buffer")
 
     def __init__(self, grown: list[BytesWriter]) -> None:
         self.small = BytesWriter()
-        self.has_grown = False
+        self.uses_pooled_buffer = False
         self._pool = grown
         self._pieces: list[Piece] = []
         self._closed_size: i64 = 0
         # The number of buffered bytes that are replies to the client rather than deliveries.
-        self.answered: i64 = 0
+        self.reply_bytes: i64 = 0
 
     def size(self) -> i64:
         """Return the number of buffered bytes."""
         return self._closed_size + i64(len(self.small))
 
-    def answer(self, data: bytes) -> None:
+    def write_reply(self, data: bytes) -> None:
         """Append complete frames and count them as replies rather than deliveries."""
-        self.answered += len(data)
+        self.reply_bytes += len(data)
         self.small.write(data)
 
     def write_large(self, data: Piece) -> None:
@@ -63,7 +63,7 @@ class Outbox:
         buffer = self._pool.pop() if self._pool else BytesWriter()
         buffer.write(self.small.getvalue())
         self.small = buffer
-        self.has_grown = True
+        self.uses_pooled_buffer = True
         return buffer
 
     def _close_piece(self) -> None:
@@ -71,12 +71,12 @@ class Outbox:
         if size > 0:
             self._pieces.append(self.small.getvalue())
             self._closed_size += size
-            if self.has_grown:
+            if self.uses_pooled_buffer:
                 self._return_to_pool(size)
             self.small = BytesWriter()
 
     def _return_to_pool(self, size: i64) -> None:
-        self.has_grown = False
+        self.uses_pooled_buffer = False
         if size <= GROWN_BUFFER_MAX_BYTES and len(self._pool) < GROWN_BUFFERS_MAX:
             self.small.truncate(0)
             self._pool.append(self.small)
@@ -87,5 +87,5 @@ class Outbox:
         pieces = self._pieces
         self._pieces = []
         self._closed_size = 0
-        self.answered = 0
+        self.reply_bytes = 0
         return pieces

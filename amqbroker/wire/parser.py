@@ -2,8 +2,8 @@
 
 `Parser.receive` never raises on invalid input. It returns the complete commands in order and stores
 the first error in `error`. After an error it parses only connection.close and close-ok, into
-`after_error`. After a framing error (`lost`) it parses nothing, because the next frame boundary is
-unknown.
+`after_error`. After a framing error (`framing_lost`) it parses nothing, because the next frame
+boundary is unknown.
 
 Each channel's `Assembly` is in one of three states:
 
@@ -102,7 +102,7 @@ class Parser:
         "_parts_size",
         "after_error",
         "error",
-        "lost",
+        "framing_lost",
         "message_size_max",
         "payload_size_max",
     )
@@ -110,7 +110,7 @@ class Parser:
     def __init__(self, frame_size_max: int, message_size_max: int) -> None:
         self.error: AmqpError | None = None
         self.after_error: list[object] = []
-        self.lost = False
+        self.framing_lost = False
         self.payload_size_max: i64 = 0
         self.message_size_max: i64 = message_size_max
         self.limit_frames(frame_size_max)
@@ -162,7 +162,7 @@ class Parser:
         The caller must check `error` afterwards. Heartbeats produce no command, because any input
         shows that the peer is alive.
         """
-        if self.lost:
+        if self.framing_lost:
             return []
         commands: list[object] = []
         self._commands = commands
@@ -171,7 +171,7 @@ class Parser:
             if start < len(data):
                 self._scan(data, start)
         except AmqpError as error:
-            self.lost = True
+            self.framing_lost = True
             if self.error is None:
                 self.error = error
         return commands
@@ -219,7 +219,7 @@ class Parser:
                 )
             if self.error is not None:
                 self._frame_after_error(data, position, end)
-                if self.lost:
+                if self.framing_lost:
                     return
             else:
                 try:
@@ -327,7 +327,7 @@ class Parser:
                 self.after_error.append(Method(0, decode_method(data[start:end])))
             except AmqpError:
                 # Even a malformed close ends the connection.
-                self.lost = True
+                self.framing_lost = True
 
     def _switch(self, channel: i64) -> Assembly:
         """Make the channel's assembly the current one, creating it if necessary, and return it."""

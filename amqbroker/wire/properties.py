@@ -36,8 +36,8 @@ from amqbroker.wire.tables import (
     decode_checked_table,
     decode_timestamp,
     encode_table,
-    seconds_of,
     table_end,
+    unix_seconds,
 )
 
 # Property flags, in wire order.
@@ -222,7 +222,7 @@ def with_last_entries(header: bytes, moved: list[str]) -> bytes:
     return _with_entries(header, kept + taken)
 
 
-def may_have(header: bytes, field: bytes) -> bool:
+def may_contain_field(header: bytes, field: bytes) -> bool:
     """Return whether `field`, a length-prefixed field name, occurs anywhere in the header.
 
     This uses `find` because `in` first tries its operand as an integer and is three times slower.
@@ -346,7 +346,7 @@ def _encode_property(name: str, flag: int, value: object) -> bytes:
         return encode_table(value)
     if flag == TIMESTAMP:
         if isinstance(value, datetime):
-            return seconds_of(value).to_bytes(8, "big")
+            return unix_seconds(value).to_bytes(8, "big")
         if isinstance(value, LateTimestamp):
             return value.seconds.to_bytes(8, "big")
         if isinstance(value, int):

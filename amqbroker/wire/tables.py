@@ -352,7 +352,7 @@ def _write_value(out: BytesWriter, value: object) -> None:
         write_f64_be(out, value)
     elif isinstance(value, datetime):
         out.append(TIMESTAMP)
-        write_i64_be(out, seconds_of(value))
+        write_i64_be(out, unix_seconds(value))
     elif isinstance(value, LateTimestamp):
         out.append(TIMESTAMP)
         out.write(value.seconds.to_bytes(8, "big"))
@@ -388,7 +388,7 @@ def _write_decimal(out: BytesWriter, value: Decimal) -> None:
     write_i32_be(out, i32(mantissa))
 
 
-def seconds_of(moment: datetime) -> int:
+def unix_seconds(moment: datetime) -> int:
     """Return the Unix time in whole seconds. A naive datetime is treated as UTC."""
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=UTC)

@@ -91,7 +91,7 @@ def write_get_ok(
     out.write(address)
     write_i32_be(out, i32(message_count))
     write_content(outbox, channel, message.header, message.body, payload_size_max)
-    outbox.answered += outbox.size() - before
+    outbox.reply_bytes += outbox.size() - before
 
 
 def write_return(
@@ -115,10 +115,10 @@ def write_return(
     out.write(reply_text)
     out.write(address)
     write_content(outbox, channel, message.header, message.body, payload_size_max)
-    outbox.answered += outbox.size() - before
+    outbox.reply_bytes += outbox.size() - before
 
 
-def write_place(outbox: Outbox, channel: i64, line_id: i64, index: i64) -> None:
+def write_position(outbox: Outbox, channel: i64, line_id: i64, index: i64) -> None:
     """Write the queue position of the next message, which the client's node needs to settle it."""
     out = outbox.small
     out.append(frames.PLACE)
@@ -137,7 +137,7 @@ def write_content(
     The body is split at the peer's frame size limit. An empty body has no body frame.
     """
     out = outbox.small
-    if not outbox.has_grown and i64(len(out)) >= GROWN_FROM_BYTES:
+    if not outbox.uses_pooled_buffer and i64(len(out)) >= GROWN_FROM_BYTES:
         out = outbox.grow()
     channel_bits: i64 = channel << 32
     size: i64 = len(body)
@@ -162,7 +162,7 @@ def write_content(
 
 def write_ack(outbox: Outbox, channel: i64, delivery_tag: i64, multiple: bool) -> None:
     """Write basic.ack as a publisher confirm."""
-    outbox.answered += ACK_FRAME_SIZE
+    outbox.reply_bytes += ACK_FRAME_SIZE
     append_ack(outbox.small, channel, delivery_tag, multiple)
 
 
@@ -179,7 +179,7 @@ def append_ack(out: BytesWriter, channel: i64, delivery_tag: i64, multiple: bool
 
 def write_nack(outbox: Outbox, channel: i64, delivery_tag: i64, multiple: bool) -> None:
     """Write basic.nack, which tells a publisher that the broker did not accept its message."""
-    outbox.answered += ACK_FRAME_SIZE
+    outbox.reply_bytes += ACK_FRAME_SIZE
     out = outbox.small
     out.append(frames.METHOD)
     write_i16_be(out, as_i16(channel))

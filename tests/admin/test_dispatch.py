@@ -9,8 +9,8 @@ from typing import Annotated
 import pytest
 
 from amqbroker.admin.dispatch import (
-    TAKES_PARTS,
-    UNDER_WAY_BYTES_MAX,
+    ACCEPTS_PARTS,
+    IN_FLIGHT_BYTES_MAX,
     CommandDispatcher,
 )
 from amqbroker.admin.registry import (
@@ -112,13 +112,13 @@ async def ask(others, runner, name, *further):
     packer.blob(b"{}")
     for number in further:
         packer.number(number)
-    others._calls.append(Call("x", protocol.CALL, packer.take()))
+    others._calls.append(Call("x", protocol.CONTROL_REQUEST, packer.take()))
     runner.end_turn()
     found = []
     while not found or found[-1][1]:
         await asyncio.sleep(0)
         for kind, answer in answers[len(found) :]:
-            assert (kind, answer.number()) == (protocol.ANSWER, 7)
+            assert (kind, answer.number()) == (protocol.CONTROL_RESPONSE, 7)
             found.append((json.loads(answer.blob()), answer.has_more()))
     return found
 
@@ -221,7 +221,7 @@ def test_who_asked_a_node_that_goes_away_hears_so():
         asked = asyncio.ensure_future(commands.run("add_user", {"name": "ann"}))
         await asyncio.sleep(0)
         await asyncio.sleep(0)
-        others._calls.append(Call("b", protocol.LOST, b""))
+        others._calls.append(Call("b", protocol.LINK_LOST, b""))
         runner.end_turn()
         with pytest.raises(CommandError, match="node node-b disconnected"):
             await asked
@@ -251,12 +251,12 @@ def test_a_long_list_for_another_node_lets_the_loop_go_on():
 def test_no_rows_are_made_while_much_is_on_the_way_to_the_node_that_wants_them():
     async def test():
         commands, done, others, _ = pair()
-        others.other.bytes_under_way = UNDER_WAY_BYTES_MAX + 1
+        others.other.bytes_under_way = IN_FLIGHT_BYTES_MAX + 1
         asked = asyncio.ensure_future(commands.run("list_consumers", {}))
         for _ in range(100):
             await asyncio.sleep(0)
         assert 0 < len(done) <= 4
-        others.other.bytes_under_way = UNDER_WAY_BYTES_MAX
+        others.other.bytes_under_way = IN_FLIGHT_BYTES_MAX
         assert len(list((await asked).rows)) == 49
 
     asyncio.run(test())
@@ -265,7 +265,7 @@ def test_no_rows_are_made_while_much_is_on_the_way_to_the_node_that_wants_them()
 def test_a_list_that_fails_half_way_ends_with_the_error():
     async def test():
         _, _, others, runner = pair()
-        *parts, last = await ask(others, runner, "list_channels", TAKES_PARTS)
+        *parts, last = await ask(others, runner, "list_channels", ACCEPTS_PARTS)
         assert all(more for _, more in parts)
         numbers = [row[0] for rows, _ in parts for row in rows]
         assert numbers == list(range(len(numbers)))
@@ -353,7 +353,7 @@ def test_consumers_of_an_earlier_version_are_listed_without_the_columns_that_it_
             answer = Packer()
             answer.number(number)
             answer.blob(json.dumps({"columns": known, "rows": [["old", 5]]}).encode())
-            others._calls.append(Call("b", protocol.ANSWER, answer.take()))
+            others._calls.append(Call("b", protocol.CONTROL_RESPONSE, answer.take()))
             return True
 
         others.call = call

@@ -12,7 +12,7 @@ def listed(found, rows, columns=("name", "state"), **given):
     arguments = {"columns": list(columns), "vhost": "", "name": None, "names": None, **given}
     queues = QueueList(found, arguments)
     asked = queues.arguments["columns"]
-    answer = queues.completed(Rows(asked, ([row[name] for name in asked] for row in rows)))
+    answer = queues.merge(Rows(asked, ([row[name] for name in asked] for row in rows)))
     return list(answer.rows)
 
 
@@ -37,12 +37,12 @@ def test_each_queue_is_listed_once():
 def test_a_queue_exists_while_its_leader_and_the_controller_are_away():
     management = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
     with testing.cluster(nodes=2, management=management) as nodes:
-        first = nodes._lives[0]
+        first = nodes._nodes[0]
         declare = {"vhost": "/", "name": "orders", "arguments": {"x-queue-type": "quorum"}}
-        first.run(lambda: first.outside.commands.run("declare_queue", declare))
-        port = nodes._lives[1].wait().http[0]["port"]
+        first.run(lambda: first.environment.commands.run("declare_queue", declare))
+        port = nodes._nodes[1].wait().http[0]["port"]
         # Without the coordinator the failover does not end.
-        nodes._shelf.is_away = True
+        nodes._coordinator_state.is_unavailable = True
         nodes.stop(0)
         status, queue = get(port, "/api/queues/%2F/orders?lengths_age=60", GUEST)
         assert (status, queue.get("state")) == (200, "down")

@@ -40,7 +40,7 @@ def test_a_body_of_a_gibibyte_is_refused_at_once(api):
 
 
 def test_a_login_that_does_not_come(api, monkeypatch):
-    monkeypatch.setattr(bodies, "LOGIN_S", 0.1)
+    monkeypatch.setattr(bodies, "LOGIN_TIMEOUT_S", 0.1)
     with socket.create_connection(("127.0.0.1", api.port), timeout=5) as sock:
         sock.sendall(b"POST /api/login HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nuser")
         assert b" 408 " in sock.recv(1000)

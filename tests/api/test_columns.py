@@ -2,7 +2,7 @@
 
 import pytest
 
-from amqbroker.api.columns import with_columns
+from amqbroker.api.columns import select_columns
 from amqbroker.api.http import Request
 from amqbroker.auth.users import User
 
@@ -27,4 +27,4 @@ ITEM = {
 )
 def test_parts_of_an_item(columns, expected):
     request = Request("GET", User("ann", None, (), {}), {}, {"columns": columns})
-    assert with_columns(ITEM, request) == expected
+    assert select_columns(ITEM, request) == expected

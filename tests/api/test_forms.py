@@ -2,7 +2,7 @@
 
 import pytest
 
-from amqbroker.api.forms import file_in
+from amqbroker.api.forms import extract_file
 from amqbroker.api.http import ApiError
 
 KIND = 'multipart/form-data; boundary="--x"'
@@ -14,7 +14,7 @@ FORM = (
 
 
 def test_the_file_comes_out_as_it_is():
-    assert file_in(FORM, KIND) == b'{"vhosts":\r\n\r\n[]}'
+    assert extract_file(FORM, KIND) == b'{"vhosts":\r\n\r\n[]}'
 
 
 @pytest.mark.parametrize(
@@ -29,7 +29,7 @@ def test_the_file_comes_out_as_it_is():
 )
 def test_a_form_without_a_file_is_refused(body, kind):
     with pytest.raises(ApiError, match="the form has no field 'file'"):
-        file_in(body, kind)
+        extract_file(body, kind)
 
 
 def test_definitions_may_come_in_a_form(api):

@@ -5,9 +5,9 @@ import json
 
 import pytest
 
-from amqbroker.api.http import ApiError, Request, encoded
-from amqbroker.api.lists import SORTED_AT_ONCE, listed
-from amqbroker.api.pacing import Pace
+from amqbroker.api.http import ApiError, Request, encode_json
+from amqbroker.api.lists import SORT_CHUNK_SIZE, render_list
+from amqbroker.api.pacing import Pacer
 from amqbroker.auth.users import User
 
 ITEMS = [
@@ -21,7 +21,7 @@ def ask(items=ITEMS, **query):
     request = Request("GET", User("ann", None, (), {}), {}, query)
 
     async def run():
-        return json.loads(encoded(await listed(Pace(), items, request)))
+        return json.loads(encode_json(await render_list(Pacer(), items, request)))
 
     return asyncio.run(run())
 
@@ -108,7 +108,7 @@ def test_a_very_slow_expression_finds_nothing_soon():
 
 @pytest.mark.parametrize("reverse", ["true", "false"])
 def test_long_lists_are_sorted_as_short_ones(reverse):
-    items = [{"name": str(n), "count": n * 7919 % 100} for n in range(3 * SORTED_AT_ONCE + 1)]
+    items = [{"name": str(n), "count": n * 7919 % 100} for n in range(3 * SORT_CHUNK_SIZE + 1)]
     wanted = sorted(
         items, key=lambda item: (item["count"], item["name"]), reverse=reverse == "true"
     )

@@ -3,7 +3,7 @@
 import asyncio
 import time
 
-from amqbroker.api.pacing import SLICE_S, Pace
+from amqbroker.api.pacing import SLICE_S, Pacer
 
 
 def slow(count):
@@ -17,9 +17,9 @@ def slow(count):
 
 def test_the_loop_has_a_round_between_two_slices_however_many_work():
     async def run():
-        pace = Pace()
+        pace = Pacer()
         rounds = 0
-        works = [asyncio.ensure_future(pace.all(slow(20))) for _ in range(5)]
+        works = [asyncio.ensure_future(pace.collect(slow(20))) for _ in range(5)]
         while not all(work.done() for work in works):
             await asyncio.sleep(0)
             rounds += 1
@@ -33,8 +33,8 @@ def test_the_loop_has_a_round_between_two_slices_however_many_work():
 
 def test_a_mistake_in_the_work_is_the_callers_and_stops_nobody_else():
     async def run():
-        pace = Pace()
-        works = [pace.all(1 // number for number in (1, 0)), pace.all(slow(9))]
+        pace = Pacer()
+        works = [pace.collect(1 // number for number in (1, 0)), pace.collect(slow(9))]
         return await asyncio.gather(*works, return_exceptions=True)
 
     failed, found = asyncio.run(run())

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from amqbroker.api.server import WAITING_MAX
+from amqbroker.api.server import LONG_POLLS_MAX
 from tests.api.test_messages import publish
 
 ASKED = {"count": 5, "encoding": "auto"}
@@ -112,10 +112,10 @@ def test_a_client_that_left_takes_nothing(api, queue):
 
 def test_many_may_wait_while_others_work(api, queue):
     waiting = [
-        Waiting(api, queue, {**MANUAL, "count": 1, "wait_s": 60}) for _ in range(WAITING_MAX)
+        Waiting(api, queue, {**MANUAL, "count": 1, "wait_s": 60}) for _ in range(LONG_POLLS_MAX)
     ]
     try:
-        wait_until(api, queue, consumers=WAITING_MAX)
+        wait_until(api, queue, consumers=LONG_POLLS_MAX)
         assert api.ask("POST", f"{queue}/get", {**MANUAL, "wait_s": 1})[0] == 503
         with api.connect() as connection:
             channel = connection.channel()

@@ -15,7 +15,7 @@ from cryptography.x509.name import _ASN1Type
 from hypothesis import given
 from hypothesis import strategies as st
 
-from amqbroker.auth.certificates import distinguished_name, name_in, validity_of
+from amqbroker.auth.certificates import certificate_name, distinguished_name, validity_of
 
 # What getpeercert() returns.
 CERTIFICATE: dict[str, object] = {
@@ -43,9 +43,9 @@ CERTIFICATE: dict[str, object] = {
     ],
 )
 def test_the_name_of_each_kind(kind: str, name: str) -> None:
-    assert name_in(CERTIFICATE, kind) == name
-    assert name_in({}, kind) == ""
-    assert name_in({"subject": (), "subjectAltName": ()}, kind) == ""
+    assert certificate_name(CERTIFICATE, kind) == name
+    assert certificate_name({}, kind) == ""
+    assert certificate_name({"subject": (), "subjectAltName": ()}, kind) == ""
 
 
 def der_of(since: datetime, until: datetime) -> bytes:

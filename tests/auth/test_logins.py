@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from amqbroker.auth.logins import Logins, PasswordCheck, site_of
+from amqbroker.auth.logins import LoginQueue, PasswordCheck, address_group
 from tests.core.house import House
 from tests.semantics.peer import Peer
 
@@ -17,7 +17,7 @@ def check(number: int) -> PasswordCheck:
     return PasswordCheck(number, None, b"")
 
 
-def taken(logins: Logins) -> list[int]:
+def taken(logins: LoginQueue) -> list[int]:
     found = []
     while (next_one := logins.take()) is not None:
         found.append(next_one.connection_id)
@@ -25,7 +25,7 @@ def taken(logins: Logins) -> list[int]:
 
 
 def test_addresses_take_turns() -> None:
-    logins = Logins()
+    logins = LoginQueue()
     for number in range(1000):
         logins.add(ATTACKER, "guest", check(number))
     logins.add(CLIENT, "ann", check(5000))
@@ -35,7 +35,7 @@ def test_addresses_take_turns() -> None:
 
 
 def test_users_of_an_address_take_turns() -> None:
-    logins = Logins()
+    logins = LoginQueue()
     for number in range(1000):
         logins.add(ATTACKER, "guest", check(number))
     logins.add(ATTACKER, "ann", check(5000))
@@ -46,7 +46,7 @@ def test_users_of_an_address_take_turns() -> None:
     st.lists(st.tuples(st.sampled_from(["a", "b", "c"]), st.sampled_from(["x", "y"])), max_size=30)
 )
 def test_everybody_is_served_once_and_in_order(arrivals: list[tuple[str, str]]) -> None:
-    logins = Logins()
+    logins = LoginQueue()
     for number, (host, user) in enumerate(arrivals):
         logins.add(host, user, check(number))
     order = taken(logins)
@@ -70,7 +70,7 @@ def test_everybody_is_served_once_and_in_order(arrivals: list[tuple[str, str]]) 
     ],
 )
 def test_whom_an_address_belongs_to(one: str, other: str, same: bool) -> None:
-    assert (site_of(one) == site_of(other)) is same
+    assert (address_group(one) == address_group(other)) is same
 
 
 def test_a_login_whose_client_gave_up_costs_nothing(house: House) -> None:
@@ -86,7 +86,7 @@ def test_a_login_whose_client_gave_up_costs_nothing(house: House) -> None:
     house.hand_over()
     (first,) = house.node.take_password_checks(1)
     house.now += 11.0
-    house.node.on_time(house.now)
+    house.node.fire_timers(house.now)
     late = Peer(house.transport())
     assert house.node.take_password_checks(5) == []
     house.node.password_checked(first, False, house.now)

@@ -46,4 +46,4 @@ def test_another_limit_forgets_what_was_owed():
     limit.change(NO_LIMIT, 2000, 101.0)
     assert limit.is_due(101.0)
     limit.change(NO_LIMIT, NO_LIMIT, 101.0)
-    assert not limit.is_any()
+    assert not limit.is_limited()

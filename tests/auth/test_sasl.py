@@ -9,7 +9,7 @@ import pytest
 from amqbroker.auth.sasl import (
     AMQPLAIN,
     PLAIN,
-    offered_to,
+    offered_mechanisms,
     read_amqplain,
     read_plain,
     read_response,
@@ -88,5 +88,5 @@ def test_amqplain_without_its_two_strings_is_502(table: dict[str, object]) -> No
 
 def test_external_is_offered_to_those_with_a_certificate() -> None:
     mechanisms = ("EXTERNAL", "PLAIN")
-    assert offered_to(mechanisms, True) == ["EXTERNAL", "PLAIN"]
-    assert offered_to(mechanisms, False) == ["PLAIN"]
+    assert offered_mechanisms(mechanisms, True) == ["EXTERNAL", "PLAIN"]
+    assert offered_mechanisms(mechanisms, False) == ["PLAIN"]

@@ -19,8 +19,8 @@ def make(password_hash: str | None = HASH) -> User:
 
 def test_permissions_go_by_virtual_host() -> None:
     user = make()
-    assert user.may_enter("/")
-    assert not user.may_enter("other")
+    assert user.may_access_vhost("/")
+    assert not user.may_access_vhost("other")
     assert user.may(CONFIGURE, QUEUE, "abc", "/")
     assert not user.may(CONFIGURE, QUEUE, "abc", "other")
     assert not user.may(READ, QUEUE, "abc", "/")
@@ -99,5 +99,5 @@ def test_a_verification_that_ends_after_the_change_is_forgotten() -> None:
 def test_loopback_addresses(host: str, loopback: bool) -> None:
     assert is_loopback(host) is loopback
     store = UserStore([], ["guest"])
-    assert store.may_come_from("guest", host) is loopback
-    assert store.may_come_from("other", host)
+    assert store.may_connect_from("guest", host) is loopback
+    assert store.may_connect_from("other", host)

@@ -10,14 +10,14 @@ from amqbroker import cli
 from amqbroker.cli import failed_start
 from amqbroker.cli.failed_start import POLL_INTERVAL_S, RECENT_S, FailedStart
 from amqbroker.server.startup import StartError
-from amqbroker.store.files import FolderLock
+from amqbroker.store.files import DirectoryLock
 from amqbroker.testing import broker
 
 BEGAN = 1000.0
 
 
 def start(folder, at):
-    lock = FolderLock(folder)
+    lock = DirectoryLock(folder)
     os.utime(folder / "lock", (at, at))
     return lock
 

@@ -13,7 +13,7 @@ from click.testing import CliRunner, Result
 
 from amqbroker import cli
 from amqbroker.core import definitions
-from amqbroker.store.files import FolderLock, open_data_folder
+from amqbroker.store.files import DirectoryLock, open_data_directory
 from amqbroker.testing import broker
 from amqbroker.wire.tables import encode_table
 
@@ -212,7 +212,7 @@ def test_dump_of_a_queue_or_vhost_that_is_not_there(folder: Path) -> None:
 
 @pytest.mark.parametrize("command", ["verify", "dump"])
 def test_a_folder_in_use_is_refused(folder: Path, command: str) -> None:
-    lock = FolderLock(folder)
+    lock = DirectoryLock(folder)
     holder = (folder / "lock").read_text().strip()
     result = invoke(command, "--data-dir", str(folder))
     assert result.exit_code == 2
@@ -228,7 +228,7 @@ def test_a_folder_that_is_taken_meanwhile_tells_nothing(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     users = ["", "4711"]
-    monkeypatch.setattr("amqbroker.store.files.folder_user", lambda path: users.pop(0))
+    monkeypatch.setattr("amqbroker.store.files.lock_holder", lambda path: users.pop(0))
     result = invoke("verify", "--data-dir", str(folder))
     assert result.exit_code == 2
     assert "process 4711 opened" in result.stderr
@@ -297,7 +297,7 @@ def test_dump_prints_all_priorities_in_the_order_of_their_delivery(with_prioriti
 
 def test_names_that_are_no_utf8(tmp_path: Path) -> None:
     """Of files and of queues, on a terminal that takes UTF-8 only."""
-    folder = open_data_folder(tmp_path)
+    folder = open_data_directory(tmp_path)
     journal = folder.journal
     name = b"\xfe"
     value = encode_table({"id": 1, "auto_delete": False, "arguments": {}})
@@ -338,7 +338,7 @@ def test_the_folder_is_found_as_serve_finds_it(
 def test_a_definition_that_makes_no_sense_is_named(
     tmp_path: Path, command: str, key: bytes, value: bytes
 ) -> None:
-    folder = open_data_folder(tmp_path)
+    folder = open_data_directory(tmp_path)
     folder.journal.define(key, value)
     batch = folder.journal.take_batch()
     assert batch is not None

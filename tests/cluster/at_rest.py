@@ -7,12 +7,12 @@ operations.
 import gc
 from types import BuiltinFunctionType, FunctionType, ModuleType
 
-from amqbroker.cluster.clients.outgoing import Outgoing, Unanswered
-from amqbroker.cluster.handover import Move, Resignation
-from amqbroker.cluster.new_leader import RemoteClaim, Settled, Start
+from amqbroker.cluster.clients.outgoing import PendingPublish, PublishBuffer
+from amqbroker.cluster.handover import Handover, Resignation
+from amqbroker.cluster.new_leader import RemoteClaim, Settlement, Takeover
 from amqbroker.cluster.replication.catch_up import CatchUp
-from amqbroker.cluster.replication.policies import Copies, copies_of
-from amqbroker.message import ENTRY_OVERHEAD_BYTES, HELD_ELSEWHERE
+from amqbroker.cluster.replication.policies import ReplicaSpec, configured_replicas
+from amqbroker.message import ENTRY_OVERHEAD_BYTES, ON_REMOTE_NODE
 from amqbroker.queues.discard import Discard
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.sessions.leader_changes import Claim
@@ -23,12 +23,12 @@ from amqbroker.wire.properties import check_properties
 OPAQUE = (type, ModuleType, FunctionType, BuiltinFunctionType, str, bytes, int, float)
 # Each of these types represents an operation in progress.
 UNDER_WAY = (
-    Unanswered,
-    Settled,
+    PendingPublish,
+    Settlement,
     RemoteClaim,
     Claim,
-    Start,
-    Move,
+    Takeover,
+    Handover,
     Resignation,
     CatchUp,
     Discard,
@@ -61,7 +61,7 @@ def messages_of(broker, queue_id, has_counts=False):
     indexes, messages = {}, {}
     has_counts = has_counts and queue.rules.counts_deliveries
     for line in queue.lines():
-        copy = line.log.witness
+        copy = line.log.observer
         if found := copy.indexes():
             segments = line.log.backlog.segments
             is_exact = all(each.last - each.first + 1 == each.count for each in segments)
@@ -89,7 +89,7 @@ def check_copies(cluster, *, has_counts=False):
             continue
         leader = brokers[queue.leader]
         indexes, messages = messages_of(leader, queue_id, has_counts)
-        numbers = leader.others.numbers.of(queue_id)
+        numbers = leader.cluster.numbers.of(queue_id)
         for node in queue.placement.in_sync:
             name = f"{queue.name} on {node}, led by {queue.leader}"
             copied, found = messages_of(brokers[node], queue_id, has_counts)
@@ -98,7 +98,7 @@ def check_copies(cluster, *, has_counts=False):
                 assert here == there or None in (here, there), f"{name}: {here}, not {there}"
             for place in found.keys() & messages.keys():
                 assert found[place] == messages[place], f"{name}, {place}: {found[place]}"
-            assert brokers[node].others.numbers.of(queue_id) == numbers, name
+            assert brokers[node].cluster.numbers.of(queue_id) == numbers, name
 
 
 def check_placements(cluster, gone=frozenset()):
@@ -108,11 +108,11 @@ def check_placements(cluster, gone=frozenset()):
     """
     broker = cluster.up()[0].node.broker
     members = cluster.register.members.keys()
-    absent = cluster.register.away.keys() & gone
+    absent = cluster.register.absent.keys() & gone
     for queue in broker.queues_by_id.values():
         if queue.placement is not None:
-            wanted = copies_of(broker, queue) or Copies(1)
-            placed = set(queue.placement.copies)
+            wanted = configured_replicas(broker, queue) or ReplicaSpec(1)
+            placed = set(queue.placement.replicas)
             copies, in_sync = placed - absent, set(queue.placement.in_sync)
             assert copies == in_sync, f"{queue.name}: {in_sync} in sync of {copies}"
             assert copies <= members, f"{queue.name} on {copies}, with nodes {set(members)}"
@@ -129,13 +129,13 @@ def check_nothing_is_under_way(cluster):
     for node in cluster.up():
         for thing, path in reachable(node.node):
             assert not isinstance(thing, UNDER_WAY), f"{node.name}: {path}"
-            if isinstance(thing, Outgoing):
+            if isinstance(thing, PublishBuffer):
                 assert (thing.bytes, thing._detached_count) == (0, 0), f"{node.name}: {path}"
         broker = node.node.broker
-        channels = [*broker.waiting, *broker.awaiting_others, *broker.sent_away]
+        channels = [*broker.awaiting_journal, *broker.awaiting_remote, *broker.awaiting_retry]
         assert not channels, f"{node.name}: {channels}"
-        assert not broker.journal.shared, f"{node.name} has changes for nobody"
-        others = broker.others
+        assert not broker.journal.definitions_to_replicate, f"{node.name} has changes for nobody"
+        others = broker.cluster
         tables = {
             "queues that lack messages on a mirror": others.led.incomplete,
             "queues that have more to settle": others.led.settling,
@@ -153,17 +153,17 @@ def check_accounts(cluster):
     for node in cluster.up():
         broker = node.node.broker
         held = [entry for holder in broker.holders() for entry in holder.held()]
-        entries = [entry for entry in held if entry.file != HELD_ELSEWHERE]
+        entries = [entry for entry in held if entry.file != ON_REMOTE_NODE]
         for line in broker.all_lines():
-            copy = None if line.log is None else line.log.witness
+            copy = None if line.log is None else line.log.observer
             if copy is not None:
                 written = len(copy.entries)
                 assert sum(line.log.live.values()) == written, f"{node.name}: {line.queue.name}"
             is_copy = copy is not None and line.queue.role == ELSEWHERE
             entries += copy.entries.values() if is_copy else line.ready.entries()
         for queue in broker.all_queues():
-            entries += [] if queue.seen is None else queue.seen.entries()
-        loaded = [entry.message for entry in entries if not entry.message.is_absent()]
+            entries += [] if queue.deduplication is None else queue.deduplication.entries()
+        loaded = [entry.message for entry in entries if not entry.message.is_evicted()]
         cost = sum({id(message): message.cost for message in loaded}.values())
         expected = (cost + len(loaded) * ENTRY_OVERHEAD_BYTES, len(entries) - len(loaded))
         known = (broker.memory.bytes, broker.memory.unloaded)

@@ -3,7 +3,7 @@
 from random import Random
 
 from amqbroker.cluster.join import Identity
-from amqbroker.cluster.membership.election import SILENT_S
+from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.register import Member
 from amqbroker.node import Node
 from amqbroker.queues.placement import ELSEWHERE
@@ -44,7 +44,7 @@ class ClusterNode(NodeBroker):
             lambda: WALL_AT_ZERO + self.now + self.clock_set_s,
             Identity(Member(self.name, f"node-{self.name}", self.name, 0), self.life),
         )
-        self.node.broker.others.is_draining = self.is_draining
+        self.node.broker.cluster.is_draining = self.is_draining
 
     def run(self):
         """Run the whole cluster until it is idle."""
@@ -95,7 +95,7 @@ class ClusterNode(NodeBroker):
             transport.closed = True
         self._connections.clear()
         self._batch = None
-        self.node.let_go()
+        self.node.release()
 
     def start(self):
         """Restart the node from its disk."""
@@ -272,9 +272,12 @@ class MemoryCluster(Broker):
                 # A peer that has closed its end replies with a reset.
                 is_cut = is_cut or (other.is_up and node.name not in other.node.cluster.links)
                 # A silent connection times out.
-                is_cut = is_cut or self.now - node.node.cluster.links[peer].heard_at > SILENT_S
+                is_cut = (
+                    is_cut
+                    or self.now - node.node.cluster.links[peer].last_received_at > FAILURE_TIMEOUT_S
+                )
                 if not other.is_up or is_cut or wire != self._wire(node, other):
-                    node.node.cluster.unlinked(peer, self.now)
+                    node.node.cluster.link_closed(peer, self.now)
                     busy = True
         for node in self.up():
             for peer in node.node.cluster.addresses():
@@ -283,19 +286,19 @@ class MemoryCluster(Broker):
                     continue
                 if frozenset((node.name, peer)) in self.cuts:
                     if self.refuses:
-                        node.node.cluster.refused(peer, self.now)
+                        node.node.cluster.connection_refused(peer, self.now)
                     continue
                 if not other.is_up:
-                    node.node.cluster.refused(peer, self.now)
+                    node.node.cluster.connection_refused(peer, self.now)
                 elif self.now < max(node.linked_from, other.linked_from):
                     continue
                 elif peer not in node.node.cluster.links:
                     if node.name in other.node.cluster.links:
-                        other.node.cluster.unlinked(node.name, self.now)
+                        other.node.cluster.link_closed(node.name, self.now)
                     self._wires[frozenset((node.name, peer))] = self._wire(node, other)
                     self._forget_sent({node.name, peer})
-                    node.node.cluster.linked(peer, self.now)
-                    other.node.cluster.linked(node.name, self.now)
+                    node.node.cluster.link_opened(peer, self.now)
+                    other.node.cluster.link_opened(node.name, self.now)
                     busy = True
         return busy
 
@@ -307,12 +310,12 @@ class MemoryCluster(Broker):
         election = cluster.election
         if self.register_is_away or cluster.own_id in self.without_register:
             return
-        wish = election.wish
+        wish = election.proposal
         if wish is not None and wish.version == (self.register.version + 1 if self.register else 1):
             self.register = wish
-            election.doubt()
+            election.request_read()
         if election.wants_read(self.now):
             if self.register is not None:
                 cluster.register_read(self.register, self.now)
             elif not election.cluster_id and cluster.own_id == "a":
-                election.make("c1")
+                election.propose_new_cluster("c1")

@@ -88,7 +88,7 @@ def test_what_a_client_asks_in_the_turn_in_which_another_node_takes_over_comes_t
 
 @pytest.mark.parametrize("leader", "abc")
 def test_a_new_queue_deduplicates_by_an_earlier_policy_whichever_node_leads_it(cluster, leader):
-    cluster.front.node.broker.others.is_draining = False
+    cluster.front.node.broker.cluster.is_draining = False
     policies.set_policy(cluster.administered, "/", "once", "^q$", {"message-deduplication": True})
     cluster.advance(1.0)
     peer = Peer(cluster.nodes[leader].transport())

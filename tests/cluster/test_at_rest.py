@@ -72,7 +72,7 @@ class Trouble:
             for each in self.cluster.up():
                 if each.node.cluster.nodes.is_controller:
                     found = queue(self.cluster, each.name)
-                    each.node.broker.others.handovers.move(found, self.random.choice("abc"))
+                    each.node.broker.cluster.handovers.move(found, self.random.choice("abc"))
         self.cluster.advance(self.random.choice((0.0, 0.05, 0.5)))
 
     def end(self):

@@ -3,7 +3,7 @@
 import pytest
 from pamqp.commands import Basic, Exchange
 
-from amqbroker.cluster.links.packing import Unpacker, packed
+from amqbroker.cluster.links.packing import Unpacker, pack_integers
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.placement import ELSEWHERE, LEADER
 from tests.cluster import at_rest
@@ -20,12 +20,12 @@ def test_acks_that_a_leader_did_not_hear_count_for_all_its_queues():
         declared(cluster, "b", name).publish(b"m", key=name)
     ch = channel(cluster, "c")
     tags = [ch.must_get(name).tag for name in names]
-    link = broker(cluster, "c").others.nodes.link_to("b")
+    link = broker(cluster, "c").cluster.nodes.link_to("b")
     cluster.late = {("c", "b")}
     for tag in tags:
         ch.ack(tag)
-    unheard = Unpacker(packed(queue(cluster, "c").id, link.their_stored))
-    broker(cluster, "c").others.claims.on_unheard("b", unheard)
+    unheard = Unpacker(pack_integers(queue(cluster, "c").id, link.peer_stored))
+    broker(cluster, "c").cluster.claims.on_settlements_ignored("b", unheard)
     cluster.nodes["b"].stop()
     cluster.late = set()
     cluster.advance(5.0)
@@ -95,9 +95,9 @@ def test_a_node_keeps_no_acks_of_a_queue_that_it_leads_no_more():
     cluster.cuts = {frozenset("bc")}
     cluster.run()
     ch.ack(tag)
-    others = broker(cluster, "a").others
+    others = broker(cluster, "a").cluster
     others.handovers.move(queue(cluster, "a"), "a")
-    cluster.until(lambda: broker(cluster, "c").others.cluster.commits.log.pending)
+    cluster.until(lambda: broker(cluster, "c").cluster.cluster.commits.log.pending)
     cluster.late = {("a", "c")}
     cluster.until(lambda: queue(cluster, "b").leader == "a")
     assert queue(cluster, "c").leader == "b"
@@ -114,7 +114,7 @@ def test_an_ack_counts_if_the_leader_handed_the_queue_over_and_got_it_back():
     cluster, ch, tag = consuming()
     cluster.late = {("b", "c")}
     for leader in "ab":
-        broker(cluster, "a").others.handovers.move(queue(cluster, "a"), leader)
+        broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), leader)
         cluster.advance(0.8)
         assert queue(cluster, "c").leader == leader
     cluster.late = set()
@@ -127,7 +127,7 @@ def test_an_ack_counts_that_a_leader_ignored_before_it_led_again():
     """It had closed the queue, and the client's node has not heard of that."""
     cluster, ch, tag = consuming()
     cluster.late = {("b", "c")}
-    broker(cluster, "a").others.handovers.move(queue(cluster, "a"), "b")
+    broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "b")
     cluster.until(lambda: queue(cluster, "b").role == ELSEWHERE)
     ch.ack(tag)
     cluster.advance(1.0)
@@ -144,7 +144,7 @@ def test_a_message_that_was_on_its_way_when_its_leader_led_again_comes_once():
     ch.consume("q")
     cluster.late = {("b", "c")}
     channel(cluster, "b").publish(b"late", key="q")
-    broker(cluster, "a").others.handovers.move(queue(cluster, "a"), "b")
+    broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "b")
     cluster.until(lambda: queue(cluster, "b").role == ELSEWHERE)
     cluster.advance(1.0)
     assert queue(cluster, "b").role == LEADER
@@ -175,7 +175,7 @@ def test_a_consumer_gets_messages_once_though_its_leader_began_anew(is_full):
         ch.consume("other")
         other.publish(b"other", key="other")
         tag = ch.expect_delivery(b"other").tag
-    broker(cluster, "a").others.handovers.move(queue(cluster, "a"), "b")
+    broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "b")
     cluster.advance(1.0)
     assert (queue(cluster, "b").placement.term, queue(cluster, "b").role) == (1, LEADER)
     cluster.late = set()
@@ -230,7 +230,7 @@ def test_messages_that_are_claimed_late_return_to_their_places():
     assert queue(cluster, "a").unacked_count == 4
     then.nack(tags[-1], multiple=True)
     memory = broker(cluster, "a").memory
-    memory.bytes_max, memory.back_min, memory.back_count_min = 0, 1, 2
+    memory.bytes_max, memory.head_eviction_min_bytes, memory.segment_count_min = 0, 1, 2
     cluster.advance(1.0)
     assert queue(cluster, "a").line.ready.on_disk == 10
     assert channel(cluster, "a").get_bodies("q") == [b"m", *bodies]
@@ -245,7 +245,7 @@ def test_a_message_that_is_given_back_during_a_handover_comes_back_once(is_heard
     declared(cluster, "b", "r").publish(b"r", key="r")
     ch = channel(cluster, "c")
     tags = [ch.must_get(name).tag for name in "qr"]
-    others = broker(cluster, "a").others
+    others = broker(cluster, "a").cluster
     others.handovers.move(queue(cluster, "a"), "b")
     cluster.advance(1.0)
     cluster.late = {("b", "c") if is_heard else ("c", "b")}
@@ -268,8 +268,8 @@ def test_an_ack_counts_that_a_leader_hears_before_it_knows_that_it_leads():
     ch = declared(cluster, "b")
     ch.publish(b"m", key="q")
     tag = ch.must_get("q").tag
-    broker(cluster, "a").others.handovers.move(queue(cluster, "a"), "c")
-    cluster.until(lambda: broker(cluster, "c").others.cluster.commits.log.pending)
+    broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "c")
+    cluster.until(lambda: broker(cluster, "c").cluster.cluster.commits.log.pending)
     cluster.late = {("a", "c")}
     cluster.until(lambda: queue(cluster, "b").leader == "c")
     ch.ack(tag)

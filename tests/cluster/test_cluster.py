@@ -6,7 +6,7 @@ from amqbroker.cluster.cluster import HEARTBEAT_S
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packets import PacketWriter
 from amqbroker.cluster.links.packing import Packer
-from amqbroker.cluster.membership.election import SILENT_S
+from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from tests.sim.members import World
 
 
@@ -45,18 +45,18 @@ def test_what_is_for_a_full_socket_waits(world):
     cluster = world.nodes["a"].cluster
     taken(world, "a")
     for peer in "bc":
-        cluster.links[peer].send(protocol.ASK_STORED, b"")
-    cluster.clog("b", True)
+        cluster.links[peer].send(protocol.STORAGE_ACK_REQUEST, b"")
+    cluster.set_socket_full("b", True)
     assert taken(world, "a") == ["c"]
-    cluster.clog("b", False)
+    cluster.set_socket_full("b", False)
     assert taken(world, "a") == ["b"]
     # The link may be gone by then.
-    cluster.clog("missing", True)
+    cluster.set_socket_full("missing", True)
 
 
 def test_a_link_is_never_silent_for_long(world):
     for link in world.nodes["b"].cluster.links.values():
-        link.send(protocol.ASK_STORED, b"")
+        link.send(protocol.STORAGE_ACK_REQUEST, b"")
     assert taken(world, "b") == ["a", "c"]
     world.now += HEARTBEAT_S - 0.1
     assert taken(world, "b") == []
@@ -67,25 +67,27 @@ def test_a_link_is_never_silent_for_long(world):
 
 def test_only_the_controller_can_say_that_it_is_stuck(world):
     node = world.nodes["b"].cluster
-    node.received("c", said(10**6, protocol.STUCK), world.now)
+    node.received("c", said(10**6, protocol.CONTROLLER_STALLED), world.now)
     assert not node.election.controller_is_stuck
-    node.received("a", said(10**6, protocol.STUCK), world.now)
+    node.received("a", said(10**6, protocol.CONTROLLER_STALLED), world.now)
     assert node.election.controller_is_stuck
 
 
-@pytest.mark.parametrize("silence_s", [SILENT_S - HEARTBEAT_S, SILENT_S - HEARTBEAT_S + 0.1])
+@pytest.mark.parametrize(
+    "silence_s", [FAILURE_TIMEOUT_S - HEARTBEAT_S, FAILURE_TIMEOUT_S - HEARTBEAT_S + 0.1]
+)
 def test_what_comes_behind_a_long_silence_is_not_acted_on(world, silence_s):
     node, now = world.nodes["b"].cluster, world.now + silence_s
-    node.links["a"].heard_at = world.now
-    node.received("a", said(10**6, protocol.STUCK), now)
-    is_late = silence_s > SILENT_S - HEARTBEAT_S
+    node.links["a"].last_received_at = world.now
+    node.received("a", said(10**6, protocol.CONTROLLER_STALLED), now)
+    is_late = silence_s > FAILURE_TIMEOUT_S - HEARTBEAT_S
     assert ("a" in node.links, node.election.controller_is_stuck) == (not is_late, not is_late)
 
 
 def test_a_node_knows_that_others_went_on_without_it(world):
     times = []
     node = world.nodes["c"]
-    node.around.was_left_out = lambda: times.append(world.now)
+    node.around.membership_interrupted = lambda: times.append(world.now)
     world.run(1)
     assert times == []
     world.cuts = {frozenset("ac"), frozenset("bc")}
@@ -121,8 +123,8 @@ def test_a_node_that_cannot_be_in_the_cluster_hears_why(world, greeting, why):
 def test_nothing_comes_by_a_link_that_is_gone(world):
     node = world.nodes["b"].cluster
     for _ in range(2):
-        node.unlinked("a", world.now)
-        node.received("a", said(10**6, protocol.STUCK), world.now)
+        node.link_closed("a", world.now)
+        node.received("a", said(10**6, protocol.CONTROLLER_STALLED), world.now)
     assert not node.election.controller_is_stuck
 
 

@@ -4,12 +4,12 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.cluster.links import protocol
-from amqbroker.cluster.replication.catch_up import CatchUp, IdFeed
+from amqbroker.cluster.replication.catch_up import CatchUp, IdTransfer
 from amqbroker.cluster.replication.mirror import _is_settling
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.replica import attach
-from amqbroker.store.journal import RELIEF
+from amqbroker.store.journal import RELIEF_POSITION
 from tests.admin.test_confirms import Command
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
@@ -66,7 +66,7 @@ def lost_with_a_publish(cluster):
 
 
 def known(cluster):
-    return [queue(cluster, node.name).seen.count() for node in cluster.up()]
+    return [queue(cluster, node.name).deduplication.count() for node in cluster.up()]
 
 
 def test_no_message_comes_in_twice_whoever_leads(cluster):
@@ -158,7 +158,7 @@ def test_a_mirror_that_leads_before_it_was_told_the_ids_again_knows_them(cluster
     cluster.cuts = {frozenset("ab")}
     cluster.run()
     cluster.cuts = set()
-    cluster.until(lambda: queue(cluster, "a").seen.count() == 0)
+    cluster.until(lambda: queue(cluster, "a").deduplication.count() == 0)
     cluster.nodes["b"].stop()
     cluster.advance(8.0)
     assert queue(cluster, "c").leader == "a"
@@ -199,7 +199,7 @@ def lead_again(cluster, node):
 @pytest.fixture
 def ids_are_late(monkeypatch):
     """The ids of a leader take longer than its life, as a million of them do."""
-    monkeypatch.setattr(IdFeed, "step", lambda self: 0)
+    monkeypatch.setattr(IdTransfer, "step", lambda self: 0)
     return monkeypatch
 
 
@@ -217,7 +217,7 @@ def test_a_mirror_has_the_id_of_an_unconfirmed_message_only_with_the_message(
     if place == "segment":
         attach(queue(cluster, "c").line, None).store(0)
     cluster.until(
-        lambda: queue(cluster, "c").leader == "a" and queue(cluster, "c").seen.count() == 0
+        lambda: queue(cluster, "c").leader == "a" and queue(cluster, "c").deduplication.count() == 0
     )
     if trouble == "full disk":
         only_relief(mirror, ids_are_late)
@@ -231,7 +231,7 @@ def test_a_mirror_has_the_id_of_an_unconfirmed_message_only_with_the_message(
         mirror.start()
     lead_again(cluster, "c")
     ch = confirmed(cluster, "c", 0)
-    assert queue(cluster, "c").seen.dropped == 1
+    assert queue(cluster, "c").deduplication.dropped == 1
     confirmed(cluster, "c", 1)
     assert ch.get_bodies("q").count(b"1") == 1
 
@@ -242,7 +242,7 @@ def only_relief(node, monkeypatch):
 
     def take(now):
         batch = take_batch(now)
-        if batch is not None and batch.position != RELIEF:
+        if batch is not None and batch.position != RELIEF_POSITION:
             node.node.journal_refused("no space left on device", now)
             return None
         return batch
@@ -265,7 +265,7 @@ def test_two_leaders_never_give_one_index_to_the_first_messages_of_a_priority(cl
     channel(cluster, "a").publish(b"confirmed", key="q", properties=urgent)
     cluster.nodes["b"].start()
     cluster.advance(8.0)
-    entries = attach(queue(cluster, "b").level(1), None).entries
+    entries = attach(queue(cluster, "b").line_for_priority(1), None).entries
     assert [entry.message.body for entry in entries.values()] == [b"confirmed"]
 
 
@@ -292,7 +292,7 @@ def test_a_mirror_that_missed_a_whole_term_forgets_the_number_of_a_publish_that_
         cluster.advance(0.6)
 
     with monkeypatch.context() as patch:
-        patch.setitem(broker(cluster, "c").others._handlers, protocol.FOLLOW, lambda *_: None)
+        patch.setitem(broker(cluster, "c").cluster._handlers, protocol.FOLLOW, lambda *_: None)
         fail("b", "a")
     with monkeypatch.context() as patch:
         patch.setattr(CatchUp, "step", lambda self: 0)
@@ -314,6 +314,6 @@ def test_a_mirror_that_closes_a_gap_forgets_the_ids_behind_it(cluster):
     mirror = queue(cluster, "c")
     attach(mirror.line, None).missing_until = 1
     assert _is_settling(mirror)
-    assert (indexes(cluster, "c"), mirror.seen.count()) == ([(0, 0)], 1)
+    assert (indexes(cluster, "c"), mirror.deduplication.count()) == ([(0, 0)], 1)
     cluster.advance(1.0)
     assert not _is_settling(mirror)

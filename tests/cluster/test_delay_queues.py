@@ -16,7 +16,7 @@ def cluster():
 
 def waiting(cluster, node):
     """The queues in which delayed messages wait, as this node knows them."""
-    return {each.name for each in broker(cluster, node).vhosts["/"].waiting.values()}
+    return {each.name for each in broker(cluster, node).vhosts["/"].delay_queues.values()}
 
 
 def delayed(ch, body, delay_ms):
@@ -72,13 +72,13 @@ def test_those_that_only_a_lost_node_had_are_made_anew(cluster):
     arguments = {"x-delayed-type": "direct"}
     ch.declare_exchange("later", "x-delayed-message", durable=True, arguments=arguments)
     vhost = broker(cluster, "a").vhosts["/"]
-    lost = next(iter(vhost.waiting.values()))
+    lost = next(iter(vhost.delay_queues.values()))
     broker(cluster, "a").delete_queue(vhost, lost)
     cluster.advance(0.5)
     assert [lost.name in waiting(cluster, node) for node in "abc"] == [False] * 3
     cluster.nodes["c"].stop()
     cluster.advance(1.0)
-    found = [each.rules.message_ttl_ms for each in vhost.waiting.values()]
+    found = [each.rules.message_ttl_ms for each in vhost.delay_queues.values()]
     assert lost.rules.message_ttl_ms in found
 
 

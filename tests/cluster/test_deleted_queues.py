@@ -32,8 +32,8 @@ def without_memory(cluster):
     """All messages go to disk, on leaders and mirrors."""
     for node in cluster.nodes.values():
         memory = node.node.broker.memory
-        memory.bytes_max = memory.copy_bytes_max = memory.eager_bytes = 0
-        memory.back_min, memory.back_count_min = 1, 2
+        memory.bytes_max = memory.replica_journal_bytes_max = memory.eager_bytes = 0
+        memory.head_eviction_min_bytes, memory.segment_count_min = 1, 2
 
 
 def use(cluster, name, random):
@@ -70,21 +70,23 @@ def test_nothing_is_left(kind, seed):
         for is_paused in (True, False):
             pause_queue(cluster.administered, "/", "q", is_paused)
             cluster.run()
-        cluster.administered.others.handovers.move(queue(cluster, "a"), leader)
+        cluster.administered.cluster.handovers.move(queue(cluster, "a"), leader)
         if seed == 0:
             # It goes while its next leader waits for news of the clients of `c`.
             cluster.late = {("c", leader)}
-            starting = broker(cluster, leader).others.new_leader.starting
+            starting = broker(cluster, leader).cluster.new_leader.starting
             cluster.until(lambda: queue_id in starting)
         elif seed == 2:
             # Its mirrors know who is to lead it next.
-            commits = broker(cluster, "c").others.cluster.commits
+            commits = broker(cluster, "c").cluster.cluster.commits
             cluster.until(lambda: commits.log.pending)
         else:
             cluster.advance(1.0)
             clients += use(cluster, "q", random)
     administered = cluster.administered
-    administered.delete_queue(administered.vhosts["/"], queue(cluster, administered.others.home))
+    administered.delete_queue(
+        administered.vhosts["/"], queue(cluster, administered.cluster.node_id)
+    )
     cluster.advance(1.0)
     cluster.late = set()
     for client in clients:

@@ -10,19 +10,23 @@ from tests.cluster.test_sessions import broker, channel
 def test_the_edge_hears_that_a_node_cannot_be_reached():
     """It waits for answers of that node."""
     cluster = MemoryCluster()
-    others = broker(cluster, "a").others
-    assert others.take_calls() == []
+    others = broker(cluster, "a").cluster
+    assert others.take_control_messages() == []
     cluster.cuts = {frozenset("ab")}
     cluster.turn()
-    assert [(call.node, call.kind) for call in others.take_calls()] == [("b", protocol.LOST)]
-    assert not others.call("b", protocol.CALL, b"")
-    assert others.call("c", protocol.CALL, b"question")
-    cluster.run()
-    asked = broker(cluster, "c").others.take_calls()
-    assert [(call.node, call.kind, call.body) for call in asked] == [
-        ("a", protocol.CALL, b"question")
+    assert [(call.node, call.kind) for call in others.take_control_messages()] == [
+        ("b", protocol.LINK_LOST)
     ]
-    assert others.take_calls() == broker(cluster, "c").others.take_calls() == []
+    assert not others.send_control("b", protocol.CONTROL_REQUEST, b"")
+    assert others.send_control("c", protocol.CONTROL_REQUEST, b"question")
+    cluster.run()
+    asked = broker(cluster, "c").cluster.take_control_messages()
+    assert [(call.node, call.kind, call.body) for call in asked] == [
+        ("a", protocol.CONTROL_REQUEST, b"question")
+    ]
+    assert (
+        others.take_control_messages() == broker(cluster, "c").cluster.take_control_messages() == []
+    )
 
 
 def test_a_transient_queue_ends_though_nobody_is_left_who_saw_its_node_die():

@@ -15,7 +15,7 @@ def test_another_node_leads_if_the_chosen_one_dies_meanwhile():
     ch = declared(cluster, "b")
     cluster.slow_disks = {"c"}
     ch.publish(b"m", key="q")
-    cluster.administered.others.handovers.move(queue(cluster, "a"), "c")
+    cluster.administered.cluster.handovers.move(queue(cluster, "a"), "c")
     cluster.advance(0.2)
     # Nobody serves it before the mirrors have all messages.
     assert (queue(cluster, "b").role, queue(cluster, "a").leader) == (ELSEWHERE, "b")
@@ -28,7 +28,7 @@ def test_another_node_leads_if_the_chosen_one_dies_meanwhile():
 
 def hand_over_slowly(cluster):
     """The leader `b` hands over to `c`, which hears it late."""
-    cluster.administered.others.handovers.move(queue(cluster, "a"), "c")
+    cluster.administered.cluster.handovers.move(queue(cluster, "a"), "c")
     cluster.advance(1.0)
     cluster.late = set()
     cluster.advance(2.0)
@@ -80,8 +80,10 @@ def test_the_next_leader_knows_which_messages_were_acknowledged_while_it_was_awa
 def test_a_queue_is_asked_again_if_its_leader_knew_an_older_placement():
     cluster = MemoryCluster()
     declared(cluster, "b")
-    others, led = cluster.administered.others, queue(cluster, "a")
-    others.placements.plan(led, led.placement.next(led.placement.in_sync, led.placement.copies))
+    others, led = cluster.administered.cluster, queue(cluster, "a")
+    others.placements.propose(
+        led, led.placement.next(led.placement.in_sync, led.placement.replicas)
+    )
     others.handovers.move(led, "c")
     cluster.advance(2.0)
     assert queue(cluster, "b").leader == "c"
@@ -91,8 +93,8 @@ def test_a_client_of_the_controller_gets_a_message_though_the_leader_has_just_re
     cluster = MemoryCluster()
     declared(cluster, "b").publish(b"m", key="q")
     ch = channel(cluster, "a")
-    assert broker(cluster, "a").others.is_controller()
-    broker(cluster, "a").others.handovers.move(queue(cluster, "a"), "c")
+    assert broker(cluster, "a").cluster.is_controller()
+    broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "c")
     cluster.until(lambda: queue(cluster, "b").role == ELSEWHERE)
     assert queue(cluster, "a").leader == "b"
     ch.send(Basic.Get(queue="q"))

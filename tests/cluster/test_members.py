@@ -22,7 +22,7 @@ def test_the_first_node_makes_the_cluster_and_the_others_join(world):
 def test_a_change_is_in_force_everywhere_before_its_client_is_told(world):
     controller = world.controller()
     position = controller.change(b"k", b"v")
-    while controller.cluster.own_position() < position:
+    while controller.cluster.done_position() < position:
         world.turn()
     assert [node.definitions.values for node in world.up()] == [{b"k": b"v"}] * 3
 
@@ -67,7 +67,7 @@ def test_a_silent_member_is_taken_out_and_comes_back(world):
     assert world.members() == {"a", "b"}
     position = world.controller().change(b"k", b"v")
     world.run(0.5)
-    assert world.controller().cluster.own_position() >= position
+    assert world.controller().cluster.done_position() >= position
     world.cuts = set()
     world.run(3)
     assert world.members() == {"a", "b", "c"}
@@ -105,7 +105,7 @@ def test_most_members_go_on_without_a_controller_that_hears_none_of_them(world):
     assert world.members() == {"b", "c"}
     position = world.nodes[world.register.controller].change(b"k", b"v")
     world.run(0.5)
-    assert world.nodes[world.register.controller].cluster.own_position() >= position
+    assert world.nodes[world.register.controller].cluster.done_position() >= position
     world.cuts = set()
     world.run(3)
     assert world.members() == {"a", "b", "c"}
@@ -118,7 +118,9 @@ def test_clients_wait_while_zookeeper_chooses_a_leader(world):
     world.register_is_away = True
     for _ in range(15):
         world.run(1)
-        assert not any(world.nodes[name].cluster.election.must_close(world.now) for name in "bc")
+        assert not any(
+            world.nodes[name].cluster.election.must_close_clients(world.now) for name in "bc"
+        )
     world.register_is_away = False
     world.run(2)
     assert world.members() == {"b", "c"}
@@ -130,26 +132,26 @@ def test_a_node_that_hears_nobody_sends_its_clients_away(world):
     world.cuts = {frozenset("ac"), frozenset("bc")}
     election = world.nodes["c"].cluster.election
     world.run(CUT_OFF_S - 1)
-    assert not election.must_close(world.now)
+    assert not election.must_close_clients(world.now)
     world.run(2)
-    assert election.must_close(world.now)
+    assert election.must_close_clients(world.now)
     world.cuts = set()
     world.run(2)
-    assert not election.must_close(world.now)
+    assert not election.must_close_clients(world.now)
 
 
 def test_without_a_register_all_goes_on_until_somebody_must_go(world):
     world.register_is_away = True
     position = world.controller().change(b"k", b"v")
     world.run(20)
-    assert world.controller().cluster.own_position() >= position
+    assert world.controller().cluster.done_position() >= position
     world.nodes["c"].stop()
     position = world.controller().change(b"l", b"v")
     world.run(5)
-    assert world.controller().cluster.own_position() < position
+    assert world.controller().cluster.done_position() < position
     world.register_is_away = False
     world.run(2)
-    assert world.controller().cluster.own_position() >= position
+    assert world.controller().cluster.done_position() >= position
 
 
 @pytest.mark.parametrize("node", "ac")
@@ -161,7 +163,7 @@ def test_a_short_isolation_closes_no_clients_of_a_node_that_has_run_for_long(wor
         world.cuts = {frozenset((node, other)) for other in "abc" if other != node}
         for _ in range(12):
             world.run(0.5)
-            assert not election.must_close(world.now)
+            assert not election.must_close_clients(world.now)
         assert node not in world.members()
         world.cuts = set()
 
@@ -171,9 +173,9 @@ def test_a_node_that_was_removed_closes_its_clients_in_time(world):
     world.run(CUT_OFF_S + 1)
     world.cuts = {frozenset("ac"), frozenset("bc")}
     world.run(CUT_OFF_S - 1)
-    assert not election.must_close(world.now)
+    assert not election.must_close_clients(world.now)
     world.run(2)
-    assert election.must_close(world.now)
+    assert election.must_close_clients(world.now)
 
 
 def test_a_controller_without_zookeeper_keeps_its_clients_when_a_member_falls_silent(world):
@@ -182,6 +184,6 @@ def test_a_controller_without_zookeeper_keeps_its_clients_when_a_member_falls_si
     world.run(CUT_OFF_S + 1)
     world.cuts = {frozenset("ac"), frozenset("bc")}
     world.run(5)
-    assert not election.must_close(world.now)
+    assert not election.must_close_clients(world.now)
     world.run(CUT_OFF_S)
-    assert election.must_close(world.now)
+    assert election.must_close_clients(world.now)

@@ -33,7 +33,7 @@ def in_sync(cluster, node="a", name="q"):
 
 def bodies(cluster, node, name="q"):
     """The messages that a node has on disk of a queue, in order."""
-    found = queue(cluster, node, name).line.log.witness.entries
+    found = queue(cluster, node, name).line.log.observer.entries
     return [found[index].message.body for index in sorted(found)]
 
 
@@ -93,9 +93,9 @@ def test_another_node_leads_when_the_leader_dies_and_clients_only_wait(cluster):
 
 def test_a_mirror_follows_its_leader_again_if_no_other_one_comes(cluster):
     ch = declared(cluster, "b")
-    mirrored = broker(cluster, "c").others.mirrored
+    mirrored = broker(cluster, "c").cluster.mirrored
     queue_id = queue(cluster, "c").id
-    mirrored.will_have_leader(queue_id, queue(cluster, "c").placement.term + 1)
+    mirrored.note_pending_term(queue_id, queue(cluster, "c").placement.term + 1)
     cluster.advance(1.0)
     mirrored.forget_pending()
     cluster.advance(1.0)
@@ -187,7 +187,7 @@ def test_a_node_that_does_not_reach_the_register_follows_the_next_controller(clu
     ch.publish(b"1", key="q")
     cluster.advance(2.0)
     ch.expect_confirms(1)
-    assert broker(cluster, "b").others.controller() == "c"
+    assert broker(cluster, "b").cluster.controller() == "c"
 
 
 def test_nobody_waits_for_a_mirror_that_dies_before_the_controller_has_named_it(cluster):
@@ -196,8 +196,8 @@ def test_nobody_waits_for_a_mirror_that_dies_before_the_controller_has_named_it(
     cluster.nodes["b"].stop()
     cluster.advance(1.0)
     cluster.nodes["b"].start()
-    (lead,) = broker(cluster, "a").others.led.queues.values()
-    while not lead.in_sync.asked:
+    (lead,) = broker(cluster, "a").cluster.led.queues.values()
+    while not lead.in_sync.proposed:
         cluster.advance(0.01)
     cluster.nodes["b"].stop()
     ch.publish(b"1", key="q")
@@ -360,9 +360,9 @@ def small_memory(cluster):
     """Queues go to disk soon, on leaders and mirrors."""
     for node in cluster.nodes.values():
         memory = node.node.broker.memory
-        memory.copy_bytes_max = 20_000
+        memory.replica_journal_bytes_max = 20_000
         memory.bytes_max = 100_000
-        memory.back_count_min = 2
+        memory.segment_count_min = 2
         memory.eager_bytes = 5_000
 
 
@@ -399,7 +399,7 @@ def test_a_purge_reaches_mirrors_though_the_leader_has_read_no_message(cluster, 
     assert queue(cluster, "b").line.ready.on_disk == count
     assert ch.purge("q") == count
     cluster.advance(0.5)
-    assert [queue(cluster, node).line.log.witness.indexes() for node in "abc"] == [[], [], []]
+    assert [queue(cluster, node).line.log.observer.indexes() for node in "abc"] == [[], [], []]
 
 
 def test_a_new_mirror_gets_a_long_queue_while_that_is_used(cluster):
@@ -449,7 +449,7 @@ def test_messages_expire_in_time_when_a_clock_is_set(cluster, node):
     ch = declared(cluster, "a", **{"x-message-ttl": 60_000})
     ch.publish(b"1", key="q")
     cluster.nodes[node].clock_set_s = -3600
-    cluster.nodes[node].node.look_at_clock(cluster.now)
+    cluster.nodes[node].node.check_clock(cluster.now)
     ch.publish(b"2", key="q")
     cluster.nodes["a"].stop()
     cluster.advance(50.0)
@@ -556,7 +556,7 @@ def test_leaders_are_spread_over_the_nodes_and_nobody_publishes_again(cluster):
         clients.append(ch)
     for number, ch in enumerate(clients):
         ch.publish(b"before", key=f"q{number}")
-    assert cluster.administered.others.handovers.rebalance() == 3  # node c is being drained
+    assert cluster.administered.cluster.handovers.rebalance() == 3  # node c is being drained
     for number, ch in enumerate(clients):
         ch.publish(b"meanwhile", key=f"q{number}")
     cluster.advance(2.0)
@@ -568,7 +568,7 @@ def test_leaders_are_spread_over_the_nodes_and_nobody_publishes_again(cluster):
         assert found == [b"before", b"meanwhile"]
         assert sum(isinstance(item, Basic.Ack) for item in items) == 2
     clients[0].delete_queue("q0")
-    assert cluster.administered.others.handovers.rebalance() == 0
+    assert cluster.administered.cluster.handovers.rebalance() == 0
 
 
 def test_an_operator_lets_a_node_lead_that_may_lack_messages(cluster):
@@ -601,9 +601,9 @@ def test_an_operator_lets_a_mirror_lead_that_lacks_messages(cluster):
     cluster.nodes["a"].stop()
     cluster.nodes["b"].start()
     cluster.advance(8.0)
-    placements = cluster.administered.others.placements
-    (waiting,) = placements.without_leader("b")
-    placements.force(waiting, "b")
+    placements = cluster.administered.cluster.placements
+    (waiting,) = placements.leaderless_queues("b")
+    placements.force_leader(waiting, "b")
     cluster.advance(1.0)
     other = channel(cluster, "c")
     other.publish(b"2", key="q")
@@ -619,13 +619,13 @@ def test_a_node_that_a_policy_names_keeps_its_copy_while_it_is_away(cluster):
     cluster.advance(1.0)
     cluster.nodes["c"].stop()
     cluster.advance(100.0)
-    assert queue(cluster, "a").placement.copies == ["b", "c"]
+    assert queue(cluster, "a").placement.replicas == ["b", "c"]
     cluster.nodes["b"].stop()
     cluster.nodes["c"].start()
     cluster.advance(8.0)
-    placements = cluster.administered.others.placements
-    (waiting,) = placements.without_leader("c")
-    placements.force(waiting, "c")
+    placements = cluster.administered.cluster.placements
+    (waiting,) = placements.leaderless_queues("c")
+    placements.force_leader(waiting, "c")
     cluster.advance(1.0)
     assert channel(cluster, "a").get_bodies("q") == [b"1"]
 
@@ -655,7 +655,7 @@ def test_a_publish_waits_for_mirrors_that_are_lost_in_the_same_turn():
     data, transport.unread = transport.unread, b""
     leader.node.client_received(transport._id, data, cluster.now)
     for mirror in "bc":
-        leader.node.cluster.unlinked(mirror, cluster.now)
+        leader.node.cluster.link_closed(mirror, cluster.now)
     for _ in range(9):
         leader.turn()
     assert transport.output == b""
@@ -670,5 +670,5 @@ def test_mirrors_drop_messages_that_expired_on_the_leaders_disk(cluster):
     assert queue(cluster, "b").line.ready.on_disk > 100
     cluster.advance(6.0)
     assert queue(cluster, "b").ready_count() == 0
-    copies = [queue(cluster, node).line.log.witness for node in "abc"]
+    copies = [queue(cluster, node).line.log.observer for node in "abc"]
     assert [copy.indexes() for copy in copies] == [[], [], []]

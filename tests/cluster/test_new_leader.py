@@ -3,7 +3,7 @@
 import pytest
 from pamqp.commands import Basic, Queue
 
-from amqbroker.cluster.links.packing import Unpacker, packed
+from amqbroker.cluster.links.packing import Unpacker, pack_integers
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.placement import LEADER
 from tests.cluster import at_rest
@@ -20,8 +20,8 @@ def test_only_an_operator_lets_a_queue_have_messages_behind_a_gap(is_forced):
     for body in (b"1", b"2", b"3"):
         ch.publish(body, key="q")
     ch.expect_confirms(3)
-    others, found = broker(cluster, "c").others, queue(cluster, "c")
-    copy = found.line.log.witness
+    others, found = broker(cluster, "c").cluster, queue(cluster, "c")
+    copy = found.line.log.observer
     ((first, last),) = copy.indexes()
     copy.missing_until = last
     placement = found.placement.next(["c"], ["c"], "c", 1)
@@ -34,10 +34,10 @@ def test_only_an_operator_lets_a_queue_have_messages_behind_a_gap(is_forced):
 def test_nothing_is_left_of_claims_for_a_term_that_a_node_skips():
     cluster = MemoryCluster()
     declared(cluster, "b")
-    others, found = broker(cluster, "c").others, queue(cluster, "c")
+    others, found = broker(cluster, "c").cluster, queue(cluster, "c")
     skipped = found.placement.next(["b", "c"], ["b", "c"], "c", 1)
-    others.new_leader.on_claim("a", Unpacker(packed(found.id, skipped.term, 1, 1, 0)))
-    others.failover.placed(found, "b", skipped.next(["b", "c"], ["b", "c"], "b", 1))
+    others.new_leader.on_claim("a", Unpacker(pack_integers(found.id, skipped.term, 1, 1, 0)))
+    others.failover.apply_placement(found, "b", skipped.next(["b", "c"], ["b", "c"], "b", 1))
     at_rest.check_nothing_is_under_way(cluster)
 
 
@@ -65,9 +65,9 @@ def test_an_ack_counts_though_the_node_that_heard_it_never_served_the_queue():
     # So it does not know what the clients of `c` have.
     cluster.cuts = {frozenset("cd")}
     cluster.nodes["b"].stop()
-    cluster.until(lambda: broker(cluster, "d").others.new_leader.starting)
+    cluster.until(lambda: broker(cluster, "d").cluster.new_leader.starting)
     ch.ack(tag)
-    broker(cluster, "a").others.placements.force(queue(cluster, "a"), "a")
+    broker(cluster, "a").cluster.placements.force_leader(queue(cluster, "a"), "a")
     cluster.run()
     assert queue(cluster, "a").role == LEADER
     assert channel(cluster, "a").get_bodies("q") == []
@@ -178,9 +178,9 @@ def test_claims_for_one_queue_outlive_the_next_term_of_another():
     tag = ch.expect_delivery(b"1").tag
     cluster.cuts = {frozenset("cd")}
     cluster.nodes["b"].stop()
-    cluster.until(lambda: len(broker(cluster, "c").others.new_leader.starting) == 2)
+    cluster.until(lambda: len(broker(cluster, "c").cluster.new_leader.starting) == 2)
     cluster.run()
-    broker(cluster, "a").others.placements.force(queue(cluster, "a"), "c")
+    broker(cluster, "a").cluster.placements.force_leader(queue(cluster, "a"), "c")
     cluster.run()
     cluster.cuts = set()
     cluster.advance(1.0)
@@ -198,7 +198,7 @@ def test_a_consumer_timeout_requeues_no_message_that_the_new_leader_does_not_hav
     channel(cluster, "a").must_get("q")
     cluster.advance(2.0)
     assert other.get_bodies("q") == [b"m"]
-    cluster.administered.others.handovers.move(queue(cluster, "a"), "a")
+    cluster.administered.cluster.handovers.move(queue(cluster, "a"), "a")
     cluster.advance(3.0)
     assert queue(cluster, "a").role == LEADER
     assert other.get_bodies("q") == []

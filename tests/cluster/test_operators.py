@@ -44,7 +44,7 @@ def test_a_cluster_that_is_restored_from_backups_has_all_queues_and_messages(ren
         published(cluster, node, f"on-{node}")
     restore(cluster, renewing=renewing)
     assert set(cluster.register.members) == set("def")
-    assert not cluster.register.away
+    assert not cluster.register.absent
     ch = channel(cluster, "d")
     for name in ("mirrored", "on-b", "on-c"):
         assert ch.get_bodies(name) == [b"m"], name
@@ -63,9 +63,9 @@ def test_a_node_without_a_backup_takes_only_its_own_queues_with_it():
     ch = channel(cluster, "e")
     assert ch.get_bodies("on-c") == [b"m"]
     assert ch.get_bodies("mirrored") == [b"m"]
-    placements = broker(cluster, "d").others.placements
-    assert [each.name for each in placements.lost_with("b")] == ["on-b"]
-    assert placements.lost_with("a") == []
+    placements = broker(cluster, "d").cluster.placements
+    assert [each.name for each in placements.queues_lost_with("b")] == ["on-b"]
+    assert placements.queues_lost_with("a") == []
 
 
 def test_a_node_that_lost_its_disk_alone_leads_with_its_backup_if_an_operator_says_so():
@@ -77,12 +77,12 @@ def test_a_node_that_lost_its_disk_alone_leads_with_its_backup_if_an_operator_sa
     channel(cluster, "a").publish(b"later", key="mirrored", properties=PERSISTENT)
     cluster.nodes["d"] = ClusterNode(cluster, "d", disk)
     cluster.advance(3.0)
-    placements = cluster.administered.others.placements
+    placements = cluster.administered.cluster.placements
     # The old disk may return.
-    assert [each.name for each in placements.without_leader("d")] == ["alone"]
-    assert placements.without_leader("a") == []
-    assert broker(cluster, "a").others.nodes.election.former_of("d") == ["b"]
-    assert placements.lead_alone("d") == 1
+    assert [each.name for each in placements.leaderless_queues("d")] == ["alone"]
+    assert placements.leaderless_queues("a") == []
+    assert broker(cluster, "a").cluster.nodes.election.former_ids_of("d") == ["b"]
+    assert placements.force_lead_all("d") == 1
     cluster.advance(1.0)
     set_policy(cluster.administered, "/", "ha", "^alone", {"ha-mode": "all"})
     cluster.advance(2.0)
@@ -96,7 +96,7 @@ def test_a_forgotten_node_that_starts_on_its_old_disk_says_why_it_does_not_join(
     cluster = MemoryCluster()
     cluster.nodes["b"].stop()
     cluster.advance(1.0)
-    cluster.administered.others.nodes.forget("b")
+    cluster.administered.cluster.nodes.forget("b")
     cluster.advance(1.0)
     cluster.nodes["b"].start()
     cluster.advance(1.0)
@@ -113,7 +113,7 @@ def test_a_leader_that_is_forgotten_before_its_end_is_noticed_has_a_successor_ev
     cluster.advance(1.0)
     cluster.nodes["b"].stop()
     cluster.nodes["d"] = ClusterNode(cluster, "d")
-    cluster.administered.others.nodes.forget("b")
+    cluster.administered.cluster.nodes.forget("b")
     cluster.advance(5.0)
     assert in_sync(cluster) == "acd"
     check_placements(cluster)
@@ -123,7 +123,7 @@ def test_another_node_leads_when_the_leader_has_lost_its_messages():
     cluster = MemoryCluster(front="c")
     ch = declared(cluster, "b")
     ch.publish(b"m", key="q", properties=PERSISTENT)
-    broker(cluster, "a").others.placements._decide_lost("b", queue(cluster, "a").id)
+    broker(cluster, "a").cluster.placements._decide_lost("b", queue(cluster, "a").id)
     cluster.advance(1.0)
     assert queue(cluster, "b").leader == "a"
     assert channel(cluster, "c").get_bodies("q") == [b"m"]
@@ -149,9 +149,9 @@ def test_a_restored_node_keeps_no_messages_of_queues_that_others_have():
     cluster.advance(1.0)
     channel(cluster, "a").publish(b"m", key="q", properties=PERSISTENT)
     assert bodies(cluster, "b") == [b"m"]
-    broker(cluster, "b").others.nodes.election.former_ids = ["x"]
+    broker(cluster, "b").cluster.nodes.election.former_ids = ["x"]
     definition = {"ha-mode": "nodes", "ha-params": ["node-a", "node-c"]}
     set_policy(cluster.administered, "/", "ha", "^q", definition)
     cluster.advance(2.0)
     assert bodies(cluster, "c") == [b"m"]
-    assert queue(cluster, "b").line.log.witness is None
+    assert queue(cluster, "b").line.log.observer is None

@@ -8,7 +8,7 @@ from amqbroker.cluster.definitions.log import (
     Change,
     DefinitionLog,
     Definitions,
-    Pending,
+    LogEntry,
     Version,
     pack_changes,
 )
@@ -151,7 +151,7 @@ def test_what_is_transient_ends_with_the_process_though_it_was_pending():
     records = {}
     kept = DefinitionLog(Records(records), Version(1, 1), [])
     kept._needs_snapshot = False
-    kept.take(Version(1, 1), Pending(Version(1, 2), pack_changes(changes), False))
+    kept.append(Version(1, 1), LogEntry(Version(1, 2), pack_changes(changes), False))
     [pending] = DefinitionLog.recover(Records({}), records).pending
     assert pending.changes == pack_changes(changes[:1])
 
@@ -162,11 +162,11 @@ class Records(Definitions):
     def __init__(self, records):
         self._records = records
 
-    def remember(self, name, value, can_wait=False):
+    def write_local_record(self, name, value, can_wait=False):
         self._records[name] = value
         return 1
 
-    def promised(self, changes, is_whole):
+    def on_pending(self, changes, is_whole):
         pass
 
 
@@ -205,6 +205,6 @@ def test_no_segment_goes_around_a_message_that_is_in_the_journal(cluster):
     publish(cluster, "b", *(b"%d" % number for number in range(4)))
     line = queue(cluster, "b").line
     first, second, third, fourth = line.ready.entries()
-    assert line._end_of_segment([first, second, fourth]) == 2
+    assert line._segment_run_length([first, second, fourth]) == 2
     line.settle(third)
-    assert line._end_of_segment([first, second, fourth]) == 3
+    assert line._segment_run_length([first, second, fourth]) == 3

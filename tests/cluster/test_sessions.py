@@ -445,9 +445,9 @@ def test_the_connections_of_all_nodes_count_in_the_limits(cluster):
         channel(cluster, node)
     cluster.advance(0.5)
     found = broker(cluster, "c")
-    assert found.vhosts["/"].connections_elsewhere == 3
+    assert found.vhosts["/"].remote_connections == 3
     user = found.users.users["guest"]
-    assert (user.connections_elsewhere, user.channels_elsewhere) == (3, 3)
+    assert (user.remote_connections, user.remote_channels) == (3, 3)
 
 
 def test_a_consumer_gets_a_long_queue_of_another_node(cluster):

@@ -145,7 +145,7 @@ def test_a_confirm_waits_for_enough_copies(node):
     cluster.advance(10.0)
     assert answers(ch) == [("Ack", 1)]
     assert cluster.nodes["a"].has_on_disk(b"1")
-    assert not broker(cluster, node).others.forwarding.answered_up_to() >= 0
+    assert not broker(cluster, node).cluster.forwarding.acked_up_to() >= 0
     assert ch.get_bodies("q") == [b"1"]
 
 
@@ -172,14 +172,14 @@ def test_a_turn_that_is_awaited_ends_though_nothing_is_sent(cluster):
     journal = broker(cluster, "b").journal
     journal.await_turn()
     cluster.turn()
-    assert journal.covers() == journal.synced_position
+    assert journal.barrier_position() == journal.synced_position
 
 
 def test_a_leader_knows_who_published_only_as_long_as_a_mirror_lacks_it(cluster):
     ch = confirming(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=QUORUM)
     cluster.advance(3.0)
-    (lead,) = broker(cluster, "b").others.led.queues.values()
+    (lead,) = broker(cluster, "b").cluster.led.queues.values()
     cluster.cuts = {frozenset("ab")}
     cluster.run()
     publish(ch, "q")
@@ -194,9 +194,9 @@ def test_a_mirror_that_leaves_has_not_stored_what_it_left_out(cluster):
     ch = confirming(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=QUORUM)
     cluster.advance(3.0)
-    mirrors = [broker(cluster, node).others.mirrored for node in "ac"]
+    mirrors = [broker(cluster, node).cluster.mirrored for node in "ac"]
     for mirror in mirrors:
-        mirror.will_have_leader(queue(cluster, "b").id, queue(cluster, "b").placement.term + 1)
+        mirror.note_pending_term(queue(cluster, "b").id, queue(cluster, "b").placement.term + 1)
     publish(ch, "q", b"1")
     cluster.advance(1.0)
     assert answers(ch) == []

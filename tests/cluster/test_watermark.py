@@ -239,9 +239,9 @@ def test_an_operator_waits_for_an_uncommitted_message(cluster):
     session = Session(leader, leader.vhosts["/"])
     session.get("q")
     cluster.run()
-    assert (session.is_waiting(), session.taken()) == (True, [])
+    assert (session.is_waiting(), session.fetched()) == (True, [])
     disks_catch_up(cluster)
-    assert [entry.message.body for entry in session.taken()] == [b"m"]
+    assert [entry.message.body for entry in session.fetched()] == [b"m"]
     session.close(ack=True)
 
 
@@ -262,7 +262,7 @@ def test_a_duplicate_is_confirmed_without_a_mirror(cluster, node, arguments, in_
     ch = declared(cluster, arguments)
     publish(ch, b"m", properties=WITH_ID)
     placement = queue(cluster, "b").placement
-    mirrors = [] if placement is None else [each for each in placement.copies if each != "b"]
+    mirrors = [] if placement is None else [each for each in placement.replicas if each != "b"]
     for mirror in mirrors:
         cluster.nodes[mirror].stop()
     cluster.advance(8.0)

@@ -8,7 +8,7 @@ from amqbroker.config import Config, environment_variables, load
 from amqbroker.config.changes import (
     NEEDS_RESTART,
     changed_settings,
-    taken_over,
+    reloaded_config,
     with_log_level,
 )
 
@@ -38,7 +38,7 @@ def test_what_needs_a_restart_stays_as_it_is() -> None:
             "tls": {"mechanisms": ["EXTERNAL"], "ciphers": "x"},
         }
     )
-    taken = taken_over(before, after)
+    taken = reloaded_config(before, after)
     assert changed_settings(before, taken) == ["store.journal_pending_bytes_max", "tls.ciphers"]
     assert all(path in NEEDS_RESTART for path in changed_settings(taken, after))
 

@@ -7,9 +7,9 @@ import json
 import pytest
 
 from amqbroker.config import ConfigError, load
-from amqbroker.config.changes import NEEDS_RESTART, changed_settings, taken_over
-from amqbroker.config.clusters import address_of
-from amqbroker.config.display import shown
+from amqbroker.config.changes import NEEDS_RESTART, changed_settings, reloaded_config
+from amqbroker.config.clusters import advertised_address
+from amqbroker.config.display import redacted_settings
 
 SECRET = "a secret of many words"
 GOOD = {
@@ -105,13 +105,13 @@ def test_without_a_name_there_is_no_cluster_and_nothing_is_missing() -> None:
     ],
 )
 def test_where_others_reach_a_node(settings: dict[str, str], address: str) -> None:
-    assert address_of(load(options={"cluster": GOOD | settings}).cluster, 4000) == address
+    assert advertised_address(load(options={"cluster": GOOD | settings}).cluster, 4000) == address
 
 
 def test_secrets_are_not_shown() -> None:
     zookeeper = {"hosts": ["a:1"], "user": "u", "password": SECRET}
     config = load(options={"cluster": GOOD | {"zookeeper": zookeeper}})
-    text = json.dumps(shown(config))
+    text = json.dumps(redacted_settings(config))
     assert SECRET not in text
     assert '"hosts": ["a:1"]' in text
     assert '"bind": "127.0.0.1:25672"' in text
@@ -122,4 +122,4 @@ def test_a_node_keeps_its_place_until_it_is_started_again() -> None:
     after = load(options={"cluster": GOOD | {"node": "b", "zookeeper": {"hosts": ["b"]}}})
     assert changed_settings(before, after) == ["cluster.node", "cluster.zookeeper.hosts"]
     assert set(changed_settings(before, after)) <= set(NEEDS_RESTART)
-    assert taken_over(before, after) == before
+    assert reloaded_config(before, after) == before

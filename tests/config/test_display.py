@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 
 from amqbroker.config import Config, load
-from amqbroker.config.display import shown
+from amqbroker.config.display import redacted_settings
 
 HASH = "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR"
 
 
 def test_it_can_be_loaded_again_but_for_the_passwords() -> None:
     config = load(options={"users": [{"name": "ann", "password": "s3cret", "tags": ["t"]}]})
-    tree = shown(config)
+    tree = redacted_settings(config)
     users = tree.pop("users")
     assert users == [
         {
@@ -45,10 +45,10 @@ def test_no_secret_is_shown() -> None:
             "listeners": [{"address": "[::1]:5672", "mechanisms": ["PLAIN"]}, "127.0.0.1:1"],
         }
     )
-    text = json.dumps(shown(config))
+    text = json.dumps(redacted_settings(config))
     assert "s3cret" not in text
     assert HASH not in text
-    assert shown(config)["listeners"] == [
+    assert redacted_settings(config)["listeners"] == [
         {"address": "[::1]:5672", "mechanisms": ["PLAIN"]},
         "127.0.0.1:1",
     ]

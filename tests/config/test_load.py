@@ -17,9 +17,9 @@ from amqbroker.config import (
     ConfigError,
     Listener,
     TlsListener,
-    data_dir_of,
+    configured_data_dir,
     load,
-    where_of,
+    locate_setting,
 )
 
 
@@ -331,7 +331,7 @@ def test_where_a_setting_was_written() -> None:
     options = {"tls": {"ca_certificates": "b"}}
 
     def where(key: str) -> str:
-        return where_of(("tls", key), text, "f.yaml", environ, options)
+        return locate_setting(("tls", key), text, "f.yaml", environ, options)
 
     assert where("certificate") == "f.yaml:3"
     assert where("key") == "f.yaml:4"
@@ -480,16 +480,16 @@ def test_listeners_that_overlap_are_one_problem(listeners: str, problem: str) ->
 )
 def test_what_is_wrong_elsewhere_does_not_hide_the_data_folder(octets: bytes) -> None:
     environ = {"AMQBROKER_LOG_LEVEL": "shrill", "HOME": "/home/ann"}
-    assert data_dir_of(octets, "f.yaml", environ, {}) == "/srv/a"
-    assert data_dir_of(octets, "f.yaml", {**environ, "AMQBROKER_DATA_DIR": "~/b"}, {}) == (
+    assert configured_data_dir(octets, "f.yaml", environ, {}) == "/srv/a"
+    assert configured_data_dir(octets, "f.yaml", {**environ, "AMQBROKER_DATA_DIR": "~/b"}, {}) == (
         "/home/ann/b"
     )
-    assert data_dir_of(octets, "f.yaml", environ, {"data_dir": "/c"}) == "/c"
+    assert configured_data_dir(octets, "f.yaml", environ, {"data_dir": "/c"}) == "/c"
 
 
 def test_the_data_folder_alone_may_be_wrong_or_not_named() -> None:
-    assert data_dir_of(b"", "", {}, {}) == ""
-    assert data_dir_of(b"log: {", "f.yaml", {}, {}) == ""
+    assert configured_data_dir(b"", "", {}, {}) == ""
+    assert configured_data_dir(b"log: {", "f.yaml", {}, {}) == ""
     with pytest.raises(ConfigError) as caught:
-        data_dir_of(b"data_dir: [a]\nlog: 1\n", "f.yaml", {}, {})
+        configured_data_dir(b"data_dir: [a]\nlog: 1\n", "f.yaml", {}, {})
     assert str(caught.value) == "f.yaml:1: data_dir: expected a string, got a list"

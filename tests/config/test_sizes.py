@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from amqbroker.config.sizes import share, size_with_unit, whole_number
+from amqbroker.config.sizes import parse_fraction, parse_integer, parse_size
 
 
 @pytest.mark.parametrize(
@@ -12,7 +12,7 @@ from amqbroker.config.sizes import share, size_with_unit, whole_number
     [("60", 60), ("1_000", 1000), ("-1", -1), ("60_", None), ("6.0", None), ("6B", None)],
 )
 def test_whole_numbers(text: str, number: int | None) -> None:
-    assert whole_number(text) == number
+    assert parse_integer(text) == number
 
 
 @pytest.mark.parametrize(
@@ -34,7 +34,7 @@ def test_whole_numbers(text: str, number: int | None) -> None:
     ],
 )
 def test_sizes_have_units(text: str, size: int | None) -> None:
-    assert size_with_unit(text) == size
+    assert parse_size(text) == size
 
 
 @pytest.mark.parametrize(
@@ -42,4 +42,4 @@ def test_sizes_have_units(text: str, size: int | None) -> None:
     [("0.4", 0.4), (".4", 0.4), ("40%", 0.4), ("12.5 %", 0.125), ("1", None), ("-0.4", None)],
 )
 def test_shares(text: str, part: float | None) -> None:
-    assert share(text) == part
+    assert parse_fraction(text) == part

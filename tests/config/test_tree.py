@@ -13,5 +13,5 @@ def test_tables_merge_key_by_key_and_the_later_one_wins() -> None:
     log, numbers = table.items["log"], table.items["list"]
     assert isinstance(log, Table)
     assert isinstance(numbers, Sequence)
-    assert log.key_where == {"level": "over", "format": "under"}
+    assert log.key_locations == {"level": "over", "format": "under"}
     assert [item.value for item in numbers.items if isinstance(item, Leaf)] == [3]

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from amqbroker.config import Config, load, remarks
+from amqbroker.config import Config, config_warnings, load
 
 
 def said(text: str, source: str = "a.yaml") -> list[str]:
-    return [str(remark) for remark in remarks(load(text, source), text, source)]
+    return [str(remark) for remark in config_warnings(load(text, source), text, source)]
 
 
 def test_a_file_that_means_what_it_says() -> None:
     assert said("log: {level: debug}") == []
-    assert remarks(Config(), "", "") == []
+    assert config_warnings(Config(), "", "") == []
 
 
 def test_an_empty_file() -> None:

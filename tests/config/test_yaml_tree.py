@@ -19,7 +19,7 @@ def test_values_know_their_line() -> None:
     table, problems = read("a: 1\nb:\n  - x\n  - y\n")
     assert problems == []
     assert table is not None
-    assert table.key_where == {"a": "f.yaml:1", "b": "f.yaml:2"}
+    assert table.key_locations == {"a": "f.yaml:1", "b": "f.yaml:2"}
     b = table.items["b"]
     assert isinstance(b, Sequence)
     assert [item.where for item in b.items] == ["f.yaml:3", "f.yaml:4"]
@@ -76,7 +76,7 @@ def test_merged_tables_add_what_is_not_there() -> None:
     assert isinstance(d, Table)
     values = {key: leaf.value for key, leaf in c.items.items() if isinstance(leaf, Leaf)}
     assert values == {"x": 3, "y": 1, "z": 2}
-    assert c.key_where == {"x": "f.yaml:5", "y": "f.yaml:1", "z": "f.yaml:2"}
+    assert c.key_locations == {"x": "f.yaml:5", "y": "f.yaml:1", "z": "f.yaml:2"}
     assert list(d.items) == ["x", "y"]
 
 

@@ -6,20 +6,20 @@ They disconnect all clients, restart the broker, and verify that exactly the dur
 from __future__ import annotations
 
 from amqbroker.core.broker import Broker
-from amqbroker.message import ENTRY_OVERHEAD_BYTES, HELD_ELSEWHERE, VOLATILE
-from amqbroker.queues.page_in import has_absent
+from amqbroker.message import ENTRY_OVERHEAD_BYTES, ON_REMOTE_NODE, VOLATILE
+from amqbroker.queues.page_in import any_paged_out
 from amqbroker.queues.placement import ELSEWHERE
 from tests.semantics.transports import NodeBroker
 
 
 def check_accounts(broker: Broker) -> None:
     """Assert that the broker's memory accounting matches the messages in memory."""
-    assert not broker.journal.replaces
+    assert not broker.journal.is_replacing
     held = [entry for holder in broker.holders() for entry in holder.held()]
-    entries = [entry for entry in held if entry.file != HELD_ELSEWHERE]
+    entries = [entry for entry in held if entry.file != ON_REMOTE_NODE]
     assert all(entry.outstanding for entry in held), "a message is held, and not marked"
     for line in broker.all_lines():
-        copy = None if line.log is None else line.log.witness
+        copy = None if line.log is None else line.log.observer
         is_copy = copy is not None and line.queue.role == ELSEWHERE
         ready = line.ready.entries()
         entries += copy.entries.values() if is_copy else ready
@@ -28,8 +28,8 @@ def check_accounts(broker: Broker) -> None:
         if line.ready.on_disk == 0:
             assert line.ready.body_bytes == sum(len(entry.message.body) for entry in ready)
     for queue in broker.all_queues():
-        entries += [] if queue.seen is None else queue.seen.entries()
-    loaded = [entry.message for entry in entries if not entry.message.is_absent()]
+        entries += [] if queue.deduplication is None else queue.deduplication.entries()
+    loaded = [entry.message for entry in entries if not entry.message.is_evicted()]
     cost = sum({id(message): message.cost for message in loaded}.values())
     expected = (cost + len(loaded) * ENTRY_OVERHEAD_BYTES, len(entries) - len(loaded))
     assert (broker.memory.bytes, broker.memory.unloaded) == expected
@@ -63,7 +63,7 @@ def _check_clients(broker: Broker) -> None:
         assert (user.connections, user.channels) == (0, 0), user.name
     for vhost in broker.vhosts.values():
         assert vhost.connections == 0, vhost.name
-    lenders = [*broker.own_channels, *broker.lenders]
+    lenders = [*broker.internal_channels, *broker.lenders]
     lent = [entry for lender in lenders for entry in lender.held()]
     for queue in broker.all_queues():
         assert not queue.consumers.all, queue.name
@@ -82,7 +82,7 @@ def _messages(broker: Broker) -> dict[int, list[tuple[int, bytes, bytes, int, in
     found: dict[int, list[tuple[int, bytes, bytes, int, int]]] = {}
     for line in broker.all_lines():
         entries = [*line.ready.entries(), *[entry for entry in held if entry.line is line]]
-        if line.log is None or line.ready.on_disk > 0 or has_absent(entries):
+        if line.log is None or line.ready.on_disk > 0 or any_paged_out(entries):
             continue
         has_counts = line.queue.rules.counts_deliveries
         found[int(line.id)] = sorted(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Connection, Queue
 
-from amqbroker.core.alarms import LOOK_BYTES_MIN, Alarms
+from amqbroker.core.alarms import DISK_RECHECK_BYTES_MIN, Alarms
 
 from .house import House
 
@@ -66,20 +66,20 @@ def test_what_waits_for_the_disk_counts_as_if_it_were_there(alarms: Alarms) -> N
 
 
 def test_the_disk_is_measured_again_when_half_of_the_room_may_be_gone(alarms: Alarms) -> None:
-    room = 100 * LOOK_BYTES_MIN
+    room = 100 * DISK_RECHECK_BYTES_MIN
     alarms.measure_disk(1000 + room + 10, 10)
-    assert not alarms.is_disk_filling(10 + room // 2)
-    assert alarms.is_disk_filling(11 + room // 2)
+    assert not alarms.needs_disk_check(10 + room // 2)
+    assert alarms.needs_disk_check(11 + room // 2)
     alarms.disk_written(room // 2)
-    assert not alarms.is_disk_filling(10)
-    assert alarms.is_disk_filling(11)
+    assert not alarms.needs_disk_check(10)
+    assert alarms.needs_disk_check(11)
     # Not for every byte behind the last one.
     alarms.measure_disk(1001)
-    assert not alarms.is_disk_filling(LOOK_BYTES_MIN)
-    assert alarms.is_disk_filling(LOOK_BYTES_MIN + 1)
+    assert not alarms.needs_disk_check(DISK_RECHECK_BYTES_MIN)
+    assert alarms.needs_disk_check(DISK_RECHECK_BYTES_MIN + 1)
     # Publishers are blocked already.
     alarms.measure_disk(999)
-    assert not alarms.is_disk_filling(GIB)
+    assert not alarms.needs_disk_check(GIB)
 
 
 def test_memory_that_only_an_allocator_keeps_is_not_low(alarms: Alarms) -> None:
@@ -160,7 +160,7 @@ def test_a_watermark_of_nothing_blocks_at_once() -> None:
 
 def test_the_log_says_once_what_is_low_and_that_it_is_over(house: House) -> None:
     house.node.limit_memory(1000 * 10**6, GIB)
-    house.node.serving(600 * 10**6)
+    house.node.start_serving(600 * 10**6)
     house.node.limit_disk(50 * 10**6)
     for used in (900, 1100, 1200, 980, 100, 200):
         house.node.memory_measured(used * 10**6, house.now)

@@ -21,12 +21,12 @@ from amqbroker.core import definitions
 from amqbroker.core.apply_config import (
     apply_changes,
     apply_config,
-    differences,
-    guest_is_known,
+    config_differences,
+    guest_has_default_password,
     is_configured_user,
     is_configured_vhost,
 )
-from amqbroker.core.apply_definitions import follow
+from amqbroker.core.apply_definitions import apply_definition
 from amqbroker.core.broker import Broker
 from amqbroker.core.recovery import restore
 from amqbroker.store.journal import Journal
@@ -172,7 +172,7 @@ def test_a_named_user_of_the_data_folder_is_the_configurations_from_then_on() ->
     named = Config(users=(ConfiguredUser("guest", password="another"),))
     broker = folder.start(named)
     assert verify(found(broker, "guest").password_hash, b"another")
-    assert not found(broker, "guest").may_enter("/")
+    assert not found(broker, "guest").may_access_vhost("/")
     assert any(
         "replaces the user 'guest' in the data directory" in x.text for x in broker.turn.log_lines
     )
@@ -188,7 +188,7 @@ def test_vhosts_are_brought_to_what_the_configuration_says() -> None:
     vhost = folder.start(Config(vhosts=(second,))).vhosts["v"]
     assert (vhost.description, vhost.tags, vhost.default_queue_type) == ("two", (), "quorum")
     assert (vhost.max_connections, vhost.max_queues) == (4, NO_LIMIT)
-    assert not vhost.publish_limit.is_any()
+    assert not vhost.publish_limit.is_limited()
 
 
 def test_a_start_that_changes_nothing_writes_nothing() -> None:
@@ -243,14 +243,14 @@ def test_what_a_cluster_does_not_know_of_a_configuration() -> None:
     ann = ConfiguredUser("ann", password="one", permissions={"/": Permission(".*")})
     bob = ConfiguredUser("bob", password="bob")
     broker = Folder().start(Config(vhosts=(Vhost("/"),), users=(ann, bob)))
-    assert differences(broker) == []
+    assert config_differences(broker) == []
     other = ConfiguredUser("ann", password="two", permissions={"/": Permission(".*")})
     broker.config = Config(vhosts=(Vhost("/", max_queues=5), Vhost("v")), users=(other, bob))
-    changes = differences(broker)
+    changes = config_differences(broker)
     assert [definitions.KeyReader(key).name() for key, _ in changes] == ["/", "v", "ann"]
     for key, value in changes:
-        follow(broker, key, value, is_transient=False)
-    assert differences(broker) == []
+        apply_definition(broker, key, value, is_transient=False)
+    assert config_differences(broker) == []
     assert verify(found(broker, "ann").password_hash, b"two")
     assert broker.vhosts["/"].max_queues == 5
 
@@ -279,10 +279,10 @@ def test_a_user_of_the_folder_that_comes_to_be_named_is_the_configurations() -> 
 def test_a_guest_whose_password_everybody_knows() -> None:
     folder = Folder()
     broker = folder.start(Config())
-    assert guest_is_known(broker)
+    assert guest_has_default_password(broker)
     found(broker, "guest").set_password_hash(FIXED_HASH)
-    assert not guest_is_known(broker)
+    assert not guest_has_default_password(broker)
     found(broker, "guest").set_password_hash(None)
-    assert not guest_is_known(broker)
+    assert not guest_has_default_password(broker)
     broker.users.remove("guest")
-    assert not guest_is_known(broker)
+    assert not guest_has_default_password(broker)

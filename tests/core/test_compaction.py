@@ -6,8 +6,8 @@ import pytest
 from pamqp.commands import Basic
 from pamqp.common import FieldTable
 
-from amqbroker.core.compaction import empty_file
-from amqbroker.store.old_files import FILES_MAX
+from amqbroker.core.compaction import compact_file
+from amqbroker.store.compaction_policy import FILES_MAX
 from tests.cluster import test_mirrored as mirrored
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_sessions import broker
@@ -128,7 +128,7 @@ def test_a_long_queue_that_is_in_newer_files_stays_in_memory(house: House, ch: C
     journal.file_bytes_max = 1 << 30
     ch.fill("long", *[b"%d" % number for number in range(300)], properties=PERSISTENT)
     house.run()
-    empty_file(core(house.node), old)
+    compact_file(core(house.node), old)
     house.advance(1.0)
     assert house.queue("long").line.ready.on_disk == 0
     assert old not in journal.files_by_number or journal.files_by_number[old].live == 0

@@ -8,7 +8,12 @@ from pamqp.common import FieldTable, FieldValue
 
 from amqbroker.config.model import DeadLetters
 from amqbroker.message import SETTLED, WRITTEN
-from amqbroker.queues.discard import DEAD_LETTERS_A_TURN, DISCARDED_MAX, HELD_BYTES_MAX, HELD_MAX
+from amqbroker.queues.discard import (
+    DEAD_LETTERS_PER_TURN,
+    DISCARDED_MAX,
+    PENDING_DEAD_LETTER_BYTES_MAX,
+    PENDING_DEAD_LETTERS_MAX,
+)
 from tests.core.house import PERSISTENT, House, core
 from tests.semantics.peer import Channel
 
@@ -50,7 +55,7 @@ def test_a_fanout_of_a_thousand_queues(house: House, ch: Channel) -> None:
 def test_a_turn_sends_on_a_slice(house: House, ch: Channel) -> None:
     ch.declare_queue("dead")
     ch.declare_queue("q", arguments=to("dead"))
-    count = DEAD_LETTERS_A_TURN + 10
+    count = DEAD_LETTERS_PER_TURN + 10
     ch.fill("q", *[b"%d" % number for number in range(count)])
     tag = 0
     for _ in range(count):
@@ -59,7 +64,7 @@ def test_a_turn_sends_on_a_slice(house: House, ch: Channel) -> None:
     ch.nack(tag, multiple=True, requeue=False)
     house.hand_over()
     house.node.end_turn(house.now)
-    assert house.queue("dead").ready_count() == DEAD_LETTERS_A_TURN
+    assert house.queue("dead").ready_count() == DEAD_LETTERS_PER_TURN
     assert house.node.has_work()
     house.node.end_turn(house.now)
     assert house.queue("dead").ready_count() == count
@@ -74,18 +79,18 @@ def test_a_letter_to_many_queues_counts_as_many(house: House, ch: Channel) -> No
         ch.declare_queue(f"q{number}")
         ch.bind(f"q{number}", "dlx")
     ch.declare_queue("q", arguments=to(None, "dlx"))
-    ch.fill("q", *[b"m"] * DEAD_LETTERS_A_TURN)
+    ch.fill("q", *[b"m"] * DEAD_LETTERS_PER_TURN)
     tag = 0
-    for _ in range(DEAD_LETTERS_A_TURN):
+    for _ in range(DEAD_LETTERS_PER_TURN):
         tag = ch.must_get("q").tag
     house.paused = True
     ch.nack(tag, multiple=True, requeue=False)
     house.hand_over()
     house.node.end_turn(house.now)
-    assert house.queue("q3").ready_count() == DEAD_LETTERS_A_TURN // 4
+    assert house.queue("q3").ready_count() == DEAD_LETTERS_PER_TURN // 4
     house.paused = False
     house.run()
-    assert house.queue("q3").ready_count() == DEAD_LETTERS_A_TURN
+    assert house.queue("q3").ready_count() == DEAD_LETTERS_PER_TURN
 
 
 @pytest.mark.parametrize("limit", ["letters", "bytes"])
@@ -102,7 +107,7 @@ def test_letters_wait_for_a_slow_disk(house: House, ch: Channel, limit: str) -> 
         broker.dead_letters.unsynced_max = 1000
     house.paused = True
     house.now += 1.0
-    house.node.on_time(house.now)
+    house.node.fire_timers(house.now)
     # No batch is taken: the disk does nothing.
     house.settle()
     sent = house.queue("dead").ready_count()
@@ -123,7 +128,7 @@ def test_a_consumer_cannot_reject_without_end(house: House, ch: Channel) -> None
     ch.fill("q", *[b"%d" % number for number in range(100)], properties=PERSISTENT)
     broker = core(house.node)
     broker.dead_letters.unsynced_max = 0
-    broker.turn.dying_max = 10
+    broker.turn.unrouted_max = 10
     consumer = house.channel()
     consumer.qos(1)
     consumer.consume("q")
@@ -144,7 +149,7 @@ def test_queues_discard_in_turns(house: House, ch: Channel) -> None:
         ch.declare_queue(name, arguments={**to("dead"), "x-message-ttl": 100})
         ch.fill(name, *[b"m"] * 4 * DISCARDED_MAX)
     house.now += 1.0
-    house.node.on_time(house.now)
+    house.node.fire_timers(house.now)
     for _ in range(10):
         house.node.end_turn(house.now)
     left = [int(house.queue(name).ready_count()) for name in ("a", "b")]
@@ -156,7 +161,7 @@ def test_what_new_messages_push_out_goes_at_once(house: House, ch: Channel) -> N
     """However much is discarded; but then publishers wait until dead letters have caught up."""
     ch.declare_queue("dead")
     ch.declare_queue("q", arguments={**to("dead"), "x-max-length": 1})
-    count = DISCARDED_MAX + DEAD_LETTERS_A_TURN + 1
+    count = DISCARDED_MAX + DEAD_LETTERS_PER_TURN + 1
     core(house.node).turn.work_max = 100 * count
     house.paused = True
     for number in range(count):
@@ -311,10 +316,12 @@ def test_what_is_refused_is_in_its_old_queue_after_a_restart(
 
 def holds_back(house: House) -> bool:
     """Whether the queue has too much on its hands."""
-    return house.queue("q").holds_back
+    return house.queue("q").is_suspended
 
 
-@pytest.mark.parametrize(("count", "size"), [(3, HELD_BYTES_MAX), (HELD_MAX, 4_000)])
+@pytest.mark.parametrize(
+    ("count", "size"), [(3, PENDING_DEAD_LETTER_BYTES_MAX), (PENDING_DEAD_LETTERS_MAX, 4_000)]
+)
 def test_with_too_much_refused_a_queue_holds_back(
     house: House, ch: Channel, count: int, size: int
 ) -> None:

@@ -158,7 +158,7 @@ def test_the_alarm_comes_before_the_disk_is_full(house: SmallHouse) -> None:
             ch.publish(bytes(PENDING_BYTES_MAX // 10), key="q", properties=PERSISTENT)
         house.disk_is_slow = False
         house.run()
-        if house.node.is_disk_filling():
+        if house.node.needs_disk_check():
             measured += 1
             house.node.disk_measured(house.folder.disk.free_bytes(), house.now)
     assert 3 < measured < 20
@@ -240,14 +240,14 @@ def test_what_is_purged_before_there_is_room_leaves_memory(house: SmallHouse) ->
     house.disk_is_slow = True
     for _ in range(2):
         ch.publish(bytes(2_000), key="q")
-    assert 0 < memory.leaving_bytes < memory.flying_bytes
+    assert 0 < memory.next_batch_bytes < memory.writing_bytes
     house.leave_room(10)
     house.disk_is_slow = False
     house.run()
     other.purge("q")
     house.leave_room(PLENTY)
     house.advance(10)
-    assert (memory.bytes, memory.flying_bytes) == (0, 0)
+    assert (memory.bytes, memory.writing_bytes) == (0, 0)
 
 
 def test_what_was_purged_on_its_way_to_a_segment_stays_so(house: SmallHouse) -> None:
@@ -312,7 +312,7 @@ class FullLife(Life):
                 self.make_room()
                 self.house.advance(10)
                 assert not core(self.house.node).alarm
-                assert core(self.house.node).memory.flying_bytes == 0
+                assert core(self.house.node).memory.writing_bytes == 0
                 self.hear()
                 assert not self.unconfirmed
                 assert not self.is_told

@@ -12,18 +12,18 @@ from amqbroker.core.names import (
     REPLY_PREFIX,
     REPLY_QUEUE,
     exchange_resource,
+    generate_name,
     is_reply_address,
-    made_up_name,
     queue_resource,
     strip_line_ends,
 )
 
 
 def test_a_made_up_name_has_22_url_safe_characters_of_the_generator_given() -> None:
-    names = [made_up_name("amq.gen", Random(seed)) for seed in range(200)]
+    names = [generate_name("amq.gen", Random(seed)) for seed in range(200)]
     assert len(set(names)) == 200
     assert all(re.fullmatch(r"amq\.gen-[A-Za-z0-9_-]{22}", name) for name in names)
-    assert made_up_name("amq.gen", Random(7)) == names[7]
+    assert generate_name("amq.gen", Random(7)) == names[7]
 
 
 def test_resources_in_words() -> None:

@@ -27,7 +27,7 @@ def press(house: House) -> None:
     """There is no memory for messages any more."""
     memory = core(house.node).memory
     memory.bytes_max = 0
-    memory.back_min = 1
+    memory.head_eviction_min_bytes = 1
     house.queue("q").wake()
     house.run()
     house.advance(0.1)
@@ -46,14 +46,14 @@ def test_what_is_out_leaves_memory(
     house: House, ch: Channel, durable: bool, persistent: bool, at_once: int
 ) -> None:
     memory = core(house.node).memory
-    memory.looked_at_max = at_once
+    memory.unacked_scan_max = at_once
     bodies = publish(ch, durable=durable, persistent=persistent)
     deliver(ch)
     assert memory.bytes > COUNT * 1000
     press(house)
-    assert memory.bytes == memory.flying_bytes == 0
+    assert memory.bytes == memory.writing_bytes == 0
     assert memory.unloaded == COUNT
-    assert house.node.memory_account().unacked > COUNT * ENTRY_OVERHEAD_BYTES
+    assert house.node.memory_usage().unacked > COUNT * ENTRY_OVERHEAD_BYTES
     assert house.queue("q").unacked_count == COUNT
     ch.close()
     assert memory.unloaded == 0
@@ -127,7 +127,7 @@ def test_what_a_full_disk_refused_leaves_memory_once(house: House, ch: Channel) 
     house.advance(10)
     assert memory.unloaded == COUNT
     other.ack(tag)
-    assert memory.bytes == memory.flying_bytes == 0
+    assert memory.bytes == memory.writing_bytes == 0
     ch.close()
     assert memory.unloaded == 0
 
@@ -135,8 +135,8 @@ def test_what_a_full_disk_refused_leaves_memory_once(house: House, ch: Channel) 
 @pytest.mark.parametrize("at_once", [COUNT, 235])
 def test_a_crash_brings_all_of_it_back_in_order(house: House, ch: Channel, at_once: int) -> None:
     memory = core(house.node).memory
-    memory.looked_at_max = at_once
-    memory.back_count_min = 100
+    memory.unacked_scan_max = at_once
+    memory.segment_count_min = 100
     bodies = publish(ch)
     tags = deliver(ch)
     for tag in tags[10:400:3]:
@@ -239,10 +239,10 @@ def test_a_disk_that_refuses_it_leaves_it_in_memory(house: House, ch: Channel) -
     house.settle()
     assert memory.unloading
     assert house.node.take_batch(house.now) is not None
-    assert memory.flying_bytes > 0
+    assert memory.writing_bytes > 0
     house.node.journal_failed("it is broken")
     house.paused = False
-    assert memory.flying_bytes == 0
+    assert memory.writing_bytes == 0
     ch.nack(tags[-1], multiple=True)
     assert ch.get_bodies("q") == bodies
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from amqbroker.core.policy_changes import QUEUES_AT_ONCE, clear_policy, set_policy
+from amqbroker.core.policy_changes import QUEUES_PER_TURN, clear_policy, set_policy
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.registry import make_exchange
 from amqbroker.queues.policies import ALL, Policy
@@ -53,7 +53,7 @@ def test_the_next_best_policy_takes_over() -> None:
 def test_many_queues_have_their_policies_in_the_order_of_the_changes(house: House) -> None:
     """Some turns later; one that is deleted meanwhile stays as it was."""
     broker, vhost = core(house.node), house.vhost()
-    for number in range(3 * QUEUES_AT_ONCE):
+    for number in range(3 * QUEUES_PER_TURN):
         broker.create_queue(vhost, f"q{number}", False, False, 0, {})
     queues = list(vhost.queues.values())
     set_policy(broker, vhost, _policy("low", "q", 1, max_length=1), False)
@@ -96,7 +96,7 @@ def test_a_restart_finds_policies_and_gives_them_to_queues() -> None:
     home.restart()
     queue = home.vhost.queues["q"]
     assert (queue.rules.max_length, queue.rules.expires_ms) == (2, 9000)
-    assert queue.expiry is not None
+    assert queue.idle_timeout is not None
     policy = home.vhost.policies.by_name["p"]
     assert (policy.pattern, policy.apply_to, policy.priority) == ("q", ALL, 4)
     assert sorted(home.vhost.policies.by_name) == ["ae", "p"]

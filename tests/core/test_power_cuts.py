@@ -17,9 +17,9 @@ from pamqp.commands import Basic, Queue
 
 from amqbroker.errors import DiskError
 from amqbroker.queues.memory import EAGER_BYTES, ReadRequest
-from amqbroker.store.directory import JournalFiles, open_folder
+from amqbroker.store.compaction_policy import SPARSE_DIVISOR
+from amqbroker.store.directory import JournalFiles, open_directory
 from amqbroker.store.journal import Batch, Journal
-from amqbroker.store.old_files import SPARSE_SHARE
 from amqbroker.store.pinned_disk import PinnedDisk
 from amqbroker.store.recovery import Recovered
 from tests.core.house import PERSISTENT, House, core, items
@@ -46,7 +46,7 @@ class FolderDisk:
     def open(self) -> tuple[Journal, Recovered]:
         """Start on what the disk has."""
         self.holding = PinnedDisk(self.disk)
-        recovered, journal, self._files = open_folder(self.holding, SEED, self._journal_bytes)
+        recovered, journal, self._files = open_directory(self.holding, SEED, self._journal_bytes)
         assert recovered.problems == []
         return journal, recovered
 
@@ -72,19 +72,19 @@ class CutHouse(House):
 
     def __del__(self) -> None:
         # The garbage collector does not see entries: a hundred thousand houses would fill memory.
-        self.node.let_go()
+        self.node.release()
 
     def _start(self) -> None:
         self._disk = self.folder  # type: ignore[assignment]
         super()._start()
-        core(self.node).journal.old_files.share = self._draws.choice([1, SPARSE_SHARE])
+        core(self.node).journal.old_files.sparse_divisor = self._draws.choice([1, SPARSE_DIVISOR])
         memory = core(self.node).memory
         memory.bytes_max = self._draws.choice([0, 0, 3_000, 20_000])
         memory.read_bytes = self._draws.choice([1, 300])
         memory.outbox.messages_max = self._draws.choice([2, 5, 40])
         memory.eager_bytes = self._draws.choice([0, 1_000, EAGER_BYTES])
-        memory.back_min = 1
-        memory.back_count_min = self._draws.choice([1, 2, 4])
+        memory.head_eviction_min_bytes = 1
+        memory.segment_count_min = self._draws.choice([1, 2, 4])
 
     def _read(self, request: ReadRequest) -> None:
         """The power fails with the disk: nobody hears of the error."""

@@ -15,7 +15,7 @@ from amqbroker.message import Entry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.types import CLASSIC_TYPE
 from amqbroker.store.journal import Journal
-from amqbroker.store.recovery import Problem, Recovered, RecoveredFile, fold
+from amqbroker.store.recovery import Problem, Recovered, RecoveredFile, recover_from_bytes
 from amqbroker.wire.tables import decode_table, encode_table
 from tests.core.house import PERSISTENT, House, Restartable, core, make_broker, make_message
 from tests.semantics.peer import Channel
@@ -142,7 +142,7 @@ def test_messages_of_queues_that_were_deleted_are_not() -> None:
     # The snapshot would have number 9; 10 has a priority, and was found to be deleted.
     recovered.snapshot_queue_id = 10
     gone = Queue(make_broker().turn, 10, "q", True, False, 0, {"x-max-priority": 1})
-    recovered.undone.append((definitions.queue_key("/", "q"), definitions.queue_value(gone)))
+    recovered.superseded.append((definitions.queue_key("/", "q"), definitions.queue_value(gone)))
     broker = make_broker(Journal(recovered, 2))
     restore(broker, recovered)
     assert list(broker.vhosts["lost+found"].queues) == ["queue-12"]
@@ -161,7 +161,7 @@ def test_no_damaged_block_costs_a_queue(house: House, ch: Channel, block: int) -
     assert len(starts) == 3
     flipped = bytearray(data)
     flipped[starts[block] + 30] ^= 1
-    recovered = fold(None, [(1, bytes(flipped)), (2, b"")])
+    recovered = recover_from_bytes(None, [(1, bytes(flipped)), (2, b"")])
     assert recovered.problems
     broker = make_broker(Journal(recovered, 2))
     restore(broker, recovered)

@@ -127,7 +127,7 @@ class Pair:
             self.kept[address] = (vhost.version, route)
         queues = route.queues
         if route.by_headers:
-            queues = list(vhost.walk(route.exchange, [key], {}).queues.values())
+            queues = list(vhost.find_queues(route.exchange, [key], {}).queues.values())
         assert sorted(queue.name for queue in queues) == sorted(wanted), (exchange, key)
         assert all(queue is vhost.queues[queue.name] for queue in queues)
 
@@ -229,7 +229,7 @@ def test_a_chain_of_auto_delete_exchanges_is_longer_than_the_stack() -> None:
         name = f"x{number}"
         vhost.bind(_fanout(vhost, name, auto_delete=True), Binding(previous, "", {}))
         previous = Destination(EXCHANGE, name)
-    assert len(vhost.walk(vhost.exchange("x2999"), [""], None).queues) == 1
+    assert len(vhost.find_queues(vhost.exchange("x2999"), [""], None).queues) == 1
     vhost.remove_queue(queue)
     assert not [name for name in vhost.exchanges if name.startswith("x")]
 

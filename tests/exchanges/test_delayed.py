@@ -43,7 +43,7 @@ def test_what_that_type_looks_at_is_handed_on() -> None:
     exchange = make("x-consistent-hash", **{"hash-property": "message_id"})
     assert exchange.needs_property == "message_id"
     assert exchange.needs_headers
-    assert {"x-delayed-type", "hash-property"} <= set(exchange.own_arguments)
+    assert {"x-delayed-type", "hash-property"} <= set(exchange.type_arguments)
 
 
 @pytest.mark.parametrize("inner", ["x-delayed-message", "nope", ""])

@@ -127,23 +127,23 @@ def test_messages_are_shown_as_they_are() -> None:
     properties: dict[str, object] = {"delivery_mode": 2, "headers": {"a": [1, "b"]}}
     made = actions.make_message("x", "k", properties, b"text")
     assert made.persistent
-    row = actions.shown_message(made, True, 2, 100)
+    row = actions.message_row(made, True, 2, 100)
     assert row == ["x", "k", True, 2, properties, 4, "string", "text"]
-    binary = actions.shown_message(make_message(b"\xff\x00"), False, 0, 100)
+    binary = actions.message_row(make_message(b"\xff\x00"), False, 0, 100)
     assert binary[5:] == [2, "base64", "/wA="]
 
 
 def test_hidden_keys_are_not_shown() -> None:
     made = actions.make_message("x", "k", {"headers": {"BCC": ["a"], "b": 1}}, b"")
-    assert actions.shown_message(made, False, 0, 1)[4] == {"headers": {"b": 1}}
+    assert actions.message_row(made, False, 0, 1)[4] == {"headers": {"b": 1}}
 
 
 def test_a_long_body_is_cut_between_characters() -> None:
-    row = actions.shown_message(make_message("aéé".encode()), False, 0, 4)
+    row = actions.message_row(make_message("aéé".encode()), False, 0, 4)
     assert row[5:] == [5, "string", "aé"]
-    assert actions.shown_message(make_message(b"a"), False, 0, 0)[5:] == [1, "string", ""]
+    assert actions.message_row(make_message(b"a"), False, 0, 0)[5:] == [1, "string", ""]
 
 
 def test_the_columns_are_those_of_a_message() -> None:
-    row = actions.shown_message(make_message(), False, 0, 1)
+    row = actions.message_row(make_message(), False, 0, 1)
     assert len(row) == len(actions.MESSAGE_COLUMNS)

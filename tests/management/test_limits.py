@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
-from amqbroker.management.limits import checked_limits, shown_limits
+from amqbroker.management.limits import active_limits, checked_limits
 
 KNOWN = ("max-connections", "max-channels")
 
@@ -19,7 +19,7 @@ def test_any_number_below_zero_is_no_limit() -> None:
 
 
 def test_what_is_no_limit_is_not_shown() -> None:
-    assert shown_limits({"max-connections": -1, "max-channels": 0}) == {"max-channels": 0}
+    assert active_limits({"max-connections": -1, "max-channels": 0}) == {"max-channels": 0}
 
 
 @pytest.mark.parametrize(

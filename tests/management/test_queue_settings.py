@@ -87,7 +87,7 @@ def test_only_administrators_take_messages_of_a_paused_queue(bench):
     node = next(each for each in nodes(bench) if queue_on(each).role != ELSEWHERE)
     session = Session(node.node.broker, node.node.broker.vhosts["/"])
     session.get("q")
-    assert [entry.message.body for entry in session.taken()] == [b"1"]
+    assert [entry.message.body for entry in session.fetched()] == [b"1"]
     session.close(ack=True)
     assert ch.purge("q") == 1
 
@@ -147,11 +147,11 @@ def test_a_pause_and_another_placement_that_are_decided_at_once_both_hold():
     bench.advance(1.0)
     broker = bench.administered
     queue = broker.vhosts["/"].queues["q"]
-    placements = broker.others.placements
+    placements = broker.cluster.placements
     for is_paused in (True, False, True):
         pause_queue(broker, "/", "q", is_paused)
-        before = placements.decided(queue)
-        placements.plan(queue, before.next(before.in_sync, before.copies))
+        before = placements.latest(queue)
+        placements.propose(queue, before.next(before.in_sync, before.replicas))
     bench.advance(1.0)
     assert all(queue_on(node).consumers.is_paused for node in nodes(bench))
     assert {queue_on(node).placement.version for node in nodes(bench)} == {before.version + 1}

@@ -73,7 +73,7 @@ def test_get_takes_for_good_or_puts_back() -> None:
     session = session_of(house)
     for _ in range(4):
         session.get("q")
-    assert [entry.index for entry in session.taken()] == [0, 1, 2]
+    assert [entry.index for entry in session.fetched()] == [0, 1, 2]
     session.close(ack=False)
     assert house.queue("q").ready_count() == 3
     assert ch.must_get("q").redelivered
@@ -92,7 +92,7 @@ def test_get_waits_for_the_disk() -> None:
     assert session.is_waiting()
     house.run()
     assert not session.is_waiting()
-    assert [entry.message.body for entry in session.taken()] == [b"1"]
+    assert [entry.message.body for entry in session.fetched()] == [b"1"]
     session.get("q")
     session.close(ack=True)  # while the second is under way
     house.run()

@@ -1,7 +1,7 @@
 """Counters and rates in RabbitMQ's format."""
 
 from amqbroker.management.statistics import (
-    OF_CHANNELS,
+    CHANNEL_COUNTERS,
     READY,
     UNACKED,
     exchange_stats,
@@ -19,11 +19,11 @@ def test_nothing_is_said_of_what_nobody_uses():
 
 def test_counts_have_their_rates_beside_them():
     traffic = Traffic()
-    traffic.history.add(1, traffic.figures(), 10)
+    traffic.history.add(1, traffic.counters(), 10)
     traffic.published, traffic.routed = 10, 20
-    traffic.delivered, traffic.got_no_ack = 5, 5
-    traffic.history.add(2, traffic.figures(), 10)
-    stats = message_stats(traffic, 2, OF_CHANNELS)
+    traffic.delivered, traffic.gets_no_ack = 5, 5
+    traffic.history.add(2, traffic.counters(), 10)
+    stats = message_stats(traffic, 2, CHANNEL_COUNTERS)
     assert stats["publish"] == 10
     assert stats["publish_details"] == {"rate": 10 / SAMPLE_S}
     assert stats["deliver_get"] == 10
@@ -40,6 +40,6 @@ def test_counts_have_their_rates_beside_them():
 def test_lengths_have_rates_and_samples():
     history = History()
     for moment, ready, unacked in ((1, 0, 0), (2, 10, 5)):
-        history.add(moment, [*Traffic().figures(), ready, unacked], 10)
+        history.add(moment, [*Traffic().counters(), ready, unacked], 10)
     assert length_rate(history, 2, "messages") == {"rate": 15 / SAMPLE_S}
     assert samples(history, 2, (READY, UNACKED), 3) == [15, 0, 0]

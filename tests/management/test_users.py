@@ -428,8 +428,10 @@ def test_the_configuration_has_the_last_word_on_whom_it_names() -> None:
     users.set_user_tags(broker, "alice", ["t"])
     users.delete_user(broker, "stranger")
     assert may_log_in(house, "alice", "new")
-    assert "configuration, which overrides this at the next start" in users.note(broker, "alice")
-    assert any(users.note(broker, "alice") in line for line in house.log_lines)
+    assert "configuration, which overrides this at the next start" in users.config_warning(
+        broker, "alice"
+    )
+    assert any(users.config_warning(broker, "alice") in line for line in house.log_lines)
     house.run()
     house.restart(clean=False)
     broker = core(house.node)
@@ -441,7 +443,7 @@ def test_the_configuration_has_the_last_word_on_whom_it_names() -> None:
 def test_others_are_no_matter_of_the_configuration() -> None:
     house = House()
     users.add_user(core(house.node), "ann", hash_of("ann-pw"))
-    assert users.note(core(house.node), "ann") == ""
+    assert users.config_warning(core(house.node), "ann") == ""
     house.run()
     house.restart(clean=False)
     assert may_log_in(house, "ann", "ann-pw")

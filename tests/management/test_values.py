@@ -8,7 +8,7 @@ from decimal import Decimal
 
 import pytest
 
-from amqbroker.management.values import DEPTH_MAX, problem_of, table_to_json, to_json
+from amqbroker.management.values import DEPTH_MAX, field_value_error, table_to_json, to_json
 
 
 @pytest.mark.parametrize(
@@ -34,15 +34,15 @@ def test_every_value_has_a_form_in_json(value: object, shown: object) -> None:
 
 
 def test_what_json_can_say_and_amqp_cannot_is_named() -> None:
-    assert problem_of({"a": [1, {"b": "c"}], "d": None}, "x") is None
-    assert problem_of({"a": [1, {"b": 2**63}]}, "x") == ("x.a[1].b", "not a 64-bit integer")
-    assert problem_of(-(2**63), "x") is None
-    long_name = problem_of({"é" * 128: 1}, "x")
+    assert field_value_error({"a": [1, {"b": "c"}], "d": None}, "x") is None
+    assert field_value_error({"a": [1, {"b": 2**63}]}, "x") == ("x.a[1].b", "not a 64-bit integer")
+    assert field_value_error(-(2**63), "x") is None
+    long_name = field_value_error({"é" * 128: 1}, "x")
     assert long_name is not None
     assert long_name[1].startswith("a field's name is longer")
     deep: object = 1
     for _ in range(DEPTH_MAX + 1):
         deep = [deep]
-    found = problem_of(deep, "x")
+    found = field_value_error(deep, "x")
     assert found is not None
     assert found[1] == "nested deeper than 64"

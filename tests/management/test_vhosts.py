@@ -238,7 +238,9 @@ def test_the_configuration_has_the_last_word_on_what_it_names() -> None:
     ch.declare_queue("q", durable=True)
     vhosts.set_vhost_limits(broker, "other", {"max-queues": 0})
     vhosts.delete_vhost(broker, "/")
-    assert "configuration, which overrides this at the next start" in vhosts.note(broker, "/")
+    assert "configuration, which overrides this at the next start" in vhosts.config_warning(
+        broker, "/"
+    )
     house.run()
     house.restart(clean=False)
     broker = core(house.node)

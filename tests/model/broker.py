@@ -275,7 +275,8 @@ class Broker:
         for target, letter in firsts.items():
             if not target.deleted and target.refuses(letter.content):
                 letter.refused_at = self.now
-                continue
+                if target.must_refuse(letter.content):
+                    continue
             is_due = self.now > letter.refused_at + LETTER_LATE_MS
             if is_due or self._has_left(letter, target, view):
                 return self._arrive(letter, target)

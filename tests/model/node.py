@@ -5,14 +5,14 @@ import json
 import re
 
 from amqbroker.admin.commands.access import AccessCommands
-from amqbroker.admin.commands.definitions import Definitions
+from amqbroker.admin.commands.definitions import DefinitionsCommands
 from amqbroker.admin.commands.diagnostics import DiagnosticCommands
 from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.queues import QueueCommands
 from amqbroker.admin.registry import Commands, Rows
 from amqbroker.api import queues as api_queues
 from amqbroker.api.api import Api
-from amqbroker.api.http import Request, encoded
+from amqbroker.api.http import Request, encode_json
 from amqbroker.api.metrics import Metrics
 from amqbroker.server.runner import until_durable
 from tests.core.house import House
@@ -40,7 +40,13 @@ class Node:
         self._turns = 0
         self.between_turns = lambda: None  # invariant check between the turns of a command
         self._commands = Commands()
-        for part in (QueueCommands, AccessCommands, Definitions, MoveCommands, DiagnosticCommands):
+        for part in (
+            QueueCommands,
+            AccessCommands,
+            DefinitionsCommands,
+            MoveCommands,
+            DiagnosticCommands,
+        ):
             part(self, self._commands)
         self._api = Api(self, self._commands)
 
@@ -91,12 +97,14 @@ class Node:
         """Return the response to GET /api/queues, keyed by queue name."""
         request = Request("GET", self.node.broker.users.get("guest"), {"vhost": "/"}, {})
         answer = self._loop.run_until_complete(api_queues.queues(self._api, request))
-        return {item["name"]: item for item in json.loads(encoded(answer.document))}
+        return {item["name"]: item for item in json.loads(encode_json(answer.document))}
 
     def metrics(self):
         """Return the samples of GET /metrics/detailed, keyed by queue name and metric name."""
         families = [("family", f"queue_{each}") for each in ("coarse_metrics", "metrics")]
-        page = self._loop.run_until_complete(Metrics(self._api).text("/metrics/detailed", families))
+        page = self._loop.run_until_complete(
+            Metrics(self._api).render("/metrics/detailed", families)
+        )
         found = {}
         for metric, queue, value in SAMPLE.findall(b"".join(page).decode()):
             found.setdefault(queue, {})[metric] = float(value)

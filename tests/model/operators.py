@@ -51,7 +51,7 @@ def restart(run):
         run.follow()
     # Wait until all acks are on disk. tests/durability covers crashes before that.
     _tick(run)
-    while run.node.node.broker.journal.ranges:
+    while run.node.node.broker.journal.pending_ranges:
         _tick(run)
     run.tell("the node stops" if clean else "the node crashes")
     run.node.restart(clean=clean)
@@ -202,6 +202,9 @@ def move(run):
 def _follow_move(queue, plan, answer, expected, view):
     """Apply a move to the model. A refused message keeps its state, and the move stops soon
     after."""
+    # A moved message may be dead-lettered again, and then looks as if it had stayed.
+    returned = [m for m, _ in plan if any(shown.is_of(m) for shown in view.deaths)]
+    stayed = [m for m, _ in plan if view.find(queue, m.state, m) and m not in returned]
     if answer.get("refused") and queue.broker.order.deviates():
         # Refused dead letters may take the space of the messages that the move holds for a while.
         states = {message: message.state for message, _ in plan}
@@ -212,7 +215,7 @@ def _follow_move(queue, plan, answer, expected, view):
             message.state = state
     overflowing = []
     for message, home in plan:
-        if "refused" in expected and view.find(queue, message.state, message):
+        if "refused" in expected and message in stayed:
             continue
         assert message in queue.having(WAITING, DELAYED), f"{message} left before it was moved"
         # An expired message that was paged out takes space until the queue has read it.

@@ -181,12 +181,12 @@ class Run:
         entries = [entry for line in lines for entry in line.ready.entries()]
         entries += broker.dead_letters.entries()
         for queue in broker.all_queues():
-            entries += queue.seen.entries() if queue.seen else []
+            entries += queue.deduplication.entries() if queue.deduplication else []
             entries += [e for part in (queue.retries, queue.groups) if part for e in part.held()]
         for channel in map(self.node.house.core_channel, self.wires.values()):
             entries += channel.unacked.entries()
-            entries += channel.transaction.taken() if channel.transaction else []
-        loaded = [entry for entry in entries if not entry.message.is_absent()]
+            entries += channel.transaction.settled_entries() if channel.transaction else []
+        loaded = [entry for entry in entries if not entry.message.is_evicted()]
         costs = {id(entry.message): entry.message.cost for entry in loaded}
         expected = sum(costs.values()) + len(loaded) * ENTRY_OVERHEAD_BYTES
         assert broker.memory_bytes == expected, f"{broker.memory_bytes} bytes, not {expected}"

@@ -20,7 +20,7 @@ RELEASED = sorted(Path(__file__).parent.glob("commands-*.txt"))
 def command_facts() -> Iterator[str]:
     """Yield one line per fact, so that a new optional parameter changes no existing line."""
     with testing.cluster(nodes=2) as nodes:
-        commands = nodes._lives[0].outside.commands
+        commands = nodes._nodes[0].environment.commands
     # Only a broker that has its own process registers stop_app and start_app.
     add_application_commands(commands, None)
     for name in commands.names():

@@ -3,10 +3,10 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from amqbroker.queues.arrivals import MARKS_MAX, Arrivals
+from amqbroker.queues.arrivals import CHECKPOINTS_MAX, Arrivals
 
 
-@given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 5)), max_size=MARKS_MAX))
+@given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 5)), max_size=CHECKPOINTS_MAX))
 def test_the_age_is_exact_while_all_moments_are_remembered(steps):
     """Each step adds some messages, and takes some."""
     arrivals = Arrivals()
@@ -16,15 +16,15 @@ def test_the_age_is_exact_while_all_moments_are_remembered(steps):
         came += [now] * more
         last += more
         first = min(first + fewer, last)
-        arrivals.note(float(now), first, last)
+        arrivals.record(float(now), first, last)
         assert arrivals.age(99.0, first) == (99.0 - came[first] if first < last else 0.0)
 
 
 def test_the_age_is_that_of_the_first_moment_at_which_the_message_was_there():
     arrivals = Arrivals()
-    arrivals.note(10.0, 0, 3)
-    arrivals.note(20.0, 0, 3)
-    arrivals.note(30.0, 0, 8)
+    arrivals.record(10.0, 0, 3)
+    arrivals.record(20.0, 0, 3)
+    arrivals.record(30.0, 0, 8)
     assert arrivals.age(40.0, 0) == 30.0
     assert arrivals.age(40.0, 3) == 10.0
     assert arrivals.age(40.0, 8) == 0.0
@@ -32,23 +32,23 @@ def test_the_age_is_that_of_the_first_moment_at_which_the_message_was_there():
 
 def test_an_empty_line_has_no_age():
     arrivals = Arrivals()
-    arrivals.note(10.0, 0, 3)
-    arrivals.note(20.0, 3, 3)
+    arrivals.record(10.0, 0, 3)
+    arrivals.record(20.0, 3, 3)
     assert arrivals.age(30.0, 3) == 0.0
 
 
 def test_while_nothing_comes_no_age_is_forgotten():
     arrivals = Arrivals()
     for moment in range(1, 2000):
-        arrivals.note(float(moment), 0, min(moment, 5))
+        arrivals.record(float(moment), 0, min(moment, 5))
     assert [arrivals.age(2000.0, index) for index in range(6)] == [1999, 1998, 1997, 1996, 1995, 0]
 
 
 def test_few_moments_are_remembered_and_the_first_one_always():
     arrivals = Arrivals()
     for moment in range(1, 1000):
-        arrivals.note(float(moment), 0, moment)
-    assert len(arrivals._times) <= MARKS_MAX
+        arrivals.record(float(moment), 0, moment)
+    assert len(arrivals._times) <= CHECKPOINTS_MAX
     assert arrivals.age(1000.0, 0) == 999.0
     for first in range(999):
         exact = 1000.0 - (first + 1)
@@ -60,5 +60,5 @@ def test_an_old_message_in_another_state_does_not_blur_the_age_of_ready_ones() -
     arrivals = Arrivals()
     for now in range(5000):
         first = max(now - 30, 0)
-        arrivals.note_all(float(now), min(first, 20), first, now + 1)
+        arrivals.record_all_states(float(now), min(first, 20), first, now + 1)
     assert (arrivals.age(4999.0, 4969), arrivals.age(4999.0, 20)) == (30, 4979)

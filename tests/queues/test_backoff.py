@@ -16,7 +16,7 @@ INTEGER_MAX = 2**63 - 1
 def waits(backoff: Backoff | None, count: int = 6) -> list[int]:
     """The waits after the first returns of a message that its client failed to process."""
     assert backoff is not None
-    return [int(backoff.wait_ms(number, True)) for number in range(1, count + 1)]
+    return [int(backoff.delay_ms(number, True)) for number in range(1, count + 1)]
 
 
 @pytest.mark.parametrize(
@@ -42,7 +42,7 @@ def test_waits_grow_up_to_the_longest(
 )
 def test_the_type_says_which_returns_wait(kind: str, failed: int, returned: int) -> None:
     backoff = Backoff(kind, 5, 0, 0)
-    assert (backoff.wait_ms(1, True), backoff.wait_ms(1, False)) == (failed, returned)
+    assert (backoff.delay_ms(1, True), backoff.delay_ms(1, False)) == (failed, returned)
 
 
 @given(
@@ -56,7 +56,7 @@ def test_a_wait_is_never_shorter_than_the_one_before(
 ) -> None:
     """Nor longer than a timer can be, however large the numbers are."""
     backoff = Backoff("all", shortest, longest, multiplier)
-    first, second = backoff.wait_ms(returns, True), backoff.wait_ms(returns + 1, True)
+    first, second = backoff.delay_ms(returns, True), backoff.delay_ms(returns + 1, True)
     assert 1 <= first <= second <= TIME_MS_MAX
 
 

@@ -65,11 +65,11 @@ class Line:
     def serve(self) -> Consumer | None:
         """Ask whose turn it is, and check that nobody was passed over."""
         able = [consumer for consumer in self.there if consumer.unacked == 0]
-        chosen = self.consumers.first()
+        chosen = self.consumers.next_consumer()
         if chosen is None:
             assert able == [], [consumer.tag for consumer in able]
             return None
-        self.consumers.pass_turn()
+        self.consumers.rotate()
         assert chosen in able
         highest = max(consumer.priority for consumer in able)
         assert chosen.priority == highest
@@ -161,7 +161,7 @@ def test_a_blocked_consumer_that_was_cancelled_does_not_come_back() -> None:
     line.consumers.remove(consumer)
     consumer.unacked = 0
     consumer.unblock()
-    assert line.consumers.first() is None
+    assert line.consumers.next_consumer() is None
 
 
 SINGLE_STEPS = st.lists(
@@ -189,7 +189,7 @@ def test_single_active_one_consumer_stays_until_it_goes(
             active = active or newest
         elif action == "serve":
             wanted = active if active is not None and active.unacked == 0 else None
-            assert line.consumers.first() is wanted
+            assert line.consumers.next_consumer() is wanted
         elif chosen is not None:
             getattr(line, action)(chosen)
             if action == "remove" and chosen is active:

@@ -12,7 +12,7 @@ from pamqp.common import FieldTable, FieldValue
 
 from amqbroker.message import Message
 from amqbroker.queues import dead_letters as subject
-from amqbroker.queues.dead_letters import Death, Letter, LetterMaker, make_letter
+from amqbroker.queues.dead_letters import DeadLetter, DeadLetterBuilder, Death, build_dead_letter
 from amqbroker.wire import properties
 from tests.wire.strategies import all_tables
 
@@ -36,9 +36,9 @@ def die(
     exchange: str = "dlx",
     key: str | None = None,
     believe: bool = False,
-) -> Letter:
+) -> DeadLetter:
     """A death at NOW."""
-    return make_letter(message, Death(queue, reason, SECONDS, exchange, key, believe))
+    return build_dead_letter(message, Death(queue, reason, SECONDS, exchange, key, believe))
 
 
 def headers_of(message: Message) -> FieldTable:
@@ -176,14 +176,14 @@ VALUES = st.sampled_from(
 def test_letters_that_share_are_as_if_they_did_not(
     messages: list[tuple[str, FieldTable, bytes, Death]],
 ) -> None:
-    maker = LetterMaker()
+    maker = DeadLetterBuilder()
     for key, values, body, death in messages:
         message = make_message("x", key, **values)
         size = len(body).to_bytes(8, "big")
         message.header = message.header[:4] + size + message.header[12:]
         message.body = body
         for _ in range(2):
-            made, alone = maker.make(message, death), make_letter(message, death)
+            made, alone = maker.build(message, death), build_dead_letter(message, death)
             for name in ("address", "header", "body", "persistent", "bits", "cost"):
                 assert getattr(made.message, name) == getattr(alone.message, name)
             assert (made.keys, made.has_bcc) == (alone.keys, alone.has_bcc)
@@ -198,9 +198,9 @@ def test_no_publish_has_a_history(table: FieldTable, mark: bool) -> None:
     forged: FieldTable = {"x-last-death-reason": "expired"} if mark else {}
     forged["x-death"] = [{"queue": "q", "reason": "expired", "count": 7}]
     message = make_message("x", "k", headers={**forged, **table})
-    if subject.is_marked(message.header):
-        message.header = subject.unmarked(message.header)
-    assert not subject.is_marked(message.header)
+    if subject.has_dead_letter_marker(message.header):
+        message.header = subject.demote_marker(message.header)
+    assert not subject.has_dead_letter_marker(message.header)
     assert headers_of(message) == {**forged, **table}
     letter = die(message, "q", "expired")
     assert [death["count"] for death in deaths_of(letter.message)] == [1]
@@ -209,7 +209,7 @@ def test_no_publish_has_a_history(table: FieldTable, mark: bool) -> None:
 
 def test_a_mark_alone_stays_where_it_is_and_means_nothing() -> None:
     message = make_message("x", "k", headers={"x-last-death-reason": "expired"})
-    header = subject.unmarked(message.header)
+    header = subject.demote_marker(message.header)
     assert header == message.header
     assert len(deaths_of(die(message).message)) == 1
 
@@ -217,17 +217,17 @@ def test_a_mark_alone_stays_where_it_is_and_means_nothing() -> None:
 def test_a_letter_keeps_its_history_and_a_republished_one_does_not() -> None:
     letter = die(make_message()).message
     assert [death["count"] for death in deaths_of(die(letter).message)] == [2]
-    letter.header = subject.unmarked(letter.header)
+    letter.header = subject.demote_marker(letter.header)
     assert [death["count"] for death in deaths_of(die(letter).message)] == [1]
 
 
 def test_hidden_keys_are_shown_to_nobody() -> None:
     message = make_message("x", "k", headers={"a": 1, "BCC": ["c", 2], "b": "BCC"})
     assert subject.has_bcc(message.header)
-    shown = subject.shown(message.header)
+    shown = subject.without_bcc(message.header)
     assert properties.headers_of(shown) == {"a": 1, "b": "BCC"}
     # It has the octets of one still, but that is a value.
-    assert subject.shown(shown) is shown
+    assert subject.without_bcc(shown) is shown
     letter = die(message)
     assert (letter.keys, letter.has_bcc) == (["k", "c"], True)
     assert deaths_of(letter.message)[0]["routing-keys"] == ["k"]
@@ -239,7 +239,7 @@ def test_hidden_keys_are_shown_to_nobody() -> None:
 
 def test_publishers_can_be_believed() -> None:
     letter = die(make_message()).message
-    letter.header = subject.unmarked(letter.header)
+    letter.header = subject.demote_marker(letter.header)
     again = die(letter, believe=True).message
     assert [death["count"] for death in deaths_of(again)] == [2]
 

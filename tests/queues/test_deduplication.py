@@ -35,8 +35,8 @@ def declare(ch: Channel, name: str = "q", **more: object) -> None:
     ch.declare_queue(name, durable=True, arguments={**ONCE, **more})  # type: ignore[arg-type]
 
 
-def ids_of(house: House, name: str = "q") -> deduplication.SeenIds:
-    found = house.queue(name).seen
+def ids_of(house: House, name: str = "q") -> deduplication.DeduplicationCache:
+    found = house.queue(name).deduplication
     assert found is not None
     return found
 
@@ -45,9 +45,11 @@ def known(house: House, name: str = "q") -> int:
     return ids_of(house, name).count()
 
 
-def tell_all(leader: deduplication.SeenIds, mirror: deduplication.SeenIds) -> None:
+def tell_all(
+    leader: deduplication.DeduplicationCache, mirror: deduplication.DeduplicationCache
+) -> None:
     for records in leader.records():
-        mirror.learn(records)
+        mirror.add_records(records)
 
 
 def test_a_message_that_comes_again_is_confirmed_and_dropped(ch: Channel, house: House) -> None:
@@ -164,7 +166,7 @@ def test_ids_outlive_a_restart(ch: Channel, house: House, clean: bool) -> None:
 def test_many_entries_become_one(
     ch: Channel, house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(deduplication, "MERGED", 4)
+    monkeypatch.setattr(deduplication, "MERGE_COUNT", 4)
     declare(ch)
     for value in range(20):
         publish(ch, value, mode=1 + value % 3 // 2)
@@ -202,7 +204,7 @@ def test_a_policy_turns_it_on_and_off(ch: Channel, house: House) -> None:
         publish(ch, 1)
         clear_policy(broker, "/", "once")
         house.run()
-        assert house.queue("q").seen is None
+        assert house.queue("q").deduplication is None
         house.restart(clean=False)
         broker = core(house.node)
         ch = house.channel()
@@ -248,7 +250,7 @@ def test_priorities_share_the_ids(ch: Channel, house: House) -> None:
         ch.publish(key="q", properties=Basic.Properties(headers={HEADER: 1}, priority=priority))
     assert len(ch.get_bodies("q")) == 1
     found = ids_of(house)
-    found.forget(3, 0, 10)
+    found.remove_range(3, 0, 10)
     ch.publish(key="q", properties=Basic.Properties(headers={HEADER: 1}))
     assert len(ch.get_bodies("q")) == 1
 
@@ -258,7 +260,7 @@ def test_a_queue_that_does_not_last_forgets_single_ids(ch: Channel, house: House
     for value in range(4):
         publish(ch, value)
     found = ids_of(house)
-    found.forget(0, 1, 2)
+    found.remove_range(0, 1, 2)
     assert known(house) == 2
 
 
@@ -267,7 +269,7 @@ def test_what_is_forgotten_stays_forgotten(ch: Channel, house: House) -> None:
     for value in range(6):
         publish(ch, value)
     found = ids_of(house)
-    found.forget(0, 2, 3)
+    found.remove_range(0, 2, 3)
     house.advance(0.1)
     house.restart(clean=False)
     ch = house.channel()
@@ -289,7 +291,7 @@ def test_ids_that_stay_are_there_after_a_crash_on_a_full_disk() -> None:
     # Enough for what makes room.
     house.leave_room(100)
     found = ids_of(house)
-    found.forget(0, 2, 3)
+    found.remove_range(0, 2, 3)
     house.advance(5)
     house.folder.disk.crash()
     house.restart(clean=False)
@@ -321,11 +323,11 @@ def test_a_mirror_knows_what_its_leader_does(ch: Channel, house: House, has_told
     for value in (1, 2):
         publish(ch, value, key="copy")
     leader, mirror = ids_of(house), ids_of(house, "copy")
-    mirror.begin_anew()
+    mirror.begin_sync()
     tell_all(leader, mirror)
     if has_told_all:
-        mirror.drop_old()
-    mirror.keep_old()
+        mirror.finish_sync()
+    mirror.abort_sync()
     house.run()
     for _ in range(2):
         assert known(house, "copy") == (1 if has_told_all else 2)
@@ -341,8 +343,8 @@ def test_ids_of_a_leader_that_was_followed_for_a_moment_are_forgotten(
     publish(ch, 1)
     leader, mirror = ids_of(house), ids_of(house, "copy")
     tell_all(leader, mirror)
-    mirror.begin_anew()
-    mirror.drop_old()
+    mirror.begin_sync()
+    mirror.finish_sync()
     house.run()
     for _ in range(2):
         assert known(house, "copy") == 0
@@ -361,7 +363,7 @@ class Ids:
         for name in self.known:
             declare(self.ch, name)
 
-    def seen(self, name: str) -> deduplication.SeenIds:
+    def seen(self, name: str) -> deduplication.DeduplicationCache:
         return ids_of(self.house, name)
 
     def publish(self, name: str) -> None:
@@ -386,10 +388,10 @@ class Ids:
         end = int(self.house.queue(name).line.next_index)
         first = end - self.chance.randrange(6)
         known = self.known[name].items()
-        self.seen(name).forget(0, first, 1 << 40)
+        self.seen(name).remove_range(0, first, 1 << 40)
         self.known[name] = {value: each for value, each in known if each[1] < first}
         before = self.seen(name).entries()
-        self.seen(name).forget(0, first, 1 << 40)
+        self.seen(name).remove_range(0, first, 1 << 40)
         assert self.seen(name).entries() == before
 
     def follow(self, name: str, leader: str) -> None:
@@ -401,14 +403,14 @@ class Ids:
             return
         follower = self.seen(name)
         for _ in range(self.chance.choice((1, 2))):
-            follower.begin_anew()
+            follower.begin_sync()
             tell_all(self.seen(leader), follower)
             if self.chance.random() < 0.5:
                 self.house.run()
         if self.chance.random() < 0.5:
-            follower.drop_old()
+            follower.finish_sync()
             self.known[name] = {}
-        follower.keep_old()
+        follower.abort_sync()
         self.known[name] |= {value: (each[0], each[1], True) for value, each in told.items()}
 
     def restart(self) -> None:
@@ -456,9 +458,9 @@ def test_a_mirror_that_was_told_twice_forgets_in_time(ch: Channel, house: House)
     house.advance(5)
     publish(ch, 2)
     for _ in range(2):
-        found.begin_anew()
+        found.begin_sync()
         tell_all(ids_of(house), found)
-        found.drop_old()
+        found.finish_sync()
         house.advance(6)
         assert known(house, "copy") == known(house)
     assert (known(house, "copy"), found.entries()) == (0, [])
@@ -472,7 +474,7 @@ def test_a_withdrawn_dead_letter_leaves_the_id_of_its_first_arrival(
     house.advance(1)
     ch.reject(ch.must_get("q").tag, requeue=False)
     house.advance(1)
-    assert ids_of(house).forget_among(0, [(1, 1)]) == [1]
+    assert ids_of(house).remove_ranges(0, [(1, 1)]) == [1]
     publish(ch, 1)
     assert ids_of(house).dropped == 1
 
@@ -510,7 +512,7 @@ def remember(house: House, count: int) -> None:
     """Let the queue remember so many ids for an hour, and have no messages."""
     deadline = house.queue("q").turn.wall_ms() + 3_600_000
     records = [struct.pack(">qqB", deadline, n, 0) + digest_of(b"%d" % n) for n in range(count)]
-    ids_of(house).learn(b"".join(records))
+    ids_of(house).add_records(b"".join(records))
     house.run()
 
 
@@ -520,7 +522,7 @@ def test_the_account_and_the_alarm_name_the_ids(ch: Channel, house: House) -> No
     remember(house, 10_000)
     publish(ch, 1, key="few")
     ch.purge("few")
-    parts = house.node.memory_account().parts()
+    parts = house.node.memory_usage().parts()
     assert parts["messages"] == 0
     assert 140 * 10_000 < parts["deduplication_ids"] < 240 * 10_000
     house.node.limit_memory(10**6, 10**9)

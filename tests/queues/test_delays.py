@@ -33,7 +33,7 @@ def _ready(ch: Channel) -> int | None:
 
 def _waiting(house: House) -> dict[int, int]:
     """How many messages wait, by the time to live of their queue."""
-    queues = house.node.broker.vhosts["/"].waiting
+    queues = house.node.broker.vhosts["/"].delay_queues
     return {ttl: int(queue.ready_count()) for (_, ttl), queue in queues.items()}
 
 
@@ -77,7 +77,7 @@ def test_many_wait_on_disk() -> None:
     for body in bodies:
         ch.publish(body, exchange="x", properties=_delayed(20_000))
     assert _ready(ch) == 0
-    (queue,) = house.node.broker.vhosts["/"].waiting.values()
+    (queue,) = house.node.broker.vhosts["/"].delay_queues.values()
     assert queue.line.ready.on_disk > 100
     house.restart(clean=True)
     ch = house.channel()
@@ -103,7 +103,7 @@ def test_no_client_and_no_policy_finds_these_queues() -> None:
     _declare(ch)
     ch.publish(exchange="x", properties=_delayed(1000))
     assert _ready(ch) == 0
-    (queue,) = house.node.broker.vhosts["/"].waiting.values()
+    (queue,) = house.node.broker.vhosts["/"].delay_queues.values()
     ch.publish(key=queue.name, mandatory=True)
     assert ch.expect_return().method.reply_code == 312  # type: ignore[attr-defined]
     ch.fails(Basic.Get(queue=queue.name), 404)

@@ -13,7 +13,7 @@ def test_a_new_entry_is_ready_and_nobody_has_it() -> None:
     entry = make_entry(queue, 17)
     assert (entry.line, entry.queue_id, entry.index, entry.state) == (queue.line, 4, 17, VOLATILE)
     assert (entry.consumer, entry.delivery_tag, entry.outstanding) == (None, 0, False)
-    assert not entry.limited
+    assert not entry.counts_in_global_prefetch
     assert not entry.redelivered
 
 
@@ -26,7 +26,11 @@ def test_an_entry_follows_its_message_out_and_back(house: House, ch: Channel) ->
     ch.consume("q", "t")
     tag = ch.expect_delivery(b"m").tag
     assert entry.consumer is house.core_channel(ch).consumers["t"]
-    assert (entry.delivery_tag, entry.outstanding, entry.limited) == (tag, True, True)
+    assert (entry.delivery_tag, entry.outstanding, entry.counts_in_global_prefetch) == (
+        tag,
+        True,
+        True,
+    )
     ch.cancel("t")
     ch.nack(tag)
     assert house.queue("q").line.ready.entries() == [entry]
@@ -35,4 +39,8 @@ def test_an_entry_follows_its_message_out_and_back(house: House, ch: Channel) ->
 
 
 def _assert_at_home(entry: QueueEntry) -> None:
-    assert (entry.consumer, entry.outstanding, entry.limited) == (None, False, False)
+    assert (entry.consumer, entry.outstanding, entry.counts_in_global_prefetch) == (
+        None,
+        False,
+        False,
+    )

@@ -20,11 +20,11 @@ def blocked_on_disk(size, count):
             ch.publish((b"%d" % number).ljust(size), key="q", headers={"customer": "a"})
     ch.sync("q")
     memory = core(house.node).memory
-    memory.bytes_max, memory.back_count_min = 0, 2
+    memory.bytes_max, memory.segment_count_min = 0, 2
     ch.sync("q")
     house.advance(1)
     entries = entries_in(house.queue("q"), BLOCKED)
-    assert [entry.message.is_absent() for entry in entries] == [True] * count
+    assert [entry.message.is_evicted() for entry in entries] == [True] * count
     return house, entries
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic, Queue, Tx
 
-from amqbroker.queues.discard import DEAD_LETTERS_A_TURN, DISCARDED_MAX
-from amqbroker.queues.pruner import DROPS_A_TURN
+from amqbroker.queues.discard import DEAD_LETTERS_PER_TURN, DISCARDED_MAX
+from amqbroker.queues.pruner import DROPS_PER_TURN
 from amqbroker.queues.rules import Rules
 from tests.core.house import PERSISTENT, House, core, items
 from tests.queues.test_paging_model import SmallHouse
@@ -72,13 +72,13 @@ def test_a_deleted_queue_leaves_no_timer(house: House, ch: Channel) -> None:
 
 def test_no_turn_drops_more_than_its_share(house: House, ch: Channel) -> None:
     ch.declare_queue("q")
-    count = 2 * DROPS_A_TURN + 5
+    count = 2 * DROPS_PER_TURN + 5
     ch.fill("q", *[b"m"] * count, properties=lives(100))
     queue = house.queue("q")
     house.now += 1.0
-    house.node.on_time(house.now)
+    house.node.fire_timers(house.now)
     house.node.end_turn(house.now)
-    assert queue.ready_count() == count - DROPS_A_TURN
+    assert queue.ready_count() == count - DROPS_PER_TURN
     assert house.node.has_work()
     house.run()
     assert queue.ready_count() == 0
@@ -86,7 +86,7 @@ def test_no_turn_drops_more_than_its_share(house: House, ch: Channel) -> None:
 
 def test_a_get_waits_until_all_that_has_expired_is_gone(house: House, ch: Channel) -> None:
     ch.declare_queue("q")
-    ch.fill("q", *[b"old"] * (DROPS_A_TURN + 5), properties=lives(100))
+    ch.fill("q", *[b"old"] * (DROPS_PER_TURN + 5), properties=lives(100))
     ch.fill("q", b"new")
     house.now += 1.0
     house.paused = True
@@ -110,17 +110,17 @@ def test_no_more_is_dropped_than_is_dead_lettered(house: House, ch: Channel) -> 
     ch.fill("q", *[b"m"] * count, properties=lives(100))
     ch.fill("alive", b"m", properties=lives(60_000))
     house.now += 1.0
-    house.node.on_time(house.now)
+    house.node.fire_timers(house.now)
     turns = 0
     most = 0
     while house.queue("q").ready_count() > 0:
         house.node.end_turn(house.now)
         most = max(most, turn.discarded)
         turns += 1
-        if turn.discarded >= DISCARDED_MAX - DEAD_LETTERS_A_TURN:
+        if turn.discarded >= DISCARDED_MAX - DEAD_LETTERS_PER_TURN:
             assert house.queue("alive").catch_up()
     assert most <= DISCARDED_MAX
-    assert turns >= count // DROPS_A_TURN
+    assert turns >= count // DROPS_PER_TURN
     house.run()
     assert turn.discarded == 0
     assert ready(ch, "dead") == count
@@ -350,7 +350,7 @@ def test_what_expired_while_the_machine_slept_goes_when_it_wakes(house: House, c
     ch.declare_queue("q")
     ch.fill("q", b"1", properties=lives(600_000))
     house.clock_set_s = 3600
-    house.node.look_at_clock(house.now)
+    house.node.check_clock(house.now)
     house.run()
     assert house.queue("q").ready_count() == 0
 
@@ -360,7 +360,7 @@ def test_a_clock_that_was_set_back_keeps_messages_longer(house: House, ch: Chann
     ch.fill("q", b"1", properties=lives(1000))
     before = timers(house)
     house.clock_set_s = -10
-    house.node.look_at_clock(house.now)
+    house.node.check_clock(house.now)
     house.run()
     assert timers(house) == before
     house.advance(2)

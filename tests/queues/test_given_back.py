@@ -58,7 +58,7 @@ def test_windows_of_busy_consumers_are_given_back(house: House, ch: Channel) -> 
     ch.consume("q")
     tag = ch.expect_delivery().tag
     memory = core(house.node).memory
-    memory.back_min = 1000
+    memory.head_eviction_min_bytes = 1000
     assert memory.bytes > 20_000
     press(house)
     # What is out for delivery stays.

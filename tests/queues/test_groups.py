@@ -9,10 +9,10 @@ from amqbroker.core.policy_changes import clear_policy, set_policy
 from amqbroker.management.queue_settings import change_queue
 from amqbroker.management.session import Session
 from amqbroker.message import Message
-from amqbroker.queues.groups import AT_ONCE, NO_KEY, key_of
-from amqbroker.queues.limits import have_room
+from amqbroker.queues.groups import BLOCK_BATCH_SIZE, NO_KEY, key_of
+from amqbroker.queues.limits import has_capacity_for
 from amqbroker.queues.policies import ALL, Policy
-from amqbroker.queues.queue import DELIVERIES_A_TURN
+from amqbroker.queues.queue import DELIVERIES_PER_TURN
 from amqbroker.queues.rules import Rules
 from amqbroker.transfer.moves import Move
 from amqbroker.transfer.selection import Selection
@@ -175,7 +175,7 @@ def test_parked_messages_count_and_are_purged(house, ch):
     publish(ch, b"a4")
     ch.expect(Basic.Nack)
     assert ch.purge("q") == 3
-    assert (queue.ready_count(), queue.ready_bytes(), queue.turn.parking) == (0, 0, {})
+    assert (queue.ready_count(), queue.ready_bytes(), queue.turn.blocked_groups) == (0, 0, {})
     publish(ch, b"a5")
     ch.expect(Basic.Ack)
     ch.expect_nothing()
@@ -244,14 +244,14 @@ def test_a_key_with_a_long_backlog_stops_no_other(house, ch):
     house.hand_over()
     house.node.end_turn(house.now)
     groups = house.queue("q").groups
-    assert groups.parked_count <= DELIVERIES_A_TURN
+    assert groups.blocked_count <= DELIVERIES_PER_TURN
     house.paused = False
     assert list(bodies(ch)) == [b"a0", b"b1", b"c1"]
-    assert groups.parked_count == count - 1
+    assert groups.blocked_count == count - 1
 
 
 def test_with_too_many_parked_messages_the_queue_looks_no_further(house, ch):
-    core(house.node).turn.held_back_max = 3
+    core(house.node).turn.waiting_per_queue_max = 3
     declare(ch)
     publish(ch, *[b"a%d" % number for number in range(5)], b"b1")
     ch.consume("q")
@@ -290,7 +290,7 @@ def test_a_deleted_queue_leaves_nothing(house, ch):
     ch.delete_queue("q")
     ch.ack(1)
     house.run()
-    assert (core(house.node).memory_bytes, core(house.node).turn.parking) == (before, {})
+    assert (core(house.node).memory_bytes, core(house.node).turn.blocked_groups) == (before, {})
 
 
 def test_keys_are_equal_by_value():
@@ -377,7 +377,7 @@ def test_administrators_get_parked_messages_and_the_others_of_the_key_wait(house
     session = Session(core(house.node), house.vhost())
     for _ in range(3):
         session.get("q")
-    assert [entry.message.body for entry in session.taken()] == [b"a2", b"a3"]
+    assert [entry.message.body for entry in session.fetched()] == [b"a2", b"a3"]
     ch.ack(found[b"a1"])
     ch.expect_nothing()
     session.close(ack=False)
@@ -415,7 +415,7 @@ def test_administrators_get_messages_though_none_is_parked_any_more(house, ch):
     publish(ch, b"b1")
     session = Session(core(house.node), house.vhost())
     session.get("q")
-    assert [entry.message.body for entry in session.taken()] == [b"b1"]
+    assert [entry.message.body for entry in session.fetched()] == [b"b1"]
     session.close(ack=True)
 
 
@@ -433,7 +433,7 @@ def test_a_move_takes_what_it_selects_whoever_is_at_work(make_house):
     broker = core(house.node)
     move = Move(broker, house.vhost(), house.queue("q"), house.queue("other"), selection)
     for _ in range(100):
-        if move.take(7, 10) == 0 and not move.is_waiting:
+        if move.send_batch(7, 10) == 0 and not move.is_waiting:
             break
         house.advance(0.01)
         assert not move.settle()
@@ -457,7 +457,7 @@ def test_a_queue_in_use_gets_groups_and_loses_them(house, ch):
     queue.set_rules(Rules({}))
     house.run()
     assert list(bodies(ch)) == [b"a2", b"a3"]
-    assert (queue.groups, queue.turn.parking) == (None, {})
+    assert (queue.groups, queue.turn.blocked_groups) == (None, {})
     ch.ack(0, multiple=True)
     ch.expect_nothing()
 
@@ -476,7 +476,7 @@ def test_a_node_that_leads_a_queue_again_knows_nothing_of_the_last_time():
         worker.consume("q", "t")
     assert [list(bodies(worker)) for worker in workers] == [[b"a1", b"b1"], []]
     for leader in "ab":
-        broker(cluster, "a").others.handovers.move(queue(cluster, "a"), leader)
+        broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), leader)
         cluster.advance(1.0)
         q = queue(cluster, leader)
         assert (q.leader, q.ready_count(), q.ready_bytes()) == (leader, 1, 2)
@@ -535,7 +535,7 @@ def test_waiting_consumers_make_room_only_for_messages_with_a_free_slot(house, c
     ch.consume("q")
     headers = [encode_header(1, {"headers": {"customer": key}}) for key in f"{keys}d"]
     messages = [Message(1, b"", 0, header, b"m", False) for header in headers]
-    assert have_room(house.queue("q"), messages) == fits
+    assert has_capacity_for(house.queue("q"), messages) == fits
 
 
 def test_a_message_without_a_group_waits_for_its_retry_also_when_it_is_only_on_disk():
@@ -627,7 +627,7 @@ def test_a_requeued_message_does_not_reserve_the_slot_of_an_older_blocked_one(ho
     groups.take(later)
     if ack_first:
         ch.ack(tag)
-    house.queue("q").come_back([later])
+    house.queue("q").make_ready([later])
     if not ack_first:
         ch.ack(tag)
     assert blocked(house) == [b"a4"]
@@ -653,16 +653,16 @@ def test_a_get_blocks_a_bounded_number_of_messages_in_one_turn(house, ch):
     queue = house.queue("q")
     message = queue.line.ready.head().message
     ch.must_get("q")
-    for _ in range(AT_ONCE + 10):
+    for _ in range(BLOCK_BATCH_SIZE + 10):
         queue.enqueue(message)
     assert not queue.groups.find_next()
-    assert len(blocked(house)) == AT_ONCE
+    assert len(blocked(house)) == BLOCK_BATCH_SIZE
 
 
 def test_a_group_keeps_its_limit_after_the_groups_were_reset(house, ch):
     declare(ch)
     publish(ch, b"a1", b"a2")
     ch.nack(ch.must_get("q").tag)
-    house.queue("q").groups.let_go()
+    house.queue("q").groups.release_entries()
     assert ch.must_get("q").body == b"a1"
     assert ch.get("q") is None

@@ -48,7 +48,7 @@ def test_a_queue_keeps_its_messages_when_it_gets_mirrors_and_other_leaders(failu
 
     node._read = fail if failures else read
     for leader in "ab":
-        broker(cluster, "a").others.handovers.move(queue(cluster, "a"), leader)
+        broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), leader)
         cluster.advance(3.0)
         assert (queue(cluster, "a").leader, in_sync(cluster)) == (leader, "abc")
     node._read = read

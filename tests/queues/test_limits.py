@@ -7,7 +7,7 @@ from pamqp.commands import Basic, Tx
 from pamqp.commands import Channel as ChannelMethods
 
 from amqbroker.exchanges.base import Table
-from amqbroker.queues.pruner import DROPS_A_TURN
+from amqbroker.queues.pruner import DROPS_PER_TURN
 from amqbroker.queues.rules import Rules
 from tests.core.at_end import check_end
 from tests.core.house import PERSISTENT, House, core
@@ -194,7 +194,7 @@ def test_what_was_purged_meanwhile_is_not_too_much() -> None:
 
 
 def test_more_than_a_turns_share_comes_back_and_is_too_much(ch: Channel) -> None:
-    count = DROPS_A_TURN + 10
+    count = DROPS_PER_TURN + 10
     ch.declare_queue("q", arguments={"x-max-length": 5})
     ch.consume("q")
     for number in range(count):
@@ -218,12 +218,12 @@ def test_a_limit_survives_a_restart() -> None:
 
 def test_no_turn_drops_more_than_its_share(house: House, ch: Channel) -> None:
     ch.declare_queue("q")
-    count = 2 * DROPS_A_TURN + 5
+    count = 2 * DROPS_PER_TURN + 5
     ch.fill("q", *[b"m"] * count)
     queue = house.queue("q")
     queue.set_rules(Rules({"x-max-length": 1}))
     house.node.end_turn(house.now)
-    assert queue.ready_count() == count - DROPS_A_TURN
+    assert queue.ready_count() == count - DROPS_PER_TURN
     house.run()
     assert queue.ready_count() == 1
 

@@ -44,7 +44,7 @@ def test_operators_see_how_long_messages_wait(house: House, ch: Channel) -> None
     broker = core(house.node)
 
     def oldest_s() -> float:
-        house.queue("q").line.look_at_arrivals(house.now, house.queue("q").line.first_index())
+        house.queue("q").line.sample_arrivals(house.now, house.queue("q").line.first_index())
         ((age,),) = QUEUES.rows(broker, ["oldest_message_s"])
         assert isinstance(age, float)
         return age

@@ -36,15 +36,15 @@ def filled(turn: Turn, queue_id: int, count: int, body_bytes: int = 100) -> Queu
 def write_all(memory: Memory) -> None:
     """All that is to go to disk is there."""
     while memory.spilling:
-        memory.write_some()
+        memory.write_spills()
         take(memory)
-        memory.stored_ended(True)
+        memory.batch_finished(True)
 
 
 def take(memory: Memory) -> int:
     """The next batch takes what is to go to disk; how much that is."""
     batch = Batch(1, [], False, None, [])
-    memory.outbox.hand_over(batch, False)
+    memory.outbox.fill_batch(batch, False)
     memory.batch_taken()
     return sum(len(chunk) for write in batch.segments for chunk in write.chunks)
 
@@ -65,7 +65,7 @@ def test_a_message_counts_once_and_each_of_its_places() -> None:
 def test_a_short_tail_stays() -> None:
     turn = Turn(make_memory())
     queue = filled(turn, 1, 1000)
-    turn.memory.look_at(queue.line)
+    turn.memory.check_tail(queue.line)
     assert turn.memory.spilling == []
 
 
@@ -77,11 +77,11 @@ def test_a_tail_goes_by_half_when_it_is_too_long() -> None:
     message.cost = 0
     for _ in range(SEGMENT_MESSAGES_MAX + 1):
         queue.enqueue(message)
-    memory.look_at(queue.line)
-    memory.look_at(queue.line)
+    memory.check_tail(queue.line)
+    memory.check_tail(queue.line)
     assert memory.spilling == [queue.line]
     while memory.spilling:
-        memory.write_some()
+        memory.write_spills()
     assert queue.line.ready.count == SEGMENT_MESSAGES_MAX + 1
     assert queue.line.ready.tail_cost() <= SEGMENT_SIZE_MAX // 2
 
@@ -89,7 +89,7 @@ def test_a_tail_goes_by_half_when_it_is_too_long() -> None:
 def test_large_bodies_go_sooner_and_wholly() -> None:
     turn = Turn(make_memory())
     queue = filled(turn, 1, LARGE_TAIL_BYTES_MAX // 100_000 + 1, 100_000)
-    turn.memory.look_at(queue.line)
+    turn.memory.check_tail(queue.line)
     write_all(turn.memory)
     assert queue.line.ready.tail_count() == 0
     assert turn.memory.bytes == 0
@@ -99,10 +99,10 @@ def test_under_pressure_the_longest_tails_go_until_there_is_room() -> None:
     turn = Turn(make_memory(500_000))
     memory = turn.memory
     queues = [filled(turn, number, count) for number, count in enumerate([100, 900, 300, 10])]
-    assert memory.is_short()
-    memory.relieve([queue.line for queue in queues])
+    assert memory.needs_paging()
+    memory.spill_longest_tails([queue.line for queue in queues])
     assert memory.spilling == [queues[1].line]
-    assert not memory.is_short()
+    assert not memory.needs_paging()
     write_all(memory)
     assert memory.bytes < 375_000
 
@@ -111,19 +111,19 @@ def test_if_nothing_can_go_it_is_not_looked_for_all_the_time() -> None:
     memory = make_memory(1000)
     messages = [make_message(bytes(900)) for _ in range(2)]
     memory.hold(messages[0])
-    assert memory.is_short()
-    memory.relieve([])
-    memory.relieved()
-    assert not memory.is_short()
+    assert memory.needs_paging()
+    memory.spill_longest_tails([])
+    memory.end_paging_round()
+    assert not memory.needs_paging()
     memory.hold(messages[1])
-    assert memory.is_short()
+    assert memory.needs_paging()
 
 
 def test_one_batch_takes_so_much_and_no_more() -> None:
     turn = Turn(make_memory())
     queue = filled(turn, 1, 60, 400_000)
     turn.memory.spill(queue.line, 0)
-    turn.memory.write_some()
+    turn.memory.write_spills()
     assert 4_000_000 < sum(len(c) for w in turn.memory.outbox.writes for c in w.chunks) < 5_000_000
     assert turn.memory.spilling == [queue.line]
 
@@ -133,7 +133,7 @@ def test_a_deleted_queue_does_not_go_to_disk() -> None:
     queue = filled(turn, 1, 10)
     turn.memory.spill(queue.line, 0)
     queue.delete()
-    turn.memory.write_some()
+    turn.memory.write_spills()
     assert turn.memory.spilling == []
     assert not turn.memory.outbox.has_work()
     assert turn.memory.bytes == 0
@@ -191,11 +191,11 @@ def test_a_tail_is_written_at_once_as_soon_as_it_is_far_behind() -> None:
     turn = Turn(make_memory())
     memory = turn.memory
     queue = filled(turn, 1, SEGMENT_SIZE_MAX // 40_000 + 1, 40_000)
-    memory.look_at(queue.line)
-    memory.write_some()
+    memory.check_tail(queue.line)
+    memory.write_spills()
     assert queue.line.ready.tail_cost() > SPILL_BYTES
-    memory.look_at(queue.line)
-    memory.write_behind(True)
+    memory.check_tail(queue.line)
+    memory.write_backlogged_tails(True)
     assert queue.line.ready.tail_count() == 0
 
 
@@ -204,14 +204,14 @@ def test_a_tail_stays_for_now_if_the_disk_has_little_room() -> None:
     memory = turn.memory
     queue = filled(turn, 1, 60, 100_000)
     memory.spill(queue.line, 5_000_000)
-    memory.write_some()
-    memory.disk_measured(8_000_000)
-    memory.look_at(queue.line)
-    memory.write_behind(True)
+    memory.write_spills()
+    memory.set_free_space(8_000_000)
+    memory.check_tail(queue.line)
+    memory.write_backlogged_tails(True)
     assert memory.spilling == [queue.line]
-    memory.disk_measured(1 << 40)
-    memory.look_at(queue.line)
-    memory.write_behind(False)
+    memory.set_free_space(1 << 40)
+    memory.check_tail(queue.line)
+    memory.write_backlogged_tails(False)
     assert queue.line.ready.tail_count() > 0
 
 
@@ -226,9 +226,9 @@ def test_a_tail_that_was_not_written_at_once_goes_in_pieces() -> None:
     backlog.unread_bytes = SEGMENT_SIZE_MAX + 1
     for _ in range(60):
         queue.enqueue(make_message(bytes(10_000)))
-    memory.look_at(queue.line)
+    memory.check_tail(queue.line)
     assert memory.spilling == []
-    memory.write_behind(False)
+    memory.write_backlogged_tails(False)
     write_all(memory)
     assert queue.line.ready.tail_count() == 0
 
@@ -252,12 +252,12 @@ def test_what_comes_to_a_long_backlog_leaves_memory_at_once(
     assert memory.spilling == []
     assert line.ready.tail_cost() <= EAGER_BYTES
     assert len(journal.appended) * len(body) <= EAGER_BYTES
-    assert memory.leaving_bytes > 2 * EAGER_BYTES
+    assert memory.next_batch_bytes > 2 * EAGER_BYTES
     if is_broken:
         house.break_disk()
     house.disk_is_slow = False
     house.run()
-    assert (memory.flying_bytes, memory.leaving_bytes) == (0, 0)
+    assert (memory.writing_bytes, memory.next_batch_bytes) == (0, 0)
     assert is_broken or memory.bytes == line.ready.tail_cost()
 
 
@@ -282,14 +282,14 @@ def test_publishers_wait_while_messages_are_on_their_way_to_disk(house: House, c
     memory.bytes_max = 1000
     house.disk_is_slow = True
     ch.publish(bytes(2000), key="q")
-    assert memory.flying_bytes > 2000
+    assert memory.writing_bytes > 2000
     assert house.is_held_back(ch.peer.transport)  # type: ignore[arg-type]
     ch.publish(b"later", key="q")
     assert house.queue("q").ready_count() == 1
     house.disk_is_slow = False
     house.run()
     assert house.queue("q").ready_count() == 2
-    assert memory.flying_bytes == 0
+    assert memory.writing_bytes == 0
     assert not house.is_held_back(ch.peer.transport)  # type: ignore[arg-type]
 
 
@@ -320,7 +320,7 @@ def test_what_the_disk_refuses_is_delivered_from_memory(house: House, ch: Channe
     house.run()
     line = house.queue("q").line
     assert line.ready.on_disk == 9
-    assert memory.flying_bytes > 0
+    assert memory.writing_bytes > 0
     house.break_disk()
     house.disk_is_slow = False
     other = house.channel()
@@ -339,7 +339,7 @@ def test_what_is_purged_on_its_way_to_disk_does_not_come_back(house: House, ch: 
     house.break_disk()
     house.disk_is_slow = False
     assert other.get("q") is None
-    assert memory.flying_bytes == 0
+    assert memory.writing_bytes == 0
 
 
 def test_a_disk_with_little_room_gets_little_at_once() -> None:
@@ -347,11 +347,11 @@ def test_a_disk_with_little_room_gets_little_at_once() -> None:
     turn = Turn(make_memory())
     memory = turn.memory
     queue = filled(turn, 1, 60, 100_000)
-    memory.disk_measured(2_000_000)
+    memory.set_free_space(2_000_000)
     memory.spill(queue.line, 0)
     for _ in range(3):
-        memory.write_some()
+        memory.write_spills()
         assert 900_000 < take(memory) < 1_200_000
-    memory.disk_measured(1 << 40)
-    memory.write_some()
+    memory.set_free_space(1 << 40)
+    memory.write_spills()
     assert queue.line.ready.tail_count() == 0

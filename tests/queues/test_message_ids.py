@@ -87,7 +87,7 @@ def test_ids_that_release_0_3_has_stored_still_match(ch, house, value):
     declare(ch)
     deadline = house.queue("q").turn.wall_ms() + 5000
     record = struct.pack(">qqB", deadline, 0, 0) + blake2b(value, digest_size=15).digest()
-    ids_of(house).learn(record)
+    ids_of(house).add_records(record)
     assert accepted(house, value) == 0
     house.restart(clean=True)
     assert accepted(house, value) == 0

@@ -58,7 +58,7 @@ def test_transient_messages_leave_no_file_when_they_are_sent_on(house: House, ch
     for number in range(60):
         ch.publish(b"%d " % number + bytes(1000), key="q")
     tags = [ch.must_get("q").tag for _ in range(60)]
-    core(house.node).memory.back_count_min = 2
+    core(house.node).memory.segment_count_min = 2
     press(house)
     assert house._disk.segments
     ch.nack(tags[-1], multiple=True, requeue=False)
@@ -205,7 +205,7 @@ def test_what_a_broken_disk_did_not_take_is_sent_on_from_memory(house: House, ch
     tag = ch.must_get("q").tag
     memory = core(house.node).memory
     memory.bytes_max = 0
-    memory.back_count_min = 1
+    memory.segment_count_min = 1
     house.disk_is_slow = True
     press(house)
     house.break_disk()

@@ -20,8 +20,8 @@ class SmallHouse(House):
         memory.read_bytes = 1
         memory.outbox.messages_max = 3
         memory.eager_bytes = 0
-        memory.back_min = 1
-        memory.back_count_min = 2
+        memory.head_eviction_min_bytes = 1
+        memory.segment_count_min = 2
 
 
 class LateHouse(SmallHouse):

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
-from amqbroker.queues.placement import TERMS, VERSIONS, Placement, read_placement
+from amqbroker.queues.placement import (
+    RECOVERY_TERM_STEP,
+    RECOVERY_VERSION_STEP,
+    Placement,
+    read_placement,
+)
 
-NAMES = ("copies", "in_sync", "leader", "life", "most_in_sync", "term", "version")
+NAMES = ("replicas", "in_sync", "leader", "incarnation", "peak_in_sync", "term", "version")
 
 
 def fields(placement: Placement | None) -> list[object]:
@@ -28,7 +33,10 @@ def test_only_a_new_leader_begins_a_term() -> None:
 
 def test_definitions_that_were_given_up_have_no_version_of_a_later_one() -> None:
     placement = Placement(3, 2, "a", 7, ["a"], ["a", "b"], 2)
-    again = placement.leap(1)
-    assert (again.version, again.term) == (3 + VERSIONS, 2 + TERMS)
+    again = placement.after_forced_recovery(1)
+    assert (again.version, again.term) == (3 + RECOVERY_VERSION_STEP, 2 + RECOVERY_TERM_STEP)
     assert fields(again)[:5] == [["a", "b"], ["a"], "a", 7, 2]
-    assert (placement.leap(9).version, placement.leap(9).term) == (9 * VERSIONS, 9 * TERMS)
+    assert (
+        placement.after_forced_recovery(9).version,
+        placement.after_forced_recovery(9).term,
+    ) == (9 * RECOVERY_VERSION_STEP, 9 * RECOVERY_TERM_STEP)

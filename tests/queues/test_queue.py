@@ -8,7 +8,7 @@ from pamqp.commands import Basic
 
 from amqbroker.message import SETTLED, VOLATILE
 from amqbroker.queues.discard import REJECTED
-from amqbroker.queues.queue import DELIVERIES_A_TURN, last_served
+from amqbroker.queues.queue import DELIVERIES_PER_TURN, last_served
 from amqbroker.queues.rules import Rules
 from amqbroker.queues.turn import Turn
 from tests.core.house import (
@@ -42,7 +42,7 @@ def test_dead_letters_under_way_are_limited_by_number_and_by_size() -> None:
     queue = make_queue(turn=turn)
     entry = make_entry(queue, 0)
     backlog = queue.ensure_dead_letters()
-    for turn.dying_max, turn.dying_bytes_max in ((1, 1 << 30), (9, entry.message.cost)):
+    for turn.unrouted_max, turn.unrouted_bytes_max in ((1, 1 << 30), (9, entry.message.cost)):
         assert not backlog.is_full()
         backlog.schedule([entry], REJECTED)
         assert backlog.is_full()
@@ -92,7 +92,7 @@ def test_a_queue_that_waits_for_the_channels_limit_has_its_turn(house: House, ch
 def test_a_queue_sends_so_much_in_one_turn_and_no_more(house: House, ch: Channel) -> None:
     ch.declare_queue("q")
     house.paused = True
-    for _ in range(DELIVERIES_A_TURN + 5):
+    for _ in range(DELIVERIES_PER_TURN + 5):
         ch.publish(b"", key="q")
     house.paused = False
     house.run()

@@ -8,7 +8,7 @@ import pytest
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.ready import COMPACT_MIN, Ready
+from amqbroker.queues.ready import COMPACT_MIN, ReadyList
 from tests.core.house import make_entry, make_queue
 
 STEPS = (
@@ -25,7 +25,7 @@ class Pair:
     """Ready, and a sorted list of what must be in it, with the part of it that is on disk."""
 
     def __init__(self) -> None:
-        self.ready = Ready()
+        self.ready = ReadyList()
         self.model: list[QueueEntry] = []
         self.out: list[QueueEntry] = []
         self.disk: list[QueueEntry] = []
@@ -112,7 +112,7 @@ class Pair:
             self.disk = sorted(self.disk + back, key=_index)
             self.model = sorted(self.model + back, key=_index)
             last = max(entry.index for entry in back)
-            self.ready.went_back(len(back), self.disk[0].index, last)
+            self.ready.add_paged_out(len(back), self.disk[0].index, last)
 
     def step(self, action: str, count: int, order: random.Random) -> None:
         """Do one thing with about so many messages."""
@@ -165,7 +165,7 @@ def test_it_agrees_with_a_sorted_list(seed: int) -> None:
 
 def test_what_was_taken_is_not_held() -> None:
     """The message's memory goes with it, though the list is cut later only."""
-    ready, queue = Ready(), make_queue()
+    ready, queue = ReadyList(), make_queue()
     for index in range(10):
         ready.append(make_entry(queue, index))
     taken = [ready.take() for _ in range(9)]
@@ -173,14 +173,14 @@ def test_what_was_taken_is_not_held() -> None:
 
 
 def test_putting_nothing_back_changes_nothing() -> None:
-    ready, queue = Ready(), make_queue()
+    ready, queue = ReadyList(), make_queue()
     ready.append(make_entry(queue, 1))
     ready.put_back([])
     assert [entry.index for entry in ready.entries()] == [1]
 
 
 def test_an_entry_is_found_as_soon_as_it_is_back() -> None:
-    ready, queue = Ready(), make_queue()
+    ready, queue = ReadyList(), make_queue()
     for index in range(3):
         ready.append(make_entry(queue, index))
     taken = ready.take()
@@ -192,7 +192,7 @@ def test_an_entry_is_found_as_soon_as_it_is_back() -> None:
 
 def test_no_segment_may_go_around_what_is_back_or_first() -> None:
     """Those behind the first one follow each other."""
-    ready, queue = Ready(), make_queue()
+    ready, queue = ReadyList(), make_queue()
     for index in range(4):
         ready.append(make_entry(queue, index))
     taken = [ready.take() for _ in range(2)]

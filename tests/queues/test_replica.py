@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, TERM_BITS
 from amqbroker.queues.replica import Replica
-from amqbroker.sessions.leader_changes import leave
+from amqbroker.sessions.leader_changes import release_queue
 from tests.core.house import PERSISTENT, core, make_message
 from tests.queues.test_paging_model import SmallHouse
 
@@ -29,15 +29,15 @@ class Mirror:
         """The node leads the queue no more, or has started and leads it not yet."""
         queue = self.house.queue("q")
         self.memory = core(self.house.node).memory
-        self.memory.copy_bytes_max = 1000
+        self.memory.replica_journal_bytes_max = 1000
         self.line = queue.line
-        self.line.keeps_all = True
+        self.line.stores_transient = True
         self.copy = Replica(self.line)
         assert self.line.log is not None
-        self.line.log.witness = self.copy
+        self.line.log.observer = self.copy
         self.copy.begin([])
-        queue.lie_down()
-        self.copy.lie_down([])
+        queue.step_down()
+        self.copy.step_down([])
 
     def put(self, index: int, *, deliveries: int = 0) -> None:
         """The leader sends a message."""
@@ -57,7 +57,7 @@ class Mirror:
             index = sorted(self.expected)[place % len(self.expected)]
             body, deliveries = self.expected[index]
             self.expected[index] = (body, deliveries + 1)
-            self.copy.count(index, deliveries + 1)
+            self.copy.set_delivery_count(index, deliveries + 1)
 
     def indexes(self) -> list[int]:
         """The messages that outlive a restart."""
@@ -78,7 +78,7 @@ class Mirror:
     def lead(self, held: list[int], done: int = 0) -> list[int]:
         """The node leads the queue, and clients hold these messages; those that it has. The clients
         are done with the first so many, and give the others back."""
-        found = self.copy.stand_up(1, held)
+        found = self.copy.promote(1, held)
         for index, entry in found.items():
             assert entry.index == index
         for index in sorted(found)[:done]:
@@ -126,7 +126,7 @@ def test_a_new_leader_has_what_its_copy_was_told(
             mirror.house.advance(0.1)
         else:
             mirror.restart()
-        assert mirror.memory.bytes - mirror.memory.flying_bytes == mirror.copied_bytes()
+        assert mirror.memory.bytes - mirror.memory.writing_bytes == mirror.copied_bytes()
         assert mirror.copy.cost == mirror.copied_bytes()
         assert mirror.indexes() == sorted(mirror.expected)
     # Two nodes may name the same ones.
@@ -146,12 +146,12 @@ def test_older_messages_come_behind_new_ones_and_find_their_places() -> None:
     mirror.copy.missing_until = 20
     for index in range(20):
         mirror.put(20 + index)
-        mirror.copy.fed_until = index
+        mirror.copy.caught_up_to = index
         mirror.put(index)
         if index % 3 == 0:
             mirror.house.advance(0.1)
         assert mirror.indexes() == sorted(mirror.expected)
-        assert mirror.copied_bytes() <= mirror.memory.copy_bytes_max
+        assert mirror.copied_bytes() <= mirror.memory.replica_journal_bytes_max
     assert mirror.lead([]) == []
     assert mirror.messages() == [mirror.expected[each] for each in range(40)]
 
@@ -162,19 +162,19 @@ def test_what_came_behind_a_gap_goes_if_nobody_can_fill_it() -> None:
     mirror.copy.missing_until = 5
     for index in (5, 6, 7):
         mirror.put(index)
-    mirror.copy.close_gap()
+    mirror.copy.truncate_at_gap()
     assert mirror.indexes() == [0]
-    mirror.copy.close_gap()
+    mirror.copy.truncate_at_gap()
     mirror.lead([])
     assert mirror.messages() == [(b"0", 0)]
     # A publisher hears that its message may be lost if the last leader had it.
-    assert mirror.copy.never_had([(0, 0), (4, 5)]) == [(5, 5)]
-    assert not mirror.copy.never_had([(0, 4)])
-    assert not mirror.copy.never_had([(TERM, TERM)])
+    assert mirror.copy.missed_ranges([(0, 0), (4, 5)]) == [(5, 5)]
+    assert not mirror.copy.missed_ranges([(0, 4)])
+    assert not mirror.copy.missed_ranges([(TERM, TERM)])
     # That is over with the next leader.
     mirror.put(TERM)
     mirror.copy.begin_term(2)
-    assert not mirror.copy.never_had([(TERM, TERM)])
+    assert not mirror.copy.missed_ranges([(TERM, TERM)])
 
 
 def test_a_leader_gives_no_index_of_an_earlier_one() -> None:
@@ -183,8 +183,8 @@ def test_a_leader_gives_no_index_of_an_earlier_one() -> None:
     mirror.lead([])
     mirror.house.channel().publish(b"new", key="q")
     assert mirror.indexes() == [0, TERM]
-    assert not mirror.copy.never_had([(0, 0)])
-    assert mirror.copy.never_had([(1, 1)])
+    assert not mirror.copy.missed_ranges([(0, 0)])
+    assert mirror.copy.missed_ranges([(1, 1)])
 
 
 def test_messages_of_two_terms_go_to_disk_together() -> None:
@@ -211,10 +211,10 @@ def test_a_leader_that_becomes_a_mirror_keeps_only_its_copy(bytes_max: int) -> N
     tags = [ch.must_get("q").tag for _ in range(6)]
     ch.nack(tags[2])
     queue = mirror.house.queue("q")
-    held = leave(core(mirror.house.node), queue)
+    held = release_queue(core(mirror.house.node), queue)
     assert len(held) == 5
-    queue.lie_down()
-    mirror.copy.lie_down(held)
+    queue.step_down()
+    mirror.copy.step_down(held)
     assert (mirror.memory.bytes, mirror.memory.unloaded) == (mirror.copied_bytes(), 0)
     assert mirror.copy.cost == mirror.copied_bytes()
     assert mirror.indexes() == list(range(20))
@@ -229,7 +229,7 @@ def test_a_queue_that_gets_mirrors_has_its_messages_in_the_copy() -> None:
     held = mirror.house.core_channel(ch).held()
     copy = Replica(mirror.line)
     assert mirror.line.log is not None
-    mirror.line.log.witness = copy
+    mirror.line.log.observer = copy
     copy.begin(held)
     mirror.copy = copy
     assert mirror.indexes() == [TERM, TERM + 1, TERM + 2]

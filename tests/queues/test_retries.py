@@ -8,9 +8,9 @@ from pamqp.commands import Basic
 
 from amqbroker.core.policy_changes import clear_policy, set_policy
 from amqbroker.management.listing import QUEUES
-from amqbroker.queues.expiry import clock_was_set
+from amqbroker.queues.expiry import handle_clock_jump
 from amqbroker.queues.policies import ALL, Policy
-from amqbroker.queues.retries import BACK_AT_ONCE
+from amqbroker.queues.retries import REQUEUE_BATCH_SIZE
 from tests.core.house import PERSISTENT, core
 from tests.queues.test_paging_model import SmallHouse
 
@@ -49,12 +49,12 @@ def test_a_queue_without_any_knows_nothing_of_them(house, ch):
 
 
 def test_of_many_that_need_not_wait_any_longer_some_come_back_at_a_time(house, ch):
-    count = 3 * BACK_AT_ONCE
+    count = 3 * REQUEUE_BATCH_SIZE
     fail(house, ch, count)
     queue = house.queue("q")
-    queue.retries.end()
+    queue.retries.make_all_due()
     house.advance(0.0005)
-    assert queue.ready_count() == BACK_AT_ONCE
+    assert queue.ready_count() == REQUEUE_BATCH_SIZE
     house.advance(0.1)
     assert queue.ready_count() == count
 
@@ -67,18 +67,18 @@ def test_lists_have_them(house, ch):
 
 
 def test_with_too_many_consumers_get_nothing_else(house, ch):
-    core(house.node).turn.held_back_max = 2
+    core(house.node).turn.waiting_per_queue_max = 2
     fail(house, ch, 2)
     assert "has suspended deliveries" in house.log_lines[-1]
     ch.publish(b"3", key="q")
     assert ch.get("q") is None
     house.advance(1.1)
     assert ch.get_bodies("q") == [b"0", b"1", b"3"]
-    assert not house.queue("q").holds_back
+    assert not house.queue("q").is_suspended
 
 
 def test_operators_hear_once_that_there_are_too_many(house, ch):
-    core(house.node).turn.held_back_max = 2
+    core(house.node).turn.waiting_per_queue_max = 2
     fail(house, ch, 2)
     ch.purge("q")
     for _ in range(4):
@@ -106,12 +106,12 @@ def test_a_message_whose_client_has_it_after_all_waits_no_longer(house, ch):
     house.advance(0.6)
     assert (queue.ready_count(), queue.retries) == (1, None)
     assert retries.pick(line_id, 1) is None
-    queue.come_back([first, third])
+    queue.make_ready([first, third])
     assert ch.get_bodies("q") == [b"0", b"1", b"2"]
 
 
 def test_a_purge_lets_consumers_go_on(house, ch):
-    core(house.node).turn.held_back_max = 2
+    core(house.node).turn.waiting_per_queue_max = 2
     fail(house, ch, 2)
     assert ch.purge("q") == 2
     ch.publish(b"3", key="q")
@@ -185,14 +185,14 @@ def test_any_policy_that_shortens_some_wait_ends_the_present_ones(house, ch, cha
 def test_a_step_of_the_clock_shortens_waits_by_as_much(house, ch):
     fail(house, ch, 1)
     queue = house.queue("q")
-    clock_was_set(queue, -100.0)
-    clock_was_set(queue, 0.7)
+    handle_clock_jump(queue, -100.0)
+    handle_clock_jump(queue, 0.7)
     house.advance(0.2)
     assert queue.retrying_count() == 1
     house.advance(0.2)
     ch.nack(ch.must_get("q").tag)
     house.run()
-    clock_was_set(queue, 3600.0)
+    handle_clock_jump(queue, 3600.0)
     assert queue.ready_count() == 1
 
 
@@ -221,7 +221,7 @@ def test_a_message_that_expired_at_its_consumer_neither_stays_nor_pushes_out_ano
 
 
 def test_ready_messages_expire_while_there_are_too_many_delayed_ones(house, ch):
-    core(house.node).turn.held_back_max = 2
+    core(house.node).turn.waiting_per_queue_max = 2
     fail(house, ch, 2)
     ch.publish(b"3", key="q", properties=Basic.Properties(expiration="100"))
     house.advance(0.2)

@@ -54,5 +54,9 @@ def test_a_definition_says_which_release_it_needs(settings, needs):
 def test_the_history_keeps_the_first_arguments_and_the_latest_ones():
     settings = Settings({"n": 0}, history=tuple({"n": n} for n in range(1, HISTORY_MAX + 1)))
     settings = settings.with_arguments({"n": -1}).with_arguments({"n": -2})
-    assert [each["n"] for each in settings.earlier()] == [0, *range(2, HISTORY_MAX + 1), -1]
+    assert [each["n"] for each in settings.previous_arguments()] == [
+        0,
+        *range(2, HISTORY_MAX + 1),
+        -1,
+    ]
     assert read_settings(settings.table()).is_same(settings)

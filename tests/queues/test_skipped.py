@@ -3,7 +3,7 @@
 import pytest
 from pamqp.commands import Basic
 
-from amqbroker.queues.skipped import RESTORED_AT_ONCE
+from amqbroker.queues.skipped import RESTORE_BATCH_SIZE
 from amqbroker.queues.state_names import READY, UNACKNOWLEDGED
 from amqbroker.queues.states import bytes_in, count_in
 from tests.core.house import House
@@ -13,7 +13,7 @@ from tests.queues.test_groups import bodies
 from tests.queues.test_paging_model import SmallHouse
 from tests.transfer.test_moves import begin
 
-COUNT = RESTORED_AT_ONCE + 6
+COUNT = RESTORE_BATCH_SIZE + 6
 ALL = [b"%02d" % number for number in range(COUNT + 2)]
 
 
@@ -24,8 +24,8 @@ def skip_most(house, arguments=None, properties=None):
     ch.declare_queue("other")
     ch.fill("q", *ALL, properties=properties)
     move = begin(house, "q", "other", routing_key="none")
-    while move.left > 2:
-        move.take(1, 1)
+    while move.remaining > 2:
+        move.send_batch(1, 1)
         house.run()
     house.advance(0.1)
     assert house.queue("q").skipped.entries.count == COUNT
@@ -57,7 +57,7 @@ def test_they_count_as_ready_and_are_purged(house):
 
 def test_a_new_message_does_not_overtake_them(house):
     ch, move = skip_most(house)
-    move.take(1, 10)
+    move.send_batch(1, 10)
     house.run()
     ch.qos(1)
     house.paused = True
@@ -79,7 +79,7 @@ def test_a_full_queue_drops_them_first(house):
 
 def test_they_expire(house):
     _, move = skip_most(house, properties=Basic.Properties(expiration="1000"))
-    move.take(1, 10)
+    move.send_batch(1, 10)
     house.advance(1.1)
     assert house.queue("q").ready_count() == 0
     move.end()

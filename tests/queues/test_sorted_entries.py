@@ -5,11 +5,17 @@ import random
 import pytest
 
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.sorted_entries import BY_EXPIRY, BY_PLACE, BY_TAG, CHUNK_MAX, SortedEntries
+from amqbroker.queues.sorted_entries import (
+    BY_DELIVERY_ORDER,
+    BY_EXPIRY,
+    BY_TAG,
+    CHUNK_MAX,
+    SortedEntries,
+)
 from tests.core.house import make_entry, make_message, make_queue
 
 KEYS = {
-    BY_PLACE: lambda entry: (-entry.queue_id, entry.index),
+    BY_DELIVERY_ORDER: lambda entry: (-entry.queue_id, entry.index),
     BY_EXPIRY: lambda entry: (entry.expires_at, -entry.queue_id, entry.index),
     BY_TAG: lambda entry: (entry.delivery_tag, -entry.queue_id, entry.index),
 }
@@ -23,14 +29,16 @@ def test_entries_stay_sorted_wherever_they_are_added_and_removed(order):
     added = []
     for _ in range(4 * CHUNK_MAX):
         # Some indexes are equal.
-        entry = QueueEntry(make_message(), queue.level(chance.randrange(2)), chance.randrange(900))
+        entry = QueueEntry(
+            make_message(), queue.line_for_priority(chance.randrange(2)), chance.randrange(900)
+        )
         entry.expires_at, entry.delivery_tag = chance.randrange(3), chance.randrange(3)
         entries.add(entry)
         added.append(entry)
     while added:
         expected = sorted(added, key=KEYS[order])
         assert (entries.entries(), entries.count) == (expected, len(expected))
-        assert (entries.first(), entries.some(600)) == (expected[0], expected[:600])
+        assert (entries.first(), entries.first_n(600)) == (expected[0], expected[:600])
         for _ in range(256):
             entries.remove(added.pop(chance.randrange(len(added))))
     assert (entries.first(), entries.entries()) == (None, [])

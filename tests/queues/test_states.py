@@ -20,7 +20,7 @@ from tests.core.house import House, core
 from tests.queues.test_groups import declare, publish
 from tests.queues.test_paging_model import SmallHouse
 from tests.queues.test_retries import policy
-from tests.queues.test_walk import finish
+from tests.queues.test_scan import finish
 from tests.transfer.test_moves import begin
 
 BODY = b"the message"
@@ -89,7 +89,7 @@ class Scene:
         session = Session(core(self.house.node), self.house.vhost())
         session.get("q")
         self.house.run()
-        count = len(session.taken())
+        count = len(session.fetched())
         session.close(ack=True)
         return count
 
@@ -119,7 +119,7 @@ EFFECTS = {
 def on_disk():
     """A node that keeps no message in memory."""
     house = SmallHouse()
-    core(house.node).memory.back_count_min = 1
+    core(house.node).memory.segment_count_min = 1
     return house
 
 
@@ -177,7 +177,7 @@ def test_the_age_of_the_oldest_message_is_known_in_each_state(state):
     scene = Scene(House(), state)
     for _ in range(3):
         sampling = Sampling(core(scene.house.node))
-        while sampling.go_on():
+        while sampling.step():
             pass
         scene.house.advance(20)
     core(scene.house.node).now = scene.house.now

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from amqbroker.message import absent_message
+from amqbroker.message import evicted_message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.unacked import COMPACT_MIN, Unacked
 from tests.core.house import make_entry, make_queue
@@ -72,7 +72,7 @@ class Pair:
         elif action == "part":
             count = 1 + int(fraction * 10)
             wanted = [entry for key, entry in self.model.items() if key <= tag]
-            found = self.unacked.take_part(tag, count)
+            found = self.unacked.take_batch_before(tag, count)
             assert found == wanted[: len(found)]
             assert found or len(wanted) <= count
             self._gone(found)
@@ -85,7 +85,7 @@ class Pair:
                 self.model[tag] = entry
         elif action == "unload":
             for entry in list(self.model.values())[: int(fraction * 10)]:
-                entry.message = absent_message(1)
+                entry.message = evicted_message(1)
         elif action == "all":
             assert self.unacked.take_all() == list(self.model.values())
             self._gone(list(self.model.values()))
@@ -112,7 +112,7 @@ class Pair:
         assert self.unacked.entries() == entries
         assert self.unacked.first_tag() == min(self.model, default=0)
         assert self.unacked.last_tag() == max(self.model, default=0)
-        loaded = [entry for entry in entries if not entry.message.is_absent()]
+        loaded = [entry for entry in entries if not entry.message.is_evicted()]
         assert self.unacked.loaded() == loaded
         assert self.unacked.count == len(self.model)
         assert all(entry.outstanding for entry in self.model.values())

@@ -4,7 +4,7 @@ from pamqp.commands import Basic
 
 from amqbroker.queues.state_names import BLOCKED, DELAYED
 from amqbroker.queues.states import count_in
-from amqbroker.queues.waiting import FEW, WAITING_BYTES, WATERMARK_DIVISOR, Quota
+from amqbroker.queues.waiting import SMALL_BACKLOG_MAX, WAITING_BYTES, WATERMARK_DIVISOR, Quota
 from tests.core.house import core, make_queue
 from tests.queues.test_groups import GROUPS, bodies
 from tests.queues.test_retries import WAITING
@@ -51,9 +51,9 @@ def test_a_queue_that_may_block_nothing_goes_on_in_order(house):
 
 
 def test_a_long_backlog_leaves_room_for_short_ones(house):
-    allow(house, FEW * 5 // 4)
-    long, short = block(house, "long", FEW + 10), block(house, "short", 5)
-    assert count_in(house.queue("long"), BLOCKED) == FEW
+    allow(house, SMALL_BACKLOG_MAX * 5 // 4)
+    long, short = block(house, "long", SMALL_BACKLOG_MAX + 10), block(house, "short", 5)
+    assert count_in(house.queue("long"), BLOCKED) == SMALL_BACKLOG_MAX
     assert [list(bodies(long)), list(bodies(short))] == [[b"a0"], [b"a0", b"b0"]]
 
 

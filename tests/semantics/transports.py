@@ -19,7 +19,7 @@ from amqbroker.node import Node, PeerInfo
 from amqbroker.queues.memory import ReadRequest
 from amqbroker.store.journal import Batch, Journal
 from amqbroker.store.records import JOURNAL_MAGIC, file_header
-from amqbroker.store.recovery import Recovered, fold
+from amqbroker.store.recovery import Recovered, recover_from_bytes
 
 from .peer import Transport
 
@@ -169,7 +169,7 @@ class MemoryDisk:
     def open(self) -> tuple[Journal, Recovered]:
         """Recover the stored state, and return it with a journal that appends to a new file."""
         files = [(number, bytes(data)) for number, data in sorted(self.files.items())]
-        recovered = fold(self.snapshot, files)
+        recovered = recover_from_bytes(self.snapshot, files)
         assert not recovered.problems, [str(problem) for problem in recovered.problems]
         named = {segment.name for found in recovered.segments.values() for segment in found}
         self.segments = {name: data for name, data in self.segments.items() if name in named}
@@ -193,7 +193,7 @@ class MemoryDisk:
         for name in batch.unlinks:
             # The segment may already be missing if its queue was deleted before a crash.
             self.segments.pop(name, None)
-        for name in batch.set_aside:
+        for name in batch.quarantined:
             self.segments[name + ".damaged"] = self.segments.pop(name)
 
     def read_at(self, name: str, offset: int, length: int) -> bytes:
@@ -346,12 +346,12 @@ class NodeBroker(Broker):
         self._connections.clear()
         self._batch = None
         self.now += 1.0
-        self.node.let_go()
+        self.node.release()
         self._start()
 
     def measured(self, *, memory_is_low: bool = False, disk_is_low: bool = False) -> None:
         """Report memory and disk measurements that raise or clear the alarms."""
-        self.node.serving(1 << 20)
+        self.node.start_serving(1 << 20)
         self.node.limit_memory(1 << 30, 1 << 30)
         self.node.limit_disk(1000)
         self.node.memory_measured(1 << 31 if memory_is_low else 1, self.now)
@@ -376,8 +376,8 @@ class NodeBroker(Broker):
 
     def pass_deadline(self) -> None:
         """Fire the node's due timers and answer its heartbeat queries."""
-        self.node.on_time(self.now)
-        for connection_id in self.node.take_unheard():
+        self.node.fire_timers(self.now)
+        for connection_id in self.node.take_silent_connections():
             heard_at = self._connections[connection_id].heard_at
             self.node.client_last_heard(connection_id, self.now - heard_at, self.now)
 

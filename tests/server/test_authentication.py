@@ -47,7 +47,7 @@ def by_command(running, name, password):
     thread = running._running()
     arguments = {"name": name, "password": password}
     try:
-        thread.run(lambda: thread.outside.commands.run("authenticate_user", arguments))
+        thread.run(lambda: thread.environment.commands.run("authenticate_user", arguments))
     except CommandError:
         return False
     return True

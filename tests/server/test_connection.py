@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from pamqp import commands, frame
 
-from amqbroker.server.linger import RESETS
+from amqbroker.server.linger import LINGER_ZERO
 from tests.semantics import wire
 from tests.semantics.peer import PROTOCOL_HEADER
 from tests.semantics.transports import SocketTransport
@@ -170,7 +170,7 @@ def test_throttled_publishes_outlive_their_socket(
             sock.shutdown(socket.SHUT_WR)
             assert receive_all(sock).endswith(CLOSE_OK)
         elif end == "reset":
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESETS)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_ZERO)
         sock.close()
         wait_until(
             lambda: watcher.declare_queue("q", passive=True).message_count == 300, "all are there"

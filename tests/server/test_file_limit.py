@@ -6,14 +6,14 @@ from collections.abc import Callable
 
 import pytest
 
-from amqbroker.server.file_limit import SILENCE_S, FileLimit
+from amqbroker.server.file_limit import LOG_INTERVAL_S, FileLimit
 
 
 def test_a_storm_is_a_line_a_second_with_a_count(caplog: pytest.LogCaptureFixture) -> None:
     timers: list[Callable[[], None]] = []
 
     def call_later(delay: float, callback: Callable[[], None]) -> None:
-        assert delay == SILENCE_S
+        assert delay == LOG_INTERVAL_S
         timers.append(callback)
 
     def said() -> list[str]:
@@ -23,16 +23,16 @@ def test_a_storm_is_a_line_a_second_with_a_count(caplog: pytest.LogCaptureFixtur
 
     limit = FileLimit(call_later)
     last = 1 << 62
-    assert limit.leaves_files(10, "a:1")
+    assert limit.admit(10, "a:1")
     assert said() == []
-    assert not any(limit.leaves_files(last, f"a:{port}") for port in range(1000))
+    assert not any(limit.admit(last, f"a:{port}") for port in range(1000))
     assert said() == ["connection a:0"]
     timers.pop()()
     assert said() == ["999 more connections"]
-    assert not limit.leaves_files(last, "b:1")
+    assert not limit.admit(last, "b:1")
     timers.pop()()
     assert said() == ["1 more connection"]
     timers.pop()()
     assert (said(), timers) == ([], [])
-    assert not limit.leaves_files(last, "c:1")
+    assert not limit.admit(last, "c:1")
     assert said() == ["connection c:1"]

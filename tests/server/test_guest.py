@@ -8,7 +8,7 @@ import pytest
 
 from amqbroker.config import load
 from amqbroker.node import Node
-from amqbroker.server.guest import warn_of_guest
+from amqbroker.server.guest import warn_about_guest
 from amqbroker.store.journal import Journal
 
 
@@ -39,5 +39,5 @@ def test_an_open_broker_warns_of_the_password_that_everybody_knows(
     settings: dict[str, object], warning: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     node = Node(load(options=settings), Journal(), None, Random(1), 0.0)
-    warn_of_guest(node.broker)
+    warn_about_guest(node.broker)
     assert caplog.messages == ([warning] if warning else [])

@@ -113,8 +113,8 @@ def test_a_client_that_still_sends_behind_its_mistake_hears_of_it(broker: Broker
 def test_a_client_that_never_closes_is_not_waited_for_for_ever(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sends: bool
 ) -> None:
-    monkeypatch.setattr(server_closing, "SENDING_S_MAX", 0.1)
-    monkeypatch.setattr(server_closing, "QUIET_S", 0.05)
+    monkeypatch.setattr(server_closing, "LINGER_S_MAX", 0.1)
+    monkeypatch.setattr(server_closing, "IDLE_TIMEOUT_S", 0.05)
     with running("asyncio", tmp_path, tls=Authority(tmp_path).tls()) as started:
         transport = SocketTransport("127.0.0.1", started.port)
         Peer(transport).handshake(heartbeat=1)

@@ -43,7 +43,7 @@ def drive(monkeypatch, tmp_path):
     monkeypatch.delattr(os, "fdatasync")
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", F_FULLFSYNC, raising=False)
     monkeypatch.setattr(fcntl, "fcntl", made.fcntl)
-    monkeypatch.setattr(address, "DESCRIPTORS", tmp_path / "no proc")
+    monkeypatch.setattr(address, "PROC_FD_DIRECTORY", tmp_path / "no proc")
     monkeypatch.setattr(monitor, "STATM", tmp_path / "no proc")
     return made
 

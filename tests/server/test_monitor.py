@@ -11,14 +11,14 @@ import pytest
 from pamqp.commands import Connection
 
 from amqbroker.config import Amount, Config, Disk, Memory
-from amqbroker.queues.memory import UNKNOWN_ROOM
+from amqbroker.queues.memory import UNKNOWN_FREE_SPACE
 from amqbroker.server import monitor
 from amqbroker.server.monitor import (
     TRIM_BYTES,
     TRIM_DIVISOR,
     TRIM_INTERVALS,
-    Limits,
-    Trimming,
+    ResourceLimits,
+    TrimPolicy,
     machine_memory_bytes,
     resident_bytes,
 )
@@ -94,7 +94,7 @@ def test_a_limit_beyond_the_machine_is_none(tmp_path: Path) -> None:
 
 
 def test_the_defaults_are_rabbitmqs() -> None:
-    limits = Limits(Config(), 10 * GIB)
+    limits = ResourceLimits(Config(), 10 * GIB)
     assert limits.memory == 4 * GIB
     assert limits.disk_free == 50_000_000
     assert limits.queues == 128 * 1024**2
@@ -102,20 +102,20 @@ def test_the_defaults_are_rabbitmqs() -> None:
 
 def test_the_disk_limit_may_be_relative_to_memory() -> None:
     config = Config(disk=Disk(free_limit=Amount(share=1.5)))
-    assert Limits(config, 10 * GIB).disk_free == 15 * GIB
+    assert ResourceLimits(config, 10 * GIB).disk_free == 15 * GIB
 
 
 def test_queues_go_to_disk_long_before_the_watermark(caplog: pytest.LogCaptureFixture) -> None:
     config = Config(memory=Memory(high_watermark=Amount(100 * 1024**2)))
     with caplog.at_level(logging.WARNING):
-        assert Limits(config, GIB).queues == 50 * 1024**2
+        assert ResourceLimits(config, GIB).queues == 50 * 1024**2
     assert "memory.queue_bytes_max is 134217728 bytes, too close" in caplog.text
 
 
 def test_a_watermark_beyond_the_machine_is_the_machine(caplog: pytest.LogCaptureFixture) -> None:
     config = Config(memory=Memory(high_watermark=Amount(GIB)))
     with caplog.at_level(logging.WARNING):
-        assert Limits(config, GIB // 2).memory == GIB // 2
+        assert ResourceLimits(config, GIB // 2).memory == GIB // 2
     assert (
         "memory.high_watermark is 1073741824 bytes, but the machine has only 536870912"
         in caplog.text
@@ -126,14 +126,14 @@ def test_a_watermark_beyond_the_machine_is_the_machine(caplog: pytest.LogCapture
 
 
 def test_memory_is_asked_back_when_it_is_much_and_not_twice_in_vain() -> None:
-    trimming = Trimming()
+    trimming = TrimPolicy()
     assert not trimming.is_due(TRIM_BYTES - 1, 0)
     assert trimming.is_due(TRIM_BYTES, 0)
-    trimming.trimmed(TRIM_BYTES)
+    trimming.record_trim(TRIM_BYTES)
     assert not any(trimming.is_due(2 * TRIM_BYTES - 1, 0) for _ in range(3 * TRIM_INTERVALS))
     assert trimming.is_due(2 * TRIM_BYTES, 0)
     # Not too often, whatever there is.
-    trimming.trimmed(0)
+    trimming.record_trim(0)
     assert [trimming.is_due(GIB, 0) for _ in range(TRIM_INTERVALS)] == [
         *[False] * (TRIM_INTERVALS - 1),
         True,
@@ -141,14 +141,14 @@ def test_memory_is_asked_back_when_it_is_much_and_not_twice_in_vain() -> None:
 
 
 def test_of_a_large_heap_a_share_is_worth_looking_for() -> None:
-    assert not Trimming().is_due(GIB // TRIM_DIVISOR - 1, GIB)
-    assert Trimming().is_due(GIB // TRIM_DIVISOR, GIB)
+    assert not TrimPolicy().is_due(GIB // TRIM_DIVISOR - 1, GIB)
+    assert TrimPolicy().is_due(GIB // TRIM_DIVISOR, GIB)
 
 
 def test_what_was_kept_and_went_by_itself_is_asked_back_when_it_is_there_again() -> None:
-    trimming = Trimming()
+    trimming = TrimPolicy()
     assert trimming.is_due(GIB, 0)
-    trimming.trimmed(GIB)
+    trimming.record_trim(GIB)
     assert not any(trimming.is_due(0, 0) for _ in range(TRIM_INTERVALS))
     assert trimming.is_due(TRIM_BYTES, 0)
 
@@ -179,9 +179,9 @@ def test_the_disk_is_measured_before_the_first_turn(monkeypatch: pytest.MonkeyPa
     settle = Runner._finish_turn
 
     def watched(runner: Runner) -> None:
-        rooms.append(int(runner.node.broker.memory.disk_room))
+        rooms.append(int(runner.node.broker.memory.disk_budget))
         settle(runner)
 
     monkeypatch.setattr(Runner, "_finish_turn", watched)
     with broker():
-        assert rooms[0] < UNKNOWN_ROOM
+        assert rooms[0] < UNKNOWN_FREE_SPACE

@@ -59,7 +59,7 @@ def test_a_wrong_password_is_refused_and_a_right_one_is_not(amqp_broker: Broker)
 
 def test_a_batch_that_is_written_when_the_node_is_gone_troubles_nobody() -> None:
     house = House()
-    written: list[runner.Done] = []
+    written: list[runner.WriteCallback] = []
 
     async def test() -> None:
         made = runner.Runner(
@@ -68,8 +68,8 @@ def test_a_batch_that_is_written_when_the_node_is_gone_troubles_nobody() -> None
         house.node.broker.journal.define(b"k", b"v")
         made.end_turn()
         await made.wait_turn()
-        made.abandon()
-        house.node.let_go()
+        made.abort()
+        house.node.release()
         written[0](None)
 
     anyio.run(test)
@@ -197,7 +197,7 @@ def test_a_read_that_needs_another_one_gets_it_at_once() -> None:
     ch.declare_queue("q", arguments=dies)
     memory = house.node.broker.memory
     memory.bytes_max = 0
-    memory.back_count_min = 1
+    memory.segment_count_min = 1
     ch.publish(bytes(100_000), key="q")
     tag = ch.must_get("q").tag
     house.queue("q").wake()

@@ -27,7 +27,7 @@ async def connect() -> tuple[asyncio.Transport, socket.socket]:
 
 def grow_silent(transport: asyncio.Transport) -> float:
     """Wait until the client was not heard for a moment; for how long."""
-    while (silence := tcp_info.last_heard_s(transport)) < 0.05:
+    while (silence := tcp_info.seconds_since_activity(transport)) < 0.05:
         pass
     return silence
 
@@ -38,7 +38,7 @@ def test_a_client_is_heard_though_it_is_not_read() -> None:
         with client:
             silence = grow_silent(transport)
             client.send(b"a heartbeat")
-            assert tcp_info.last_heard_s(transport) < silence
+            assert tcp_info.seconds_since_activity(transport) < silence
         transport.abort()
 
     asyncio.run(run())
@@ -53,7 +53,7 @@ def test_a_client_that_may_be_unable_to_send_is_heard_by_its_system(unread: int)
             silence = grow_silent(transport)
             transport.write(b"a heartbeat")
             client.recv(100)
-            assert (tcp_info.last_heard_s(transport) < silence) == (unread > 100)
+            assert (tcp_info.seconds_since_activity(transport) < silence) == (unread > 100)
         transport.abort()
 
     asyncio.run(run())
@@ -68,8 +68,8 @@ def test_what_a_client_accepts_is_counted() -> None:
             assert not tcp_info.has_unsent(transport)
             transport.write(bytes(20_000_000))
             assert tcp_info.has_unsent(transport)
-            taken = tcp_info.bytes_taken(transport)
-            while tcp_info.bytes_taken(transport) < 20_000_000:
+            taken = tcp_info.bytes_acknowledged(transport)
+            while tcp_info.bytes_acknowledged(transport) < 20_000_000:
                 client.recv(1_000_000)
                 await asyncio.sleep(0)
             assert taken < 20_000_000

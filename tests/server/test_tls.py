@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import serialization
 
 from amqbroker.config import Tls
 from amqbroker.server.startup import StartError
-from amqbroker.server.tls import Certificates, TlsError, make_context, shown, validities
+from amqbroker.server.tls import Certificates, TlsError, format_time, make_context, validity_periods
 from amqbroker.testing import broker
 
 from .certificates import PAST, Authority, running
@@ -141,11 +141,11 @@ def test_damaged_files_are_named(authority: Authority, tmp_path: Path) -> None:
 
 def test_dates_are_read_and_shown(authority: Authority) -> None:
     certificate, _ = authority.issue("broker", expired=True)
-    ((since, until),) = validities(Path(certificate).read_text())
+    ((since, until),) = validity_periods(Path(certificate).read_text())
     assert since < until == PAST
-    assert shown(until) == "2021-03-04T05:06:07Z"
-    assert validities("nothing") == []
-    assert validities(Path(authority.file).read_text())[0][1] > datetime.now(UTC)
+    assert format_time(until) == "2021-03-04T05:06:07Z"
+    assert validity_periods("nothing") == []
+    assert validity_periods(Path(authority.file).read_text())[0][1] > datetime.now(UTC)
 
 
 def test_a_certificate_that_is_out_of_date_is_a_warning(

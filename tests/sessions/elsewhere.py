@@ -72,7 +72,7 @@ class RandomClient:
     def counts(self) -> list[int]:
         """Return the traffic counters, summed over the connection's channels."""
         client = self.core.clients[self.channels[0].peer.transport._id]
-        found = [channel.counted_traffic().figures() for channel in client.channels.values()]
+        found = [channel.current_traffic().counters() for channel in client.channels.values()]
         return [sum(column) for column in zip(*found, strict=True)]
 
     def _begin(self, number: int) -> None:

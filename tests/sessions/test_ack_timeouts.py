@@ -9,7 +9,7 @@ from pamqp.common import FieldTable
 from amqbroker.config import Config, Limits
 from amqbroker.core.policy_changes import clear_policy, set_policy
 from amqbroker.queues.policies import ALL, Policy
-from amqbroker.sessions.channel import FORGIVEN_MAX
+from amqbroker.sessions.channel import REVOKED_TAGS_MAX
 from tests.core.house import House, core
 from tests.semantics.peer import Channel
 
@@ -212,7 +212,7 @@ def test_late_answers_are_without_effect(house: House, ch: Channel) -> None:
     ch.reject(2, requeue=False)
     ch.nack(3, multiple=True)
     ch.expect_nothing()
-    assert house.core_channel(ch).forgiven == {}
+    assert house.core_channel(ch).revoked_tags == {}
     assert house.channel().get_bodies("q") == [b"1", b"2", b"3"]
     ch.ack(1)
     ch.expect_channel_close(406, "PRECONDITION_FAILED - unknown delivery tag 1")
@@ -337,12 +337,12 @@ def test_forgiven_tags_are_bounded(house: House, ch: Channel) -> None:
     ch.declare_queue("q", arguments={"x-consumer-timeout": TIMEOUT_MS})
     ch.sync()
     channel = house.core_channel(ch)
-    channel.forgiven = dict.fromkeys(range(1_000_000, 1_000_000 + FORGIVEN_MAX))
+    channel.revoked_tags = dict.fromkeys(range(1_000_000, 1_000_000 + REVOKED_TAGS_MAX))
     ch.fill("q", b"1")
     ch.must_get("q")
     house.advance(LATE_S)
-    assert len(channel.forgiven) == FORGIVEN_MAX
-    assert 1 in channel.forgiven
+    assert len(channel.revoked_tags) == REVOKED_TAGS_MAX
+    assert 1 in channel.revoked_tags
 
 
 @pytest.mark.parametrize(

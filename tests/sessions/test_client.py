@@ -31,7 +31,7 @@ def test_a_client_that_does_not_read_its_answers_is_not_read(house: House, ch: C
             ch.send(Basic.Recover(requeue=True))
         house.settle()
     assert client.must_pause()
-    assert client.output.size() <= client_module.UNREAD_ANSWERS_MAX + 600_000
+    assert client.output.size() <= client_module.UNREAD_REPLY_BYTES_MAX + 600_000
     house.paused = False
     found = [item for item in items(ch) if isinstance(item, Message)]
     assert len(found) == 30

@@ -3,12 +3,12 @@
 import pytest
 from pamqp.commands import Basic, Tx
 
-from amqbroker.sessions.commit_checks import TAKEN_BACK_TEXT
+from amqbroker.sessions.commit_checks import REVOKED_TEXT
 from tests.cluster.nodes import MemoryCluster
 from tests.semantics.conftest import Bench
 from tests.semantics.transports import NodeBroker
 
-TIMED_OUT = f"PRECONDITION_FAILED - {TAKEN_BACK_TEXT}"
+TIMED_OUT = f"PRECONDITION_FAILED - {REVOKED_TEXT}"
 REFUSED = "PRECONDITION_FAILED - partial tx completion"
 REJECTS = {"x-overflow": "reject-publish"}
 DEDUPLICATES = {"x-message-deduplication": True, "x-deduplication-header": "key"}

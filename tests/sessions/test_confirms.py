@@ -65,7 +65,7 @@ class Pair:
             tags = list(run)
             wanted.append(("Basic.Nack" if refused else "Basic.Ack", tags[-1], len(tags) > 1))
         assert _written(self.out) == wanted
-        assert self.confirms.pending() == bool(self.waiting)
+        assert self.confirms.has_pending() == bool(self.waiting)
 
 
 STEPS = ["durable", "transient", "refused", "batch", "synced", "turn"]
@@ -126,7 +126,7 @@ class Client:
                 self.answers.setdefault(seq, name)
         assert self.answers == due
         assert self.confirms.pending_count() == len(self.positions) - len(due)
-        assert self.confirms.pending() == (len(due) < len(self.positions))
+        assert self.confirms.has_pending() == (len(due) < len(self.positions))
         assert self.confirms.first_nacked == min(self.refused & due.keys(), default=0)
 
 
@@ -155,8 +155,8 @@ def test_a_publish_that_waits_for_other_nodes_holds_up_no_others(
                 client.refused.add(seq)
                 client.confirms.refuse(seq)
     client.hear(client.position)
-    client.confirms.refuse_pending(Outbox([]), 7)
-    assert not client.confirms.pending()
+    client.confirms.nack_pending(Outbox([]), 7)
+    assert not client.confirms.has_pending()
 
 
 @given(st.lists(st.booleans(), max_size=8))
@@ -169,11 +169,11 @@ def test_a_journal_that_failed_refuses_what_waits(publishes: list[bool]) -> None
         pair.publish(durable)
     pair.flush(1)
     left = len(pair.waiting)
-    pair.confirms.refuse_pending(pair.out, 7)
+    pair.confirms.nack_pending(pair.out, 7)
     last = 1 + len(publishes)
     assert _written(pair.out) == ([("Basic.Nack", last, left > 1)] if left else [])
-    assert not pair.confirms.pending()
-    pair.confirms.refuse_pending(pair.out, 7)
+    assert not pair.confirms.has_pending()
+    pair.confirms.nack_pending(pair.out, 7)
     assert not pair.confirms.flush(pair.out, 7, 100)
     assert _written(pair.out) == []
 
@@ -184,7 +184,7 @@ def test_a_late_answer_does_not_follow_that_of_a_broken_disk() -> None:
     confirms.add(0)
     assert confirms.flush(out, 7, 1)
     confirms.release(1)
-    confirms.refuse_pending(out, 7)
+    confirms.nack_pending(out, 7)
     assert _written(out) == [("Basic.Nack", 1, False)]
     assert not confirms.flush(out, 7, 1)
     assert _written(out) == []
@@ -201,7 +201,7 @@ def test_a_publish_that_one_queue_refuses_waits_for_no_other_node() -> None:
     confirms.add(5)
     assert confirms.flush(out, 7, 5)
     assert _written(out) == [("Basic.Ack", 3, True)]
-    assert not confirms.pending()
+    assert not confirms.has_pending()
 
 
 def test_the_first_publish_that_a_failed_disk_refuses_is_known() -> None:
@@ -209,7 +209,7 @@ def test_the_first_publish_that_a_failed_disk_refuses_is_known() -> None:
     confirms.add(0)
     confirms.add(5)
     confirms.flush(Outbox([]), 7, 4)
-    confirms.refuse_pending(Outbox([]), 7)
+    confirms.nack_pending(Outbox([]), 7)
     assert confirms.first_nacked == 2
 
 
@@ -225,7 +225,7 @@ def test_a_journal_that_failed_answers_what_was_refused_once() -> None:
     pair = Pair()
     pair.publish(True)
     pair.refuse()
-    pair.confirms.refuse_pending(pair.out, 7)
+    pair.confirms.nack_pending(pair.out, 7)
     assert _written(pair.out) == [("Basic.Nack", 2, True)]
     pair.waiting = []
     pair.answered = 2

@@ -13,17 +13,19 @@ def test_the_limits_of_a_consumer_and_of_its_channel_both_apply() -> None:
     greedy = ChannelConsumer(channel, queue, "u", True, False, 0, 2, {})
     channel.prefetch_global = 3
     channel.unacked_global = 2
-    assert (consumer.room(), greedy.room()) == (1, 1), "what the channel's limit leaves"
+    assert (consumer.available_credit(), greedy.available_credit()) == (1, 1), (
+        "what the channel's limit leaves"
+    )
     assert consumer.can_take()
     consumer.send(make_entry(queue, 0))
     assert (consumer.unacked, channel.unacked_global, queue.unacked_count) == (1, 3, 1)
     assert not consumer.can_take(), "the channel's limit"
     channel.prefetch_global = 0
-    assert (consumer.room(), greedy.room()) == (1, UNLIMITED)
+    assert (consumer.available_credit(), greedy.available_credit()) == (1, UNLIMITED)
     assert consumer.can_take()
     consumer.send(make_entry(queue, 1))
     assert not consumer.can_take(), "its own limit"
-    assert consumer.room() == 0
+    assert consumer.available_credit() == 0
     assert greedy.can_take(), "without acks there is no limit"
     greedy.send(make_entry(queue, 2))
     assert (greedy.unacked, channel.unacked.count, channel.next_delivery_tag) == (0, 2, 4)

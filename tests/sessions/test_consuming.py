@@ -131,7 +131,7 @@ def test_a_consumer_that_does_not_read_bounds_its_output(house: House, ch: Chann
     house.paused = False
     bodies = [item.body for item in items(ch) if isinstance(item, Message)]
     assert [int(body.rstrip(b"x")) for body in bodies] == list(range(1500))
-    assert core(house.node).awaiting_room == 0
+    assert core(house.node).clients_awaiting_space == 0
 
 
 def test_a_consumer_that_does_not_read_holds_up_no_other(house: House, ch: Channel) -> None:

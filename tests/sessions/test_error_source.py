@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from amqbroker.errors import not_found
-from amqbroker.sessions.error_source import blame, channel_of
+from amqbroker.sessions.error_source import channel_of, set_failing_method
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Ack, Method
 from tests.core.house import make_message
@@ -16,9 +16,9 @@ def test_a_mistake_is_blamed_on_the_method_that_made_it() -> None:
         (Method(4, m.QueuePurge()), (50, 30)),
     ):
         error = not_found("no such thing")
-        blame(error, command)
+        set_failing_method(error, command)
         assert (error.class_id, error.method_id) == ids
-        blame(error, Ack(3, 1, False))
+        set_failing_method(error, Ack(3, 1, False))
         assert (error.class_id, error.method_id) == ids, "the first word stands"
     assert [channel_of(each) for each in (make_message(), Ack(3, 1, False))] == [1, 3]
     assert channel_of(Method(4, m.QueuePurge())) == 4

@@ -25,7 +25,7 @@ def without_flags(seen: list[str]) -> list[str]:
 
 def move(cluster: MemoryCluster, name: str, node: str) -> None:
     """Another node leads the queue from now on."""
-    cluster.administered.others.handovers.move(queue(cluster, "a", name), node)
+    cluster.administered.cluster.handovers.move(queue(cluster, "a", name), node)
     cluster.advance(0.2)
     assert {queue(cluster, each, name).leader for each in "abc"} == {node}
 
@@ -72,7 +72,7 @@ def test_a_get_that_waits_for_the_disk_goes_to_the_next_leader() -> None:
     assert int(ch._message(Basic.GetOk).body) == count
     ch.expect(Basic.QosOk)
     # Administrators ask the next leader themselves.
-    assert (administrator.is_waiting(), administrator.taken()) == (False, [])
+    assert (administrator.is_waiting(), administrator.fetched()) == (False, [])
     administrator.close(ack=False)
     assert queue(cluster, "a").ready_count() == 300 - count - 1
 

@@ -103,9 +103,9 @@ def test_who_waits_for_turns_cannot_send_heartbeats(house: House, ch: Channel) -
     client = house.core_client(publisher.peer)
     for _ in range(5):
         house.now += 1
-        house.node.on_time(house.now)
+        house.node.fire_timers(house.now)
         house.node.end_turn(house.now)
-    assert client.held.commands
+    assert client.pending.commands
     assert not client.is_closing()
     house.paused = False
 
@@ -125,10 +125,10 @@ def test_publishers_wait_for_the_disk_in_the_middle_of_a_read(house: House, ch: 
         house.node.end_turn(house.now)
     taken = house.queue("durable").ready_count()
     assert taken < 70
-    assert broker.halted
+    assert broker.deferred_publishers
     assert not house.node.has_work()
     house.paused = False
     house.disk_is_slow = False
     house.run()
     assert house.queue("durable").ready_count() == 100
-    assert not broker.halted
+    assert not broker.deferred_publishers

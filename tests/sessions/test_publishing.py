@@ -10,7 +10,7 @@ from pamqp.commands import Basic, Exchange, Queue
 from amqbroker.errors import PRECONDITION_FAILED, ChannelException
 from amqbroker.exchanges.base import Table
 from amqbroker.queue_options import TIME_MS_MAX
-from amqbroker.sessions.publishing import cc_keys, check_expiration, has_cc
+from amqbroker.sessions.publishing import cc_keys, check_expiration, may_have_cc
 from amqbroker.wire.properties import encode_header
 from tests.core.house import House
 from tests.queues.test_paging_model import SmallHouse
@@ -81,7 +81,7 @@ def test_no_copies_are_overlooked(headers: dict[str, list[str]]) -> None:
     """A false alarm costs time; a miss would lose a copy, or show a BCC."""
     header = encode_header(0, {"headers": headers})  # type: ignore[dict-item]
     if "CC" in headers or "BCC" in headers:
-        assert has_cc(header)
+        assert may_have_cc(header)
 
 
 class TestRememberedRoute:
@@ -230,9 +230,9 @@ def test_hidden_keys_are_returned_to_nobody(house: House, ch: Channel) -> None:
 def test_a_queue_without_hidden_keys_sends_messages_as_they_are(house: House, ch: Channel) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1", properties=Basic.Properties(headers={"CC": ["c"]}))
-    assert not house.queue("q").edits
+    assert not house.queue("q").rewrites_headers
     ch.fill("q", b"2", properties=HIDDEN)
-    assert house.queue("q").edits
+    assert house.queue("q").rewrites_headers
 
 
 def test_the_largest_message_comes_in(house: House, ch: Channel) -> None:

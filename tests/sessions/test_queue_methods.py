@@ -7,7 +7,7 @@ from pamqp import base
 from pamqp.commands import Basic, Queue
 
 from amqbroker.config import Config, Vhost
-from amqbroker.core.new_queues import MISSPELT_MAX
+from amqbroker.core.new_queues import SPELLING_WARNINGS_MAX
 from tests.core.house import House, assert_each_waits_for_the_disk, core, items
 from tests.semantics.peer import Channel
 
@@ -192,4 +192,4 @@ def test_a_misspelt_argument_is_told_once_for_a_queue(house: House, ch: Channel)
     ]
     for number in range(200):
         ch.declare_queue(f"q{number}", arguments={"x-max-lenght": 5})
-    assert len(house.log_lines) == MISSPELT_MAX
+    assert len(house.log_lines) == SPELLING_WARNINGS_MAX

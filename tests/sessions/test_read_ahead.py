@@ -6,7 +6,7 @@ from pamqp.commands import Basic, Connection, Queue, Tx
 
 from amqbroker.management.actions import close_connections
 from amqbroker.management.vhosts import set_vhost_limits
-from amqbroker.sessions.read_ahead import CATCH_UP_S, LOOK_S
+from amqbroker.sessions.read_ahead import CATCH_UP_S, CHECK_INTERVAL_S
 from tests.cluster.nodes import MemoryCluster
 from tests.core.house import PERSISTENT, House, core
 from tests.semantics import wire
@@ -76,10 +76,10 @@ def test_the_buffer_has_a_limit_and_counts_as_memory(bench):
     configure(bench, publish_buffer_bytes_max=10_000)
     limit(bench, 0)
     ch = bench.channel()
-    before = bench.node.node.memory_account().buffers
+    before = bench.node.node.memory_usage().buffers
     bodies = burst(ch, 30, 1000)
     assert len(ch.peer.transport.unread) > 15_000
-    assert 10_000 <= bench.node.node.memory_account().buffers - before < 12_000
+    assert 10_000 <= bench.node.node.memory_usage().buffers - before < 12_000
     limit(bench, -1)
     bench.advance(0.2)
     assert bench.channel().get_bodies("out") == bodies
@@ -346,7 +346,7 @@ def test_a_long_buffer_continues_in_the_next_turn_without_a_timer():
     burst(ch, 100)
     core(house.node).turn.work_max = 16
     set_vhost_limits(core(house.node), "/", {"max-publish-rate": -1})
-    house.advance(2 * LOOK_S)
+    house.advance(2 * CHECK_INTERVAL_S)
     assert house.queue("out").ready_count() == 100
 
 

@@ -69,7 +69,7 @@ def test_each_publish_is_answered_once_and_as_its_queues_say(operations):
             getattr(publisher, name)(*arguments)
         owed = len(publisher.positions) - len(publisher.answers)
         assert publisher.confirms.pending_count() == owed
-        assert publisher.confirms.pending() == (owed > 0)
+        assert publisher.confirms.has_pending() == (owed > 0)
     for number in publisher.positions:
         while publisher.waits[number]:
             publisher.answer(number, is_taken=True)
@@ -85,6 +85,6 @@ def test_a_broken_journal_nacks_also_what_is_answered_by_itself():
     publisher.publish(0, 0)
     publisher.flush(0)
     assert publisher.answers == {2: "Basic.Ack"}
-    publisher.confirms.refuse_pending(publisher.out, 7)
+    publisher.confirms.nack_pending(publisher.out, 7)
     assert _written(publisher.out) == [("Basic.Nack", 2, True)]
-    assert not publisher.confirms.pending()
+    assert not publisher.confirms.has_pending()

@@ -6,8 +6,8 @@ import pytest
 from pamqp.commands import Basic, Channel, Exchange, Queue
 
 from amqbroker.errors import precondition_failed
-from amqbroker.sessions.proxies import WINDOW_BYTES, give_room, open_proxy, take_output
-from amqbroker.sessions.remote_sessions import try_again
+from amqbroker.sessions.proxies import WINDOW_BYTES, grant_credit, open_proxy, take_output
+from amqbroker.sessions.remote_sessions import retry_waiting
 from amqbroker.wire import methods as m
 from amqbroker.wire.replies import read_replies
 from tests.cluster.nodes import STEP_S, MemoryCluster
@@ -63,10 +63,10 @@ def test_an_answer_that_nobody_waits_for_any_more_returns_its_message() -> None:
     [client] = [each for each in core.clients.values() if not each.proxy_for]
     waiting = client.channels[ch.number]
     # As if `b` had sent it back. It is retried though no definition changes.
-    waiting.remote_command.is_asked = False
-    core.sent_away.append(waiting)
+    waiting.remote_command.is_in_flight = False
+    core.awaiting_retry.append(waiting)
     cluster.advance(0.2)
-    assert core.sent_away == []
+    assert core.awaiting_retry == []
     cluster.late = set()
     cluster.run()
     found = [item.body for item in items(ch) if isinstance(item, Message)]
@@ -84,8 +84,8 @@ def test_a_node_that_has_a_command_does_not_get_it_again() -> None:
     core = broker(cluster, "c")
     (client,) = core.clients.values()
     # It waited in two lists, and was retried from one of them.
-    core.awaiting_others.append(client.channels[ch.number])
-    try_again(core)
+    core.awaiting_remote.append(client.channels[ch.number])
+    retry_waiting(core)
     cluster.late = set()
     cluster.run()
     ch.expect(Basic.ConsumeOk)
@@ -199,7 +199,7 @@ def test_a_consumer_that_a_busy_leader_took_for_another_term_gets_messages_once(
     for tag in tags:
         ch.ack(tag)
     ch.send(Basic.Consume(queue="q", consumer_tag="q"))
-    broker(cluster, "a").others.handovers.move(queue(cluster, "a"), "b")
+    broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "b")
     while not queue(cluster, "b").consumers.all:
         cluster.turn()
         cluster.now += STEP_S
@@ -247,10 +247,10 @@ def test_commands_for_a_node_that_is_still_busy_with_others_wait_there() -> None
 
 def test_a_window_that_is_just_full_opens_again() -> None:
     proxy = make_channel().client
-    proxy.under_way = WINDOW_BYTES
+    proxy.bytes_in_flight = WINDOW_BYTES
     proxy.send_bytes(b"an answer")
     assert take_output(proxy) == b""
-    give_room(proxy, 1)
+    grant_credit(proxy, 1)
     assert proxy.has_output
     assert take_output(proxy) == b"an answer"
 

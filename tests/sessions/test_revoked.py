@@ -3,7 +3,7 @@
 import pytest
 from pamqp.commands import Basic, Tx
 
-from amqbroker.sessions.proxies import WINDOW_BYTES, give_room
+from amqbroker.sessions.proxies import WINDOW_BYTES, grant_credit
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_sessions import broker, channel, queue
 from tests.core.test_older_nodes import run_version
@@ -191,11 +191,11 @@ def test_a_delivery_that_times_out_on_its_way_does_not_reach_the_client(method):
     ch = channel(cluster, "b")
     assert ch.get("out") is None
     (proxy,) = [each for each in broker(cluster, "a").clients.values() if each.proxy_for]
-    proxy.under_way += WINDOW_BYTES
+    proxy.bytes_in_flight += WINDOW_BYTES
     ch.send(method)
     cluster.advance(9.5)
     take(cluster, "c")
-    give_room(proxy, WINDOW_BYTES)
+    grant_credit(proxy, WINDOW_BYTES)
     cluster.advance(0.1)
     if isinstance(method, Basic.Get):
         ch.expect(Basic.GetEmpty)

@@ -4,8 +4,13 @@ from pamqp.commands import Basic
 
 from amqbroker.management.listing import CHANNELS, CONNECTIONS, EXCHANGES, QUEUES
 from amqbroker.management.statistics import READY, UNACKED, rate
-from amqbroker.sessions.sampling import MINUTE, THINGS_A_STEP, Sampling, kept_samples
-from amqbroker.traffic import CHURN, FIGURES, SAMPLE_S
+from amqbroker.sessions.sampling import (
+    OBJECTS_PER_STEP,
+    SAMPLES_PER_MINUTE,
+    Sampling,
+    samples_per_object,
+)
+from amqbroker.traffic import CHURN_COUNTERS, SAMPLE_S, TRAFFIC_COUNTERS
 from tests.core.house import core
 
 
@@ -13,12 +18,16 @@ def sample(house):
     """All figures of this moment."""
     house.advance(float(SAMPLE_S))
     found = Sampling(core(house.node))
-    while found.go_on():
+    while found.step():
         pass
 
 
 def figures(traffic):
-    return {name: count for name, count in zip(FIGURES, traffic.figures(), strict=True) if count}
+    return {
+        name: count
+        for name, count in zip(TRAFFIC_COUNTERS, traffic.counters(), strict=True)
+        if count
+    }
 
 
 def column(house, kind, name):
@@ -58,12 +67,12 @@ def test_every_way_of_a_message_is_counted(house, ch):
         **{"publish": 8, "publish_confirm": 8, "confirm": 8},
         **{"return_unroutable": 1, "drop_unroutable": 1},
     }
-    assert figures(house.core_channel(ch).counted_traffic()) == came_in
+    assert figures(house.core_channel(ch).current_traffic()) == came_in
     assert figures(house.vhost().exchanges[""].traffic) == {"publish": 8, "publish_out": 6}
     # What a channel did stays when it is gone, and counts once while its client has yet to hear.
     ch.send(Basic.Ack(delivery_tag=99))
     house.run()
-    assert figures(house.core_client(ch.peer).channels[ch.number].counted_traffic()) == {}
+    assert figures(house.core_client(ch.peer).channels[ch.number].current_traffic()) == {}
     ch.peer.close()
     consumer.peer.close()
     assert figures(house.vhost().traffic) == {**came_in, **went_out}
@@ -80,9 +89,9 @@ def test_rates_are_those_between_two_moments(house, ch):
     assert column(house, EXCHANGES, "message_stats")["publish_in"] == 10
     assert column(house, CONNECTIONS, "recv_oct_details")["rate"] > 10 / SAMPLE_S
     broker = core(house.node)
-    places = (FIGURES.index("publish"),)
+    places = (TRAFFIC_COUNTERS.index("publish"),)
     for history in (house.vhost().traffic.history, broker.history):
-        assert rate(history, int(broker.turn.moment), places) == 10 / SAMPLE_S
+        assert rate(history, int(broker.turn.sample_number), places) == 10 / SAMPLE_S
     sample(house)
     assert column(house, QUEUES, "message_stats")["publish_details"] == {"rate": 0.0}
     assert column(house, QUEUES, "message_stats")["publish"] == 10
@@ -113,22 +122,22 @@ def test_the_age_of_the_oldest_delivery(house, ch):
     first = ch.must_get("q")
     for _ in range(3):
         sample(house)
-    ages = house.core_channel(ch).deliveries
+    ages = house.core_channel(ch).delivery_times
     assert ages.age(house.now, first.tag) == 2 * SAMPLE_S
     ch.ack(first.tag)
     sample(house)
-    assert house.core_channel(ch).deliveries is None
+    assert house.core_channel(ch).delivery_times is None
 
 
 def test_the_figures_of_the_first_sample_of_a_minute_are_kept_for_long(house, ch):
     ch.declare_queue("q")
     turn = core(house.node).turn
     known = []
-    for _ in range(2 * MINUTE + 1):
+    for _ in range(2 * SAMPLES_PER_MINUTE + 1):
         ch.publish(key="q")
         sample(house)
-        if not known or known[-1][0] != turn.moment // MINUTE:
-            known.append((turn.moment // MINUTE, house.queue("q").ready_count()))
+        if not known or known[-1][0] != turn.sample_number // SAMPLES_PER_MINUTE:
+            known.append((turn.sample_number // SAMPLES_PER_MINUTE, house.queue("q").ready_count()))
     assert [(minute, turn.minutes.at(minute, READY)) for minute, _ in known] == known
     assert turn.minute == known[-1][0]
 
@@ -163,17 +172,17 @@ def test_how_much_of_the_time_consumers_had_room(house, ch):
 
 
 def test_more_samples_are_kept_of_few_things():
-    found = [kept_samples(things) for things in (0, 69, 100, 1_000, 10_000, 1_000_000)]
+    found = [samples_per_object(things) for things in (0, 69, 100, 1_000, 10_000, 1_000_000)]
     assert found == [721, 721, 500, 121, 20, 13]
 
 
 def test_many_things_are_looked_at_in_steps(house, ch):
-    for number in range(THINGS_A_STEP + 1):
+    for number in range(OBJECTS_PER_STEP + 1):
         ch.declare_queue(f"q{number}")
     found = Sampling(core(house.node))
-    assert found.go_on()
+    assert found.step()
     ch.delete_queue("q0")
-    assert not found.go_on()
+    assert not found.step()
 
 
 def test_virtual_hosts_and_the_node_have_the_sums_of_their_queues(house, ch):
@@ -188,10 +197,15 @@ def test_virtual_hosts_and_the_node_have_the_sums_of_their_queues(house, ch):
         ch.must_get(name)
     ch.publish(exchange="later", headers={"x-delay": 60_000})
     sample(house)
-    moment = int(core(house.node).turn.moment)
-    places = [FIGURES.index("publish"), FIGURES.index("publish_out"), READY, UNACKED]
+    moment = int(core(house.node).turn.sample_number)
+    places = [
+        TRAFFIC_COUNTERS.index("publish"),
+        TRAFFIC_COUNTERS.index("publish_out"),
+        READY,
+        UNACKED,
+    ]
     for history in (house.vhost().traffic.history, core(house.node).history):
         assert [history.at(moment, place) for place in places] == [7, 7, 4, 2]
-    churn = core(house.node).churn.figures()
+    churn = core(house.node).churn.counters()
     assert [history.at(moment, UNACKED + 1 + place) for place in range(len(churn))] == churn
-    assert churn[CHURN.index("queue_created")] == 2
+    assert churn[CHURN_COUNTERS.index("queue_created")] == 2

@@ -7,7 +7,7 @@ from pamqp import base
 from pamqp.commands import Basic
 
 from amqbroker.errors import PRECONDITION_FAILED, ChannelException
-from amqbroker.sessions.settling import take, unknown_delivery_tag
+from amqbroker.sessions.settling import take_deliveries, unknown_delivery_tag
 from tests.core.house import House, make_channel, make_entry, make_queue
 from tests.semantics.peer import Channel
 
@@ -16,10 +16,10 @@ def test_taking_by_tag() -> None:
     channel, queue = make_channel(), make_queue()
     for tag in (1, 2, 4, 5):
         channel.unacked.add(make_entry(queue, tag, tag=tag))
-    assert [entry.index for entry in take(channel, 2, False)] == [2]
-    assert [entry.index for entry in take(channel, 4, True)] == [1, 4]
-    assert [entry.index for entry in take(channel, 0, True)] == [5]
-    assert take(channel, 0, True) == []
+    assert [entry.index for entry in take_deliveries(channel, 2, False)] == [2]
+    assert [entry.index for entry in take_deliveries(channel, 4, True)] == [1, 4]
+    assert [entry.index for entry in take_deliveries(channel, 0, True)] == [5]
+    assert take_deliveries(channel, 0, True) == []
 
 
 @pytest.mark.parametrize("tag", [0, 3, 6, -1, 2**63 - 1, -(2**63)])
@@ -31,7 +31,7 @@ def test_a_tag_that_is_not_out_settles_nothing(tag: int, multiple: bool) -> None
     if tag == 0 and multiple:
         return
     with pytest.raises(ChannelException) as caught:
-        take(channel, tag, multiple)
+        take_deliveries(channel, tag, multiple)
     assert caught.value.code == PRECONDITION_FAILED
     assert caught.value.explanation == f"unknown delivery tag {tag % 2**64}"
     assert channel.unacked.count == 3

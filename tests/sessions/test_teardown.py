@@ -7,12 +7,12 @@ from collections.abc import Callable
 import pytest
 from pamqp.commands import Basic, Connection, Exchange, Queue, Tx
 
-from amqbroker.core.vhost import UNBOUND_AT_ONCE
-from amqbroker.sessions.settling import SETTLED_AT_ONCE
+from amqbroker.core.vhost import UNBINDS_PER_TURN
+from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
 from tests.core.house import House, core, items
 from tests.semantics.peer import Channel
 
-COUNT = 4 * SETTLED_AT_ONCE + 10
+COUNT = 4 * SETTLE_BATCH_SIZE + 10
 
 
 @pytest.fixture
@@ -26,7 +26,7 @@ def out(house: House, ch: Channel) -> Channel:
     items(ch)
     ch.ack(5)
     assert house.queue("q").unacked_count == COUNT
-    core(house.node).turn.work_max = 4 * SETTLED_AT_ONCE
+    core(house.node).turn.work_max = 4 * SETTLE_BATCH_SIZE
     return ch
 
 
@@ -94,7 +94,7 @@ def test_what_a_connection_had_goes_back_in_several_turns(
     house.paused = False
     house.run()
     assert (queue.unacked_count, queue.ready_count()) == (0, COUNT)
-    assert not broker.leaving
+    assert not broker.closing_channels
     assert broker.memory.unloaded == 0
 
 
@@ -169,7 +169,7 @@ def test_a_commit_that_has_begun_is_carried_out_whoever_goes(house: House, ch: C
 def test_many_bindings_go_in_several_turns(house: House, ch: Channel, what: str) -> None:
     ch.declare_exchange("x", "direct", durable=True)
     ch.declare_queue("q", durable=True)
-    count = 2 * UNBOUND_AT_ONCE + 10
+    count = 2 * UNBINDS_PER_TURN + 10
     for number in range(count):
         ch.send(Queue.Bind(queue="q", exchange="x", routing_key=str(number), nowait=True))
     assert house.vhost().exchanges["x"].binding_count() == count

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic, Queue, Tx
 
-from amqbroker.sessions.transaction_buffer import HeldPublish
+from amqbroker.sessions.transaction_buffer import BufferedPublish
 from tests.core.house import PENDING_BYTES_MAX, PERSISTENT, House, core, make_message
 from tests.semantics.peer import Channel
 
@@ -211,7 +211,7 @@ def test_a_very_large_commit_is_not_atomic_and_the_log_says_so(
     _select(ch)
     transaction = house.core_channel(ch).transaction
     assert transaction is not None
-    publish = HeldPublish(make_message(bytes(size)), [house.queue("q")])
+    publish = BufferedPublish(make_message(bytes(size)), [house.queue("q")])
     transaction.publishes = [publish] * count
     house.log_lines.clear()
     _commit(ch)

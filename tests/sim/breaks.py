@@ -23,11 +23,11 @@ from tests.sim.scripted import SCRIPTED
 def _counts_late(module):
     """Who is asked for counts only when it is written down."""
 
-    class Late(in_sync.InSync):
+    class Late(in_sync.InSyncSet):
         def all(self):
-            return self.written
+            return self.recorded
 
-    return lambda patch: patch(module, "InSync", Late)
+    return lambda patch: patch(module, "InSyncSet", Late)
 
 
 def _controller_adds_behind(patch):
@@ -41,25 +41,25 @@ def _controller_adds_behind(patch):
 
 
 def _controller_twice(patch):
-    read = election.Election.read
+    read = election.Election.on_register_read
 
     def go_on(self, register, now):
         if register.controller == self.me.id:
-            self.life = register.life
+            self.incarnation = register.incarnation
         read(self, register, now)
 
-    patch(election.Election, "read", go_on)
+    patch(election.Election, "on_register_read", go_on)
 
 
 def _leader_adds_behind(patch):
-    answered = leader.LedQueue.answered
+    answered = leader.QueueLeader.add_mirror
 
     def add(self, node, link, has):
         answered(self, node, link, has)
         in_sync = [*self.placement.in_sync, node]
-        self._led_queues.placements.ask_in_sync(self.queue, self.placement.version, in_sync)
+        self._led_queues.placements.propose_in_sync(self.queue, self.placement.version, in_sync)
 
-    patch(leader.LedQueue, "answered", add)
+    patch(leader.QueueLeader, "add_mirror", add)
 
 
 def _leader_twice(patch):
@@ -67,7 +67,7 @@ def _leader_twice(patch):
         return placement.leader == self._nodes.own_id
 
     patch(failover.Failover, "is_leader", is_named)
-    restored = failover.Failover.restored
+    restored = failover.Failover.queue_recovered
 
     def lead_on(self, queue):
         placement = queue.placement
@@ -79,11 +79,11 @@ def _leader_twice(patch):
             replica.attach(line, None).begin([])
         self._led.lead(queue, placement)
 
-    patch(failover.Failover, "restored", lead_on)
+    patch(failover.Failover, "queue_recovered", lead_on)
 
 
 def _act_uncommitted(patch):
-    take, plan = log.DefinitionLog.take, log.DefinitionLog.plan
+    take, plan = log.DefinitionLog.append, log.DefinitionLog.propose
 
     def act(self, after, pending):
         position = take(self, after, pending)
@@ -95,35 +95,35 @@ def _act_uncommitted(patch):
         self.commit(pending.version)
         return pending
 
-    patch(log.DefinitionLog, "take", act)
-    patch(log.DefinitionLog, "plan", act_first)
+    patch(log.DefinitionLog, "append", act)
+    patch(log.DefinitionLog, "propose", act_first)
 
 
 def _shrink_alone(patch):
-    look = leader.LedQueue.look
+    look = leader.QueueLeader.refresh
 
     def look_at_those_who_answer(self):
         look(self)
-        self.misses_some = False
+        self.has_lagging_replica = False
 
-    patch(leader.LedQueue, "look", look_at_those_who_answer)
+    patch(leader.QueueLeader, "refresh", look_at_those_who_answer)
 
 
 def _ack_unsynced(patch):
-    reached = link.Link.reached
+    reached = link.Link.advance_acks
 
     def answer(self, stored, done):
         reached(self, stored, done)
         self.stored = self.seen
 
-    patch(link.Link, "reached", answer)
+    patch(link.Link, "advance_acks", answer)
 
 
 def _any_leader(patch):
     next_leader = placement.Placements.next_leader
 
     def choose(self, able, before, loads):
-        others = [node for node in loads if node not in able and self._nodes.life_of(node)]
+        others = [node for node in loads if node not in able and self._nodes.incarnation_of(node)]
         return others[0] if others else next_leader(self, able, before, loads)
 
     patch(placement.Placements, "next_leader", choose)
@@ -139,12 +139,12 @@ def _stale_stream(patch):
             follow(self, node, queue_id, term, since)
             return
         queue.placement = Placement(
-            named.version, term, node, named.life, named.in_sync, named.copies
+            named.version, term, node, named.incarnation, named.in_sync, named.replicas
         )
         follow(self, node, queue_id, term, since)
         queue.placement = named
 
-    patch(mirror.MirroredQueues, "will_have_leader", lambda self, queue_id, term: None)
+    patch(mirror.MirroredQueues, "note_pending_term", lambda self, queue_id, term: None)
     patch(mirror.MirroredQueues, "_follow", follow_anybody)
 
 
@@ -171,15 +171,15 @@ def _forget_numbers(patch):
         if queue_id in self._partial and is_old:
             self._partial[queue_id][int(source), int(number)] = True
 
-    patch(publish_numbers.PublishNumbers, "copied", forget)
+    patch(publish_numbers.PublishNumbers, "record_replicated", forget)
 
 
 def _keep_numbers(patch):
-    patch(mirror.MirroredQueues, "on_numbers", lambda self, node, unpacker: None)
+    patch(mirror.MirroredQueues, "on_publish_numbers", lambda self, node, unpacker: None)
 
 
 def _unmarked(patch):
-    stand_up = replica.Replica.stand_up
+    stand_up = replica.Replica.promote
 
     def forget(self, term, held):
         found = stand_up(self, term, held)
@@ -187,7 +187,7 @@ def _unmarked(patch):
             entry.redelivered = False
         return found
 
-    patch(replica.Replica, "stand_up", forget)
+    patch(replica.Replica, "promote", forget)
 
 
 def _terms_again(patch):
@@ -195,17 +195,17 @@ def _terms_again(patch):
 
     def count_on(self, epoch):
         begin_epoch(self, epoch)
-        self.has_given_up = False
+        self.was_forced = False
 
     patch(log.DefinitionLog, "begin_epoch", count_on)
 
 
 def _any_answer(patch):
     def look(self, controller, own_position):
-        while self._requests and controller and self._requests[0].sent_at <= controller.their_done:
+        while self._requests and controller and self._requests[0].sent_at <= controller.peer_done:
             self._requests.popleft()
 
-    patch(deletions.Deletions, "look_at_link", look)
+    patch(deletions.Deletions, "drop_completed", look)
 
 
 def _plan_outlives(patch):
@@ -229,28 +229,28 @@ def _push_out_early(patch):
 
 
 def _confirm_few_copies(patch):
-    patch(leader.LedQueue, "has_few_copies", lambda self: False)
+    patch(leader.QueueLeader, "has_too_few_replicas", lambda self: False)
 
 
 def _return_unmarked(patch):
-    patch(broker.BrokerHost, "was_left_out", lambda self: None)
+    patch(broker.BrokerHost, "membership_interrupted", lambda self: None)
 
 
 def _promise_uncommitted(patch):
-    patch(uncommitted.UncommittedChanges, "give_up", lambda self, first: None)
+    patch(uncommitted.UncommittedChanges, "abandon", lambda self, first: None)
 
 
 def _lose_a_turn(patch):
     """A leader forgets what it has sent in this turn to a mirror that it loses."""
-    lost = leader.LedQueue.lost
+    lost = leader.QueueLeader.remove_mirror
 
     def forget(self, node):
         mirror = self.mirrors.get(node)
-        if mirror is not None and mirror.link.must_store == self._led_queues.position():
-            mirror.link.must_store = 0
+        if mirror is not None and mirror.link.required_position == self._led_queues.position():
+            mirror.link.required_position = 0
         lost(self, node)
 
-    patch(leader.LedQueue, "lost", forget)
+    patch(leader.QueueLeader, "remove_mirror", forget)
 
 
 def _forget_settings(patch):
@@ -280,29 +280,31 @@ def _expire_anywhere(patch):
 
 def _hand_over_early(patch):
     """A leader does not wait until the next one knows which messages are settled."""
-    patch(leader.LedQueue, "leave", lambda self: None)
+    patch(leader.QueueLeader, "flush_for_handover", lambda self: None)
 
 
 def _keep_ids(patch):
     """An id outlives the message that came to one node only."""
-    patch(deduplication.SeenIds, "drop_old", deduplication.SeenIds.keep_old)
-    patch(deduplication.SeenIds, "unknown_among", lambda self, priority, ranges: [])
+    patch(
+        deduplication.DeduplicationCache, "finish_sync", deduplication.DeduplicationCache.abort_sync
+    )
+    patch(deduplication.DeduplicationCache, "ranges_without_ids", lambda self, priority, ranges: [])
 
 
 def _lead_without_ids(patch):
     """A mirror has messages without their ids."""
-    note = deduplication.SeenIds.note
+    note = deduplication.DeduplicationCache.record
 
     def note_own(self, message, priority, index):
         if self._queue.role != ELSEWHERE:
             note(self, message, priority, index)
 
-    patch(deduplication.SeenIds, "note", note_own)
+    patch(deduplication.DeduplicationCache, "record", note_own)
 
 
 def _two_of_a_key(patch):
     """A new leader does not know the keys of the messages that clients have."""
-    patch(groups.Groups, "hold", lambda self, entry, key: None)
+    patch(groups.MessageGroups, "assign_slot", lambda self, entry, key: None)
 
 
 BREAKS = {

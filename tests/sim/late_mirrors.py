@@ -60,7 +60,7 @@ class LateMirrors(Part):
         queue = administered.vhosts["/"].queues[QUEUE]
         if self.random.random() < 0.7:
             leader = self.random.choice(sorted(queue.placement.in_sync))
-            administered.others.handovers.move(queue, leader)
+            administered.cluster.handovers.move(queue, leader)
         else:
             node = self.cluster.nodes[queue.leader]
             node.stop()

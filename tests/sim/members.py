@@ -6,10 +6,10 @@ the clock and ZooKeeper are fakes with fault injection.
 
 import random
 
-from amqbroker.cluster.cluster import Cluster, remembered
+from amqbroker.cluster.cluster import Cluster, saved_register
 from amqbroker.cluster.definitions.host import ClusterHost
 from amqbroker.cluster.definitions.log import Change, DefinitionLog, Definitions
-from amqbroker.cluster.membership.election import SILENT_S, Election
+from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S, Election
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member
 from amqbroker.store.journal import Journal
@@ -23,7 +23,7 @@ class Dictionary(Definitions):
         self.values = {}
         self.own = {}
 
-    def carry_out(self, changes):
+    def apply(self, changes):
         for change in changes:
             if change.value is None:
                 self.values.pop(change.key, None)
@@ -36,7 +36,7 @@ class Dictionary(Definitions):
     def all(self):
         return [Change(key, value, False) for key, value in self.values.items()]
 
-    def remember(self, name, value, can_wait=False):
+    def write_local_record(self, name, value, can_wait=False):
         if value is None:
             self.own.pop(name, None)
             return self.journal.undefine(name.encode())
@@ -58,14 +58,14 @@ class Around(ClusterHost):
     def log(self, level, text):
         self.lines.append(text)
 
-    def changes_given_up(self, first):
+    def changes_abandoned(self, first):
         self.given_up = range(first, self.node.journal.position + 1)
 
     def take_changes(self):
         changes, self.node.changes = self.node.changes, []
         return changes
 
-    def share_changes(self, is_controller):
+    def set_change_recording(self, is_controller):
         self.node.changes = []
 
     def member_left(self, member_id):
@@ -77,37 +77,37 @@ class Around(ClusterHost):
     def received(self, member_id, kind, body):
         pass
 
-    def ask_again(self):
+    def resend_requests(self):
         pass
 
-    def found_cluster(self):
+    def bootstrap_cluster(self):
         pass
 
     def became_controller(self, epoch):
         pass
 
-    def link_made(self, member_id):
+    def link_established(self, member_id):
         pass
 
-    def changed(self):
+    def retry_waiting(self):
         pass
 
-    def applied(self):
+    def definitions_applied(self):
         pass
 
     def members_changed(self):
         pass
 
-    def was_left_out(self):
+    def membership_interrupted(self):
         pass
 
     def confirmed_up_to(self):
         return -1
 
-    def set_wall(self, wall_s):
+    def set_wall_time(self, wall_s):
         pass
 
-    def wall(self):
+    def wall_time(self):
         return self.world.now
 
 
@@ -130,7 +130,7 @@ class Node:
         self.definitions.values = dict(self.disk[0])
         self.definitions.own = dict(self.disk[1])
         member = Member(self.name, self.name, self.name, 0)
-        election = Election(member, self.life, remembered(self.definitions.own), self.world.now)
+        election = Election(member, self.life, saved_register(self.definitions.own), self.world.now)
         log = DefinitionLog.recover(self.definitions, self.definitions.own)
         self.around = Around(self.world, self)
         self.cluster = Cluster(Nodes(election), self.definitions, log, self.journal, self.around)
@@ -149,7 +149,7 @@ class Node:
 
     def change(self, key, value):
         """Make a change as the controller, and return its journal position."""
-        self.definitions.carry_out([Change(key, value, False)])
+        self.definitions.apply([Change(key, value, False)])
         self.changes.append(Change(key, value, False))
         position = self.journal.define(key, value)
         return position
@@ -193,7 +193,7 @@ class World:
                     or self.is_cut(node.name, peer)
                     or wire != self.lives(node, other)
                 ):
-                    node.cluster.unlinked(peer, self.now)
+                    node.cluster.link_closed(peer, self.now)
         for node in self.up():
             for peer in node.cluster.addresses():
                 other = self.nodes.get(peer)
@@ -201,20 +201,20 @@ class World:
                     continue
                 if self.is_cut(node.name, peer):
                     if self.is_refused(node, peer):
-                        node.cluster.refused(peer, self.now)
+                        node.cluster.connection_refused(peer, self.now)
                     continue
                 if not other.is_up:
-                    node.cluster.refused(peer, self.now)
+                    node.cluster.connection_refused(peer, self.now)
                 elif peer not in node.cluster.links:
                     if node.name in other.cluster.links:
-                        other.cluster.unlinked(node.name, self.now)
+                        other.cluster.link_closed(node.name, self.now)
                     self.wires[frozenset((node.name, peer))] = self.lives(node, other)
-                    node.cluster.linked(peer, self.now)
-                    other.cluster.linked(node.name, self.now)
+                    node.cluster.link_opened(peer, self.now)
+                    other.cluster.link_opened(node.name, self.now)
 
     def is_refused(self, node, peer):
-        heard_at = node.cluster.election.neighbours[peer].heard_at
-        return self.refuses_at_once or (self.refuses and self.now - heard_at > SILENT_S)
+        heard_at = node.cluster.election.neighbours[peer].last_received_at
+        return self.refuses_at_once or (self.refuses and self.now - heard_at > FAILURE_TIMEOUT_S)
 
     def lives(self, node, other):
         return frozenset(((node.name, node.life), (other.name, other.life)))
@@ -243,18 +243,18 @@ class World:
         election = node.cluster.election
         if self.register_is_away:
             return
-        if election.wants_read(self.now) or election.wish is not None:
+        if election.wants_read(self.now) or election.proposal is not None:
             if self.register is not None:
                 node.cluster.register_read(self.register, self.now)
             elif not election.cluster_id and node.name == "a":
-                election.make("c1")
+                election.propose_new_cluster("c1")
             else:
-                election.found_nothing(self.now)
-        if election.wish is not None:
-            self.writes.append(election.wish)
+                election.on_register_missing(self.now)
+        if election.proposal is not None:
+            self.writes.append(election.proposal)
         while self.writes and self.random.random() >= self.lateness:
             self.write(self.writes.pop(self.random.randrange(len(self.writes))))
-            election.doubt()
+            election.request_read()
 
     def write(self, wish):
         """Write the register with compare-and-set semantics."""
@@ -265,11 +265,11 @@ class World:
         """Restore an emptied ZooKeeper from the newest known register, as an operator would."""
         self.writes = []
         elections = [node.cluster.election for node in self.up()]
-        known = [(election.register or election.remembered, election) for election in elections]
+        known = [(election.register or election.saved_register, election) for election in elections]
         newest = max((register for register, _ in known if register), key=lambda each: each.count)
         for _, election in known:
             if election.me.id == max(newest.members):
-                election.read(newest, self.now)
+                election.on_register_read(newest, self.now)
                 election.restore(self.now)
 
     def run(self, seconds):
@@ -333,7 +333,7 @@ class Run:
         for node in world.up():
             for neighbour in node.cluster.election.neighbours.values():
                 if world.random.random() < 0.3:
-                    neighbour.heard_at = world.now - 100.0
+                    neighbour.last_received_at = world.now - 100.0
 
     def collect(self):
         """Record the changes that have been acknowledged to clients."""
@@ -341,7 +341,7 @@ class Run:
             asked, life, position, key = entry
             if not asked.is_up or asked.life != life or position in asked.around.given_up:
                 self.waiting.remove(entry)
-            elif asked.cluster.own_position() >= position:
+            elif asked.cluster.done_position() >= position:
                 self.waiting.remove(entry)
                 self.promised[key] = b"v"
 
@@ -363,7 +363,7 @@ class Run:
         assert controller is not None, "there is no controller, or there are two"
         position = controller.change(b"last", b"v")
         world.run(2)
-        assert controller.cluster.own_position() >= position, "it does not go on"
+        assert controller.cluster.done_position() >= position, "it does not go on"
         for node in world.up():
             assert node.definitions.values == controller.definitions.values, "nodes disagree"
             lost = self.promised.items() - node.definitions.values.items()

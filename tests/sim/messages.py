@@ -81,8 +81,8 @@ class SlowCluster(MemoryCluster):
             node.start()
         if self.has_little_memory:
             memory = node.node.broker.memory
-            memory.copy_bytes_max, memory.bytes_max, memory.eager_bytes = 3000, 5000, 500
-            memory.back_min, memory.back_count_min = 100, 2
+            memory.replica_journal_bytes_max, memory.bytes_max, memory.eager_bytes = 3000, 5000, 500
+            memory.head_eviction_min_bytes, memory.segment_count_min = 100, 2
             memory.outbox.size_max, memory.outbox.messages_max = 2000, 10
 
     def turn(self):
@@ -126,24 +126,24 @@ class SlowCluster(MemoryCluster):
         election = cluster.election
         if self.register_is_away:
             return
-        if self.was_emptied and election.wish is not None:
+        if self.was_emptied and election.proposal is not None:
             # A node always reads the register before writing it.
             if self.register is None:
-                election.found_nothing(self.now)
+                election.on_register_missing(self.now)
             else:
                 cluster.register_read(self.register, self.now)
-        if election.wish is not None:
-            self.writes.append(election.wish)
+        if election.proposal is not None:
+            self.writes.append(election.proposal)
         while self.writes and self.random.random() >= self.lateness:
             wish = self.writes.pop(self.random.randrange(len(self.writes)))
             if wish.version == (self.register.version + 1 if self.register else 1):
                 self.register = wish
-                election.doubt()
+                election.request_read()
         if election.wants_read(self.now):
             if self.register is not None:
                 cluster.register_read(self.register, self.now)
             elif not election.cluster_id and cluster.own_id == "a":
-                election.make("c1")
+                election.propose_new_cluster("c1")
 
     def step(self):
         """Advance the clock, and let randomly chosen nodes and links make progress."""
@@ -433,12 +433,12 @@ class Run:
     def drain(self, cluster, node):
         """Start or stop draining a node, which moves its leaderships to other nodes."""
         node.is_draining = not node.is_draining
-        node.node.broker.others.is_draining = node.is_draining
+        node.node.broker.cluster.is_draining = node.is_draining
 
     def rebalance(self, cluster, node):
         for each in cluster.up():
             if each.node.cluster.nodes.is_controller:
-                each.node.broker.others.handovers.rebalance()
+                each.node.broker.cluster.handovers.rebalance()
 
     def lead_again(self, cluster, node):
         """Hand each queue over to its current leader, which starts a new term."""
@@ -446,7 +446,7 @@ class Run:
             if each.node.cluster.nodes.is_controller:
                 broker = each.node.broker
                 for queue in list(broker.queues_by_id.values()):
-                    broker.others.handovers.move(queue, queue.leader)
+                    broker.cluster.handovers.move(queue, queue.leader)
 
     def replace_disk(self, cluster, node):
         """Replace a node's disk, but only if the cluster is healthy and all replicas are in
@@ -467,7 +467,7 @@ class Run:
             if self.forgets_at_once:
                 for each in cluster.up():
                     if each.node.cluster.nodes.is_controller:
-                        each.node.broker.others.nodes.forget(node.name)
+                        each.node.broker.cluster.nodes.forget(node.name)
 
     def in_sync(self):
         """Return the in-sync nodes of each queue, or an empty list if the nodes disagree."""
@@ -559,11 +559,11 @@ class Run:
 def check_loads(broker):
     """Check the cached leader counts and under-replicated queues against a full scan."""
     leaders = [queue.leader for queue in broker.queues_by_id.values()]
-    known = broker.others.loads.of(list(broker.others.nodes.members()))
+    known = broker.cluster.loads.of(list(broker.cluster.nodes.members()))
     assert known == {node: leaders.count(node) for node in known}
-    led = broker.others.led
-    lacking = [number for number, each in led.queues.items() if not each.is_settled()]
-    assert sorted(led.lacking) == sorted(lacking)
+    led = broker.cluster.led
+    lacking = [number for number, each in led.queues.items() if not each.is_fully_replicated()]
+    assert sorted(led.under_replicated) == sorted(lacking)
 
 
 def hand_over(seed):

@@ -238,14 +238,14 @@ class Operators(Part):
             if node.node.cluster.nodes.is_controller:
                 placements = node.node.broker.others.placements
                 for each in self.cluster.up():
-                    placements.lead_alone(each.name)
+                    placements.force_lead_all(each.name)
 
     def forget(self):
         """Nodes whose disks are lost and have no backup; with them go the queues that only they
         had."""
         broker = self.cluster.administered
-        for node in list(self.cluster.register.away):
-            for queue in broker.others.placements.lost_with(node):
+        for node in list(self.cluster.register.absent):
+            for queue in broker.others.placements.queues_lost_with(node):
                 broker.delete_queue(broker.vhosts[queue.vhost.name], queue)
                 for owner in self.owners:
                     if owner.name == queue.name:
@@ -264,11 +264,11 @@ class Operators(Part):
             # They do return.
             self.alone = None
         elif node.node.cluster.nodes.is_controller and self.taken:
-            node.node.broker.others.placements.lead_alone(node.name)
+            node.node.broker.others.placements.force_lead_all(node.name)
             self.alone = None
         elif not node.node.cluster.commits.has_stored_all():
             return
-        elif election.register is not None and election.wish is None:
+        elif election.register is not None and election.proposal is None:
             self.lose()
             election.take_over(self.cluster.now)
             self.taken = True
@@ -295,5 +295,5 @@ class Operators(Part):
         for owner in self.owners:
             owner.check(channel)
         for node in self.cluster.up():
-            lacking = len(node.node.broker.others.led.lacking)
+            lacking = len(node.node.broker.cluster.led.under_replicated)
             assert lacking == 0, f"{lacking} queues of {node.name} lack copies"

@@ -95,7 +95,7 @@ def a_leader_dies_while_its_mirror_catches_up(_seed=0):
     publish(ch, b"1")
     ch.expect_confirms(1)
     cluster.nodes["c"].start()
-    led = broker(cluster, "b").others.led.queues
+    led = broker(cluster, "b").cluster.led.queues
     cluster.until(lambda: any("c" in lead.mirrors for lead in led.values()))
     cluster.late = {("b", "c")}
     cluster.advance(1.0)
@@ -188,9 +188,9 @@ def a_queue_is_deleted_that_is_to_get_another_leader(_seed=0):
     cluster = MemoryCluster(front="c")
     ch = declared(cluster, "a")
     other = channel(cluster, "a")
-    placements = broker(cluster, "a").others.placements
+    placements = broker(cluster, "a").cluster.placements
     cluster.late = {("a", "c")}
-    placements.force(queue(cluster, "a"), "a")
+    placements.force_leader(queue(cluster, "a"), "a")
     ch.send(commands.Queue.Delete(queue="q"))
     cluster.run()
     other.send(commands.Queue.Declare(queue="q", durable=True, arguments=QUORUM))

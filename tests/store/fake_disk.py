@@ -47,7 +47,7 @@ class _Inode:
         self.replaced = []
         self.dirty_again = set()
 
-    def cut(self, size: int) -> None:
+    def truncate_padding(self, size: int) -> None:
         del self.data[size:]
         self.synced_size = min(self.synced_size, size)
         self.cached_only = {offset for offset in self.cached_only if offset < size}
@@ -112,13 +112,13 @@ class FakeFile:
         if len(data) > free:
             raise DiskFullError(f"cannot write to {self._name}: No space left on device")
 
-    def write_with_room(self, chunks: list[bytes], padding: int) -> int:
+    def write_with_padding(self, chunks: list[bytes], padding: int) -> int:
         self.write(chunks)
         padding = min(padding, self._disk.free_bytes())
         self._open().data += bytes(padding)
         return padding
 
-    def cut(self) -> None:
+    def truncate_padding(self) -> None:
         inode = self._open()
         self._disk.count_call(f"truncate {self._name}")
         inode.cut(self._offset)
@@ -172,7 +172,7 @@ class FakeDisk:
         names = self.list_names(directory)
         return {name: len(self._names[f"{directory}/{name}"].data) for name in names}
 
-    def make_folder(self, directory: str) -> None:
+    def make_directory(self, directory: str) -> None:
         self.count_call(f"create {directory}")
         self._directories.add(directory)
 
@@ -184,7 +184,7 @@ class FakeDisk:
         self.count_call(f"open {name}")
         return FakeFile(self, name, self._inode(name, "open"))
 
-    def open_fixed(self, name: str) -> FakeFile:
+    def open_overwrite(self, name: str) -> FakeFile:
         self.count_call(f"open {name}")
         return FakeFile(self, name, self._inode(name, "open"), is_fixed=True)
 
@@ -209,7 +209,7 @@ class FakeDisk:
         inode.cut(size)
         self.sync_inode(name, inode)
 
-    def write_again(self, name: str, offset: int) -> None:
+    def rewrite_from(self, name: str, offset: int) -> None:
         self.count_call(f"write to {name}")
         inode = self._inode(name, "write to")
         if self.copies_on_write and len(inode.data) - offset > self.free_bytes():
@@ -240,7 +240,7 @@ class FakeDisk:
         del self._names[name]
         self._changes.append((name, None, inode))
 
-    def sync_folder(self, directory: str = "") -> None:
+    def sync_directory(self, directory: str = "") -> None:
         self.count_call("sync the folder")
         for names in (self._synced_names, self._names):
             for name in [name for name in names if name.rpartition("/")[0] == directory]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import anyio
 
 from amqbroker.message import Entry, Message
-from amqbroker.store.directory import JournalFiles, open_folder
+from amqbroker.store.directory import JournalFiles, open_directory
 from amqbroker.store.journal import JOURNAL_FILE_BYTES, Batch, Journal
 from amqbroker.store.recovery import Recovered
 from amqbroker.store.writer import JournalWriter
@@ -68,7 +68,7 @@ class Store:
         queue_ids: tuple[int, ...] = (1, 2, 3),
     ) -> None:
         self.disk = disk
-        self.recovered, self.journal, self.files = open_folder(disk, SEED, file_bytes_max)
+        self.recovered, self.journal, self.files = open_directory(disk, SEED, file_bytes_max)
         self.logs = {queue_id: self.journal.open_queue(queue_id) for queue_id in queue_ids}
 
     def publish(self, body: bytes, *queue_ids: int) -> list[Entry]:

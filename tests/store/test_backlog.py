@@ -7,13 +7,13 @@ import pytest
 from amqbroker.errors import DiskFullError
 from amqbroker.message import PENDING, SETTLED, VOLATILE, WRITTEN, Entry
 from amqbroker.store.backlog import Backlog
-from amqbroker.store.directory import DAMAGED_SUFFIX, open_folder
-from amqbroker.store.inspect import inspect_folder
+from amqbroker.store.directory import DAMAGED_SUFFIX, open_directory
+from amqbroker.store.inspect import inspect_directory
 from amqbroker.store.pinned_disk import PinnedDisk
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.records import FILE_HEADER_BYTES, SEGMENT, SNAPSHOT_NAME
 from amqbroker.store.segment import Segment
-from amqbroker.store.segments import KEPT, SegmentWriter, segment_name
+from amqbroker.store.segments import FLAG_DURABLE, SegmentWriter, segment_name
 from tests.store.fake_disk import FakeDisk
 from tests.store.helpers import SEED, Store, make_message, take
 
@@ -52,7 +52,7 @@ class SegmentStore(Store):
     def move(self, entries: list[Entry]) -> None:
         """To a segment, as one write."""
         self.backlog.append(WRITER, entries)
-        self.log.stored(entries)
+        self.log.moved_to_segment(entries)
 
     def read(self, length: int = 1 << 20) -> list[Entry]:
         """The next piece."""
@@ -68,10 +68,10 @@ class SegmentStore(Store):
             flags = self.backlog.wanted_flags
             while (message := reader.next_record()) is not None:
                 if reader.flags & flags == flags and (
-                    not self.backlog.is_cut_up or self.backlog.wants(reader.index)
+                    not self.backlog.is_partial_block or self.backlog.wants(reader.index)
                 ):
                     entry = Entry(message, 1, reader.index)
-                    entry.state = WRITTEN if reader.flags & KEPT else VOLATILE
+                    entry.state = WRITTEN if reader.flags & FLAG_DURABLE else VOLATILE
                     entry.file = -1
                     found.append(entry)
         kept = sum(entry.state == WRITTEN for entry in found)
@@ -369,7 +369,7 @@ def test_transient_messages_that_are_read_again_cost_no_others() -> None:
         store.move(store.put(number, transient=True))
         store.commit()
     (first,) = store.read(100)
-    assert store.backlog.give_back([first]) == []
+    assert store.backlog.evict([first]) == []
     store.move(store.put(3))
     store.commit()
     assert len(store.segments()) == 1
@@ -379,7 +379,7 @@ def test_transient_messages_that_are_read_again_cost_no_others() -> None:
     assert store.backlog.segments[0].live() == 1
     store.journal.stop([])
     store.commit()
-    assert inspect_folder(store.disk).problems == []
+    assert inspect_directory(store.disk).problems == []
     assert bodies_of(SegmentStore(store.disk).read_all()) == [3]
 
 
@@ -546,7 +546,7 @@ def test_a_segment_knows_what_of_it_lives() -> None:
     segment.count = 5
     segment.settled.add(10, 12)
     assert segment.live() == 2
-    segment.forget()
+    segment.invalidate()
     assert segment.live() == 0
 
 
@@ -646,7 +646,7 @@ def test_a_crash_after_a_refused_batch_does_not_bring_back_what_it_said(
     disk = FakeDisk()
     holding = PinnedDisk(disk)
     store = SegmentStore(disk)
-    _, store.journal, store.files = open_folder(holding, SEED, 100)
+    _, store.journal, store.files = open_directory(holding, SEED, 100)
     store.logs = {queue_id: store.journal.open_queue(queue_id) for queue_id in (1, 2)}
     early = store.put(0)
     store.commit()
@@ -668,7 +668,7 @@ def test_a_crash_after_a_refused_batch_does_not_bring_back_what_it_said(
     try:
         store.files.write(batch)
     except DiskFullError:
-        store.journal.refused("no room")
+        store.journal.on_disk_full("no room")
     disk.crash()
     disk.capacity_bytes = 1 << 40
     again = SegmentStore(disk)
@@ -683,6 +683,6 @@ def test_what_is_out_for_delivery_is_not_to_be_read() -> None:
     store.move(store.put(3, 4))
     store.commit()
     (unread,) = store.backlog.segments
-    store.backlog.insert_out(WRITER, out)
+    store.backlog.insert_unacked(WRITER, out)
     assert len(store.backlog.segments) == 2
     assert store.backlog.unread_segments() == [unread]

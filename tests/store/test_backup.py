@@ -15,8 +15,8 @@ from amqbroker.errors import DiskError
 from amqbroker.message import Entry
 from amqbroker.store import backup as backup_module
 from amqbroker.store.backup import Backup, GrowingFiles
-from amqbroker.store.files import DataFolder, RealDisk, open_data_folder
-from amqbroker.store.inspect import inspect_folder, stored_messages
+from amqbroker.store.files import DataDirectory, RealDisk, open_data_directory
+from amqbroker.store.inspect import inspect_directory, stored_messages
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.records import journal_name
 from amqbroker.store.segments import SegmentWriter, segment_name
@@ -28,7 +28,7 @@ class Folder:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.data: DataFolder = open_data_folder(path, 2000)
+        self.data: DataDirectory = open_data_directory(path, 2000)
         self.log: QueueLog = self.data.journal.open_queue(1)
 
     def publish(self, *messages: bytes) -> list[Entry]:
@@ -44,7 +44,7 @@ class Folder:
     def page_out(self, entries: list[Entry]) -> None:
         """Into the open segment."""
         self.log.backlog.append(SegmentWriter(), entries)
-        self.log.stored(entries)
+        self.log.moved_to_segment(entries)
         anyio.run(self.write)
 
     async def write(self) -> None:
@@ -55,7 +55,7 @@ class Folder:
 
     def growing(self) -> GrowingFiles:
         """As the node tells it."""
-        return GrowingFiles(set(self.log.backlog.growing()), {9})
+        return GrowingFiles(set(self.log.backlog.growing_segments()), {9})
 
     def back_up(self, destination: Path) -> Backup:
         """A whole backup."""
@@ -78,9 +78,9 @@ def folder(tmp_path: Path) -> Iterator[Folder]:
 
 def numbers(path: Path) -> list[bytes]:
     """What the queue of a copy holds, the first byte of each body."""
-    report = inspect_folder(RealDisk(path))
+    report = inspect_directory(RealDisk(path))
     assert [str(problem) for problem in report.problems + report.notes] == []
-    copy = open_data_folder(path)
+    copy = open_data_directory(path)
     assert copy.recovered.problems == []
     disk = RealDisk(path)
     found = [stored.message.body[:1] for stored in stored_messages(disk, copy.recovered, 1)]
@@ -248,11 +248,11 @@ def test_files_that_go_during_a_backup_are_in_it(folder: Folder, tmp_path: Path)
         backup.begin()
         async with folder.data.writer.between_batches():
             folder.data._disk.hold()
-            backup.look(folder.growing())
+            backup.list_files(folder.growing())
         folder.log.close()
         await folder.write()
         assert sorted(os.listdir(folder.path / "queues")) == names
-        while backup.copy_some():
+        while backup.copy_step():
             pass
         async with folder.data.writer.between_batches():
             folder.data._disk.release()
@@ -301,13 +301,13 @@ def test_a_cancelled_backup_leaves_nothing_and_lets_files_go(
 
     async def run() -> None:
         with anyio.CancelScope() as scope:
-            copy_some = Backup.copy_some
+            copy_some = Backup.copy_step
 
             def cancel(backup: Backup) -> bool:
                 anyio.from_thread.run_sync(scope.cancel)
                 return copy_some(backup)
 
-            monkeypatch.setattr(Backup, "copy_some", cancel)
+            monkeypatch.setattr(Backup, "copy_step", cancel)
             await folder.data.backup(tmp_path / "copy", folder.growing)
         assert scope.cancelled_caught
         folder.log.close()

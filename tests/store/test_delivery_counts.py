@@ -23,23 +23,28 @@ def written(index: int, deliveries: int, file: int = 1) -> Entry:
 
 def test_the_last_count_before_a_batch_is_recorded() -> None:
     counts = DeliveryCounts({})
-    assert counts.note(written(4, 1))
-    assert not counts.note(written(7, 3))
-    assert not counts.note(written(4, 2))
+    assert counts.record(written(4, 1))
+    assert not counts.record(written(7, 3))
+    assert not counts.record(written(4, 2))
     assert counts.take() == [(4, 2), (7, 3)]
     assert counts.take() == []
-    assert counts.note(written(4, 3))
+    assert counts.record(written(4, 3))
 
 
 def test_counts_of_messages_in_segments_are_kept_as_long_as_those() -> None:
     backlog = Backlog(1, SegmentOutbox(bytes(8)))
     counts = DeliveryCounts({99: 5})
-    counts.note(written(1, 2))
-    counts.note(written(2, 3, IN_SEGMENT))
-    assert (counts.of(1, 1), counts.of(2, 1), counts.of(2, 4), counts.of(99, 0)) == (1, 3, 4, 5)
+    counts.record(written(1, 2))
+    counts.record(written(2, 3, IN_SEGMENT))
+    assert (
+        counts.current_count(1, 1),
+        counts.current_count(2, 1),
+        counts.current_count(2, 4),
+        counts.current_count(99, 0),
+    ) == (1, 3, 4, 5)
     # No segment has any of them.
-    assert counts.kept(backlog) == []
-    assert counts.of(2, 1) == 1
+    assert counts.for_snapshot(backlog) == []
+    assert counts.current_count(2, 1) == 1
 
 
 def test_a_start_knows_the_largest_count() -> None:
@@ -49,10 +54,10 @@ def test_a_start_knows_the_largest_count() -> None:
     store.commit()
     for count in (1, 2):
         entries[1].deliveries = count
-        store.logs[1].returned(entries[1])
+        store.logs[1].record_requeue(entries[1])
         store.commit()
     entries[2].deliveries = 40_000
-    store.logs[1].returned(entries[2])
+    store.logs[1].record_requeue(entries[2])
     store.journal.rewrite([entries[2]])
     store.commit()
     found = Store(disk).recovered.messages[1]
@@ -64,7 +69,7 @@ def test_counts_alone_are_a_batch_that_nobody_waits_for() -> None:
     (entry,) = store.publish(b"a", 1)
     store.commit()
     entry.deliveries = 1
-    store.logs[1].returned(entry)
+    store.logs[1].record_requeue(entry)
     journal = store.journal
     assert not journal.due(10.0)
     assert journal.deadline() == 10.0 + SETTLE_DELAY_S
@@ -78,12 +83,12 @@ def test_what_is_not_written_or_deleted_needs_no_record() -> None:
     store = Store(FakeDisk())
     (pending,) = store.publish(b"a", 1)
     pending.deliveries = 3
-    store.logs[1].returned(pending)
+    store.logs[1].record_requeue(pending)
     store.commit()
     assert Store(store.disk).recovered.messages[1][0].deliveries == 3
-    store.logs[1].returned(pending)
+    store.logs[1].record_requeue(pending)
     store.logs[1].close()
-    store.logs[1].returned(pending)
+    store.logs[1].record_requeue(pending)
     assert store.commit() is None
 
 
@@ -95,13 +100,13 @@ def test_a_snapshot_has_the_counts_of_messages_in_segments() -> None:
     entries = [*store.publish(b"a", 1), *store.publish(b"b", 1)]
     store.commit()
     log.backlog.append(SegmentWriter(), list(entries))
-    log.stored(list(entries))
+    log.moved_to_segment(list(entries))
     store.commit()
     for entry in entries:
         entry.state = WRITTEN
         entry.file = IN_SEGMENT
         entry.deliveries = 4
-        log.returned(entry)
+        log.record_requeue(entry)
     for _ in range(3):
         store.settle(*store.publish(bytes(100), 2))
         store.commit()
@@ -114,4 +119,4 @@ def test_a_snapshot_has_the_counts_of_messages_in_segments() -> None:
     assert recovered.deliveries[1] == {0: 4, 1: 4}
     log.settle(entries[0])
     store.commit()
-    assert log.counts.kept(log.backlog) == [(1, 4)]
+    assert log.counts.for_snapshot(log.backlog) == [(1, 4)]

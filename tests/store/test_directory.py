@@ -6,8 +6,8 @@ import pytest
 
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.message import Entry
-from amqbroker.store.directory import DAMAGED_SUFFIX, open_folder, read_folder
-from amqbroker.store.inspect import inspect_folder
+from amqbroker.store.directory import DAMAGED_SUFFIX, open_directory, read_directory
+from amqbroker.store.inspect import inspect_directory
 from amqbroker.store.mark import MARK_NAME, MARK_NEW_NAME, read_mark
 from amqbroker.store.pinned_disk import PinnedDisk
 from amqbroker.store.records import (
@@ -149,7 +149,7 @@ def test_a_last_file_that_is_gone_is_missed() -> None:
         "journal.last, offset 0: journal-000000000002 was the newest file and is missing: data "
         "is lost"
     ]
-    assert [str(problem) for problem in inspect_folder(disk).problems] == expected
+    assert [str(problem) for problem in inspect_directory(disk).problems] == expected
     recovered = Store(disk).recovered
     assert [str(problem) for problem in recovered.problems] == expected
     assert bodies(recovered) == {1: [b"a", b"b"]}
@@ -192,7 +192,7 @@ def test_first_files_that_are_gone_are_missed(gone: int, stops: bool) -> None:
         "journal.last, offset 0: journal-000000000002 was the oldest file and is missing: data "
         "is lost"
     ]
-    assert [str(problem) for problem in inspect_folder(disk).problems] == expected
+    assert [str(problem) for problem in inspect_directory(disk).problems] == expected
     assert [str(problem) for problem in Store(disk).recovered.problems] == expected
     assert Store(disk).recovered.problems == []
 
@@ -234,7 +234,7 @@ def test_a_last_file_that_was_cut_to_its_header_is_missed() -> None:
         "journal.last, offset 0: blocks up to 3 were synced, but the journal files end with"
         " block 2: data is lost"
     ]
-    assert [str(problem) for problem in inspect_folder(disk).problems] == expected
+    assert [str(problem) for problem in inspect_directory(disk).problems] == expected
     assert [str(problem) for problem in Store(disk).recovered.problems] == expected
 
 
@@ -247,9 +247,9 @@ def test_after_a_clean_stop_any_end_that_was_cut_is_missed() -> None:
     end = len(disk.content(journal_name(2)))
     store.journal.stop([])
     store.commit()
-    assert read_folder(disk).clean
+    assert read_directory(disk).clean
     disk.put(journal_name(2), disk.content(journal_name(2))[:end])
-    recovered = read_folder(disk)
+    recovered = read_directory(disk)
     assert [problem.file for problem in recovered.problems] == [MARK_NAME]
     assert not recovered.clean
 
@@ -278,7 +278,7 @@ def test_the_end_of_what_was_synced_is_missed_if_it_is_damaged() -> None:
     data = bytearray(disk.content(journal_name(2)))
     data[-1] ^= 1
     disk.put(journal_name(2), bytes(data))
-    assert len(inspect_folder(disk).problems) == 2
+    assert len(inspect_directory(disk).problems) == 2
     # A start before this one was cut short.
     disk.put(journal_name(2) + ".damaged", b"half")
     recovered = Store(disk).recovered
@@ -289,7 +289,7 @@ def test_the_end_of_what_was_synced_is_missed_if_it_is_damaged() -> None:
     ]
     torn = recovered.torn_tail
     assert torn is not None
-    assert torn.what.startswith("the records of a block are damaged; the last ")
+    assert torn.description.startswith("the records of a block are damaged; the last ")
     assert disk.content(journal_name(2) + ".damaged") == data
     assert Store(disk).recovered.problems == []
 
@@ -306,7 +306,7 @@ def test_any_flipped_bit_of_what_was_synced_is_a_problem() -> None:
         data = bytearray(content)
         data[position] ^= 1 << position % 8
         disk.put(journal_name(2), bytes(data))
-        assert read_folder(disk).problems, position
+        assert read_directory(disk).problems, position
 
 
 def test_a_power_cut_may_lose_the_mark_and_what_was_not_synced() -> None:
@@ -361,7 +361,7 @@ def test_a_mark_of_another_size_is_reported(size: int) -> None:
     disk = filled()
     disk.put(MARK_NAME, (disk.content(MARK_NAME) + b"?")[:size])
     expected = ["journal.last, offset 0: damaged, so missing journal files cannot be detected"]
-    assert [str(problem) for problem in inspect_folder(disk).problems] == expected
+    assert [str(problem) for problem in inspect_directory(disk).problems] == expected
     assert [str(problem) for problem in Store(disk).recovered.problems] == expected
     assert Store(disk).recovered.problems == []
 
@@ -388,7 +388,7 @@ def test_a_disk_without_room_for_a_mark_does_without() -> None:
     store.publish(b"d", 1)
     store.commit()
     assert MARK_NEW_NAME not in disk.names()
-    recovered = read_folder(disk)
+    recovered = read_directory(disk)
     assert recovered.problems == []
     assert (recovered.marked_number, recovered.marked_sequence) == (2, 4)
 
@@ -481,7 +481,7 @@ def with_a_segment() -> FakeDisk:
     entries = store.publish(b"a", 1) + store.publish(b"b", 1)
     store.commit()
     store.logs[1].backlog.append(SegmentWriter(), entries)
-    store.logs[1].stored(entries)
+    store.logs[1].moved_to_segment(entries)
     store.commit()
     return disk
 
@@ -524,7 +524,7 @@ def test_a_damaged_file_is_set_aside_when_it_would_go(holds: bool) -> None:
     fake = FakeDisk()
     data = damage_first_file(fake)
     disk = PinnedDisk(fake)
-    recovered, journal, files = open_folder(disk, SEED, 40)
+    recovered, journal, files = open_directory(disk, SEED, 40)
     if holds:
         disk.hold()
     log = journal.open_queue(1)
@@ -542,7 +542,7 @@ def test_a_batch_that_a_snapshot_covers_is_not_undone(monkeypatch: pytest.Monkey
     """A damaged file that goes gets another name, for which there may be no room."""
     disk = FakeDisk()
     damage_first_file(disk)
-    recovered, journal, files = open_folder(disk, SEED, 40)
+    recovered, journal, files = open_directory(disk, SEED, 40)
     log = journal.open_queue(1)
     for entry in recovered.messages[1]:
         log.settle(entry)

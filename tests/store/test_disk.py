@@ -37,7 +37,7 @@ def test_names_are_listed_in_order(disk: Disk) -> None:
 
 def test_the_files_of_a_folder_have_sizes(disk: Disk) -> None:
     assert disk.sizes("queues") == {}
-    disk.make_folder("queues")
+    disk.make_directory("queues")
     fill(disk, "queues/b", b"one")
     fill(disk, "queues/a", b"")
     assert list(disk.sizes("queues").items()) == [("a", 0), ("b", 3)]
@@ -75,11 +75,11 @@ def test_truncate_cuts_the_end(disk: Disk) -> None:
 
 def test_writes_replace_room(disk: Disk) -> None:
     file = disk.create("a")
-    assert file.write_with_room([b"one", b"two"], 9) == 9
+    assert file.write_with_padding([b"one", b"two"], 9) == 9
     assert disk.read("a") == b"onetwo" + bytes(9)
     file.write([b"three"])
     assert disk.read("a") == b"onetwothree" + bytes(4)
-    file.cut()
+    file.truncate_padding()
     file.write([b"four"])
     file.close()
     assert disk.read("a") == b"onetwothreefour"
@@ -89,7 +89,7 @@ def test_rename_replaces(disk: Disk) -> None:
     fill(disk, "a", b"one")
     fill(disk, "b", b"two")
     disk.rename("b", "a")
-    disk.sync_folder()
+    disk.sync_directory()
     assert disk.list_names() == ["a"]
     assert disk.read("a") == b"two"
 
@@ -97,7 +97,7 @@ def test_rename_replaces(disk: Disk) -> None:
 def test_a_deleted_file_is_gone(disk: Disk) -> None:
     fill(disk, "a", b"one")
     disk.delete("a")
-    disk.sync_folder()
+    disk.sync_directory()
     assert disk.list_names() == []
 
 

@@ -18,7 +18,7 @@ import pytest
 
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.message import IN_SEGMENT, WRITTEN, Entry
-from amqbroker.store.files import DataFolder, RealDisk, open_data_folder
+from amqbroker.store.files import DataDirectory, RealDisk, open_data_directory
 from amqbroker.store.inspect import stored_messages
 from amqbroker.store.segments import SegmentWriter
 from tests.store.helpers import make_message
@@ -80,13 +80,13 @@ class Run:
     def all(self) -> None:
         """All of it. Raises DiskError."""
         for start in range(3):
-            folder = open_data_folder(self.path, 300)
+            folder = open_data_directory(self.path, 300)
             try:
                 self.start(folder, start)
             finally:
                 folder.close()
 
-    def start(self, folder: DataFolder, start: int) -> None:
+    def start(self, folder: DataDirectory, start: int) -> None:
         """From one start to the next."""
         log = folder.journal.open_queue(1)
         waiting = list(folder.recovered.messages.get(1, []))
@@ -100,7 +100,7 @@ class Run:
             moved = [each for each in waiting if each.state == WRITTEN and each.file != IN_SEGMENT]
             if step == 2:
                 log.backlog.append(SegmentWriter(), moved[:3])
-                log.stored(moved[:3])
+                log.moved_to_segment(moved[:3])
                 self.write(folder)
             elif step == 3:
                 self.settled.add(body)
@@ -110,7 +110,7 @@ class Run:
             self.write(folder)
 
     @staticmethod
-    def write(folder: DataFolder) -> bool:
+    def write(folder: DataDirectory) -> bool:
         """The next batch, twice if there was no room for it at first."""
         journal = folder.journal
         for _ in range(2):
@@ -120,7 +120,7 @@ class Run:
             try:
                 folder._files.write(batch)
             except DiskFullError as error:
-                journal.refused(str(error))
+                journal.on_disk_full(str(error))
                 journal.retry(tries_all=True)
             else:
                 journal.synced(batch.position)
@@ -129,7 +129,7 @@ class Run:
 
     def check(self) -> None:
         """All that was confirmed is there, once."""
-        folder = open_data_folder(self.path, 300)
+        folder = open_data_directory(self.path, 300)
         assert [str(problem) for problem in folder.recovered.problems] == []
         stored = stored_messages(RealDisk(self.path), folder.recovered, 1)
         found = [message.message.body for message in stored]

@@ -93,6 +93,6 @@ def test_a_real_file_keeps_its_content(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(content)
     disk = RealDisk(tmp_path)
     for offset in (0, 1000, len(content), len(content) + 1):
-        disk.write_again("file", offset)
+        disk.rewrite_from("file", offset)
         disk.drop_cache("file")
         assert disk.read("file") == content

@@ -21,18 +21,18 @@ from amqbroker.message import Entry
 from amqbroker.store.files import (
     READ_CACHED_BYTES_MAX,
     CachedReads,
-    DataFolder,
-    FolderLock,
+    DataDirectory,
+    DirectoryLock,
     RealDisk,
-    folder_user,
-    open_data_folder,
+    lock_holder,
+    open_data_directory,
 )
-from amqbroker.store.open_file import LINK_CHECK_INTERVAL_S, OpenFile
+from amqbroker.store.open_file import LINK_CHECK_INTERVAL_S, OpenFile, sync_data
 from amqbroker.store.records import JOURNAL_MAGIC, file_header, header_crc, journal_name
 from tests.store.helpers import SEED, bodies, make_message, take, write
 
 
-def publish(folder: DataFolder, *messages: bytes) -> None:
+def publish(folder: DataDirectory, *messages: bytes) -> None:
     """Append messages to queue 1 and write them as the runner does."""
     log = folder.journal.open_queue(1)
     for body in messages:
@@ -44,11 +44,11 @@ def publish(folder: DataFolder, *messages: bytes) -> None:
 
 def test_messages_are_there_after_a_restart(tmp_path: Path) -> None:
     path = tmp_path / "made" / "data"
-    folder = open_data_folder(path)
+    folder = open_data_directory(path)
     assert folder.recovered.messages == {}
     publish(folder, b"a", bytes(300_000))
     folder.close()
-    folder = open_data_folder(path)
+    folder = open_data_directory(path)
     assert bodies(folder.recovered) == {1: [b"a", bytes(300_000)]}
     assert folder.recovered.problems == []
     folder.close()
@@ -56,7 +56,7 @@ def test_messages_are_there_after_a_restart(tmp_path: Path) -> None:
 
 def test_others_cannot_read_the_folder(tmp_path: Path) -> None:
     path = tmp_path / "data"
-    folder = open_data_folder(path)
+    folder = open_data_directory(path)
     assert path.stat().st_mode & 0o077 == 0
     assert (path / journal_name(1)).stat().st_mode & 0o077 == 0
     folder.close()
@@ -64,21 +64,21 @@ def test_others_cannot_read_the_folder(tmp_path: Path) -> None:
 
 def test_every_start_has_a_seed_of_its_own(tmp_path: Path) -> None:
     for name in ("a", "b"):
-        open_data_folder(tmp_path / name).close()
+        open_data_directory(tmp_path / name).close()
     headers = {(tmp_path / name / journal_name(1)).read_bytes() for name in ("a", "b")}
     assert len(headers) == 2
 
 
 def test_names_that_look_like_ours_are_left_alone(tmp_path: Path) -> None:
     """Each of them stopped the start, or hid the segments."""
-    open_data_folder(tmp_path).close()
+    open_data_directory(tmp_path).close()
     names = ["journal-0000000000001", "journal-" + "9" * 20]
     for name in names:
         (tmp_path / name).write_bytes(b"not ours")
     (tmp_path / "queues" / "9-9.seg").write_bytes(b"nothing names it")
     (tmp_path / "queues" / "nowhere").symlink_to(tmp_path / "missing")
     assert RealDisk(tmp_path).sizes("queues") == {"9-9.seg": 16}
-    folder = open_data_folder(tmp_path)
+    folder = open_data_directory(tmp_path)
     assert folder.recovered.problems == []
     folder.close()
     assert sorted(set(names) & set(os.listdir(tmp_path))) == sorted(names)
@@ -86,7 +86,7 @@ def test_names_that_look_like_ours_are_left_alone(tmp_path: Path) -> None:
 
 
 def test_free_bytes(tmp_path: Path) -> None:
-    folder = open_data_folder(tmp_path)
+    folder = open_data_directory(tmp_path)
     assert anyio.run(folder.free_bytes) > 0
     folder.close()
 
@@ -109,10 +109,10 @@ def test_a_folder_in_use_names_the_process_that_has_it(tmp_path: Path) -> None:
         assert holder.stdout.readline() == b"locked\n"
         text = f"the data directory {tmp_path} is in use by process {holder.pid}: stop that process"
         with pytest.raises(DiskError, match=text):
-            open_data_folder(tmp_path)
+            open_data_directory(tmp_path)
         holder.stdin.close()
         holder.wait()
-    open_data_folder(tmp_path).close()
+    open_data_directory(tmp_path).close()
 
 
 def test_a_removed_lock_file_lets_nobody_in(tmp_path: Path) -> None:
@@ -122,24 +122,24 @@ def test_a_removed_lock_file_lets_nobody_in(tmp_path: Path) -> None:
         assert holder.stdout is not None
         assert holder.stdout.readline() == b"locked\n"
         (tmp_path / "lock").unlink()
-        assert folder_user(tmp_path) == "unknown"
+        assert lock_holder(tmp_path) == "unknown"
         with pytest.raises(
             DiskError, match=r"in use by a process whose lock file .*/lock was removed"
         ):
-            open_data_folder(tmp_path)
+            open_data_directory(tmp_path)
         holder.stdin.close()
         holder.wait()
     (tmp_path / "lock").unlink()
-    assert folder_user(tmp_path) == ""
-    open_data_folder(tmp_path).close()
+    assert lock_holder(tmp_path) == ""
+    open_data_directory(tmp_path).close()
 
 
 def test_a_failed_start_gives_the_lock_back(tmp_path: Path) -> None:
     (tmp_path / "definitions").write_bytes(b"damaged")
     for _ in range(2):
         with pytest.raises(DiskError, match="definitions, offset 0: the file header is damaged"):
-            open_data_folder(tmp_path)
-    FolderLock(tmp_path).release()
+            open_data_directory(tmp_path)
+    DirectoryLock(tmp_path).release()
 
 
 @contextmanager
@@ -160,7 +160,7 @@ def test_a_folder_that_cannot_be_written_is_named() -> None:
         path = Path(name)
         path.chmod(0o555)
         with ordinary_user(), pytest.raises(DiskError) as raised:
-            open_data_folder(path)
+            open_data_directory(path)
         path.chmod(0o755)
     assert str(raised.value) == (
         f"cannot lock {path / 'lock'}: Permission denied; "
@@ -171,9 +171,9 @@ def test_a_folder_that_cannot_be_written_is_named() -> None:
 def test_a_folder_that_cannot_be_made_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(DiskError, match=f"cannot create {tmp_path}/file/data: Not a directory"):
-        open_data_folder(tmp_path / "file" / "data")
+        open_data_directory(tmp_path / "file" / "data")
     with pytest.raises(DiskError, match=f"the data directory {tmp_path}/file is not a directory"):
-        open_data_folder(tmp_path / "file")
+        open_data_directory(tmp_path / "file")
 
 
 def test_a_newer_format_is_refused(tmp_path: Path) -> None:
@@ -182,7 +182,7 @@ def test_a_newer_format_is_refused(tmp_path: Path) -> None:
     newer += header_crc(newer + bytes(4)).to_bytes(4, "big")
     (tmp_path / journal_name(1)).write_bytes(newer)
     with pytest.raises(DiskError, match="format version 9, this program reads versions up to 3"):
-        open_data_folder(tmp_path)
+        open_data_directory(tmp_path)
     assert (tmp_path / journal_name(1)).read_bytes() == newer
 
 
@@ -198,7 +198,7 @@ def file_size_limit(size: int) -> Iterator[None]:
 
 
 def test_a_write_that_does_not_fit_fails_for_good(tmp_path: Path) -> None:
-    folder = open_data_folder(tmp_path)
+    folder = open_data_directory(tmp_path)
     publish(folder, b"fits")
     log = folder.journal.open_queue(2)
     log.append(Entry(make_message(bytes(5000)), 2, 0))
@@ -211,7 +211,7 @@ def test_a_write_that_does_not_fit_fails_for_good(tmp_path: Path) -> None:
     with pytest.raises(DiskError, match="the journal has already failed: cannot write to"):
         anyio.run(write, folder.writer, batch)
     folder.close()
-    folder = open_data_folder(tmp_path)
+    folder = open_data_directory(tmp_path)
     assert bodies(folder.recovered) == {1: [b"fits"]}
     assert folder.recovered.torn_tail is None
     folder.close()
@@ -221,7 +221,7 @@ def test_what_is_written_to_a_removed_file_is_not_on_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The system takes it all the same, and forgets it with the process."""
-    folder = open_data_folder(tmp_path)
+    folder = open_data_directory(tmp_path)
     publish(folder, b"a")
     file = tmp_path / journal_name(1)
     file.unlink()
@@ -242,7 +242,7 @@ def test_a_full_disk_is_named() -> None:
 
 
 def test_files_that_are_all_taken_are_waited_for(tmp_path: Path) -> None:
-    folder = open_data_folder(tmp_path)
+    folder = open_data_directory(tmp_path)
     taken: list[int] = []
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (256, hard))
@@ -314,7 +314,7 @@ def test_a_cached_read_does_not_wait_for_a_device(tmp_path: Path) -> None:
 
 def test_a_folder_is_closed_once_its_batch_is_written(tmp_path: Path) -> None:
     """Nobody waits for the batch, not even an event loop."""
-    folder = open_data_folder(tmp_path)
+    folder = open_data_directory(tmp_path)
     log = folder.journal.open_queue(1)
     log.append(Entry(make_message(b"a"), 1, 0))
 
@@ -323,7 +323,7 @@ def test_a_folder_is_closed_once_its_batch_is_written(tmp_path: Path) -> None:
 
     anyio.run(begin)
     folder.close()
-    folder = open_data_folder(tmp_path)
+    folder = open_data_directory(tmp_path)
     assert bodies(folder.recovered) == {1: [b"a"]}
     folder.close()
 
@@ -332,7 +332,7 @@ def test_a_bug_in_the_journals_thread_is_told(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """And the thread goes on."""
-    folder = open_data_folder(tmp_path)
+    folder = open_data_directory(tmp_path)
     log = folder.journal.open_queue(1)
     log.append(Entry(make_message(b"a"), 1, 0))
     batch = take(folder.journal)
@@ -346,6 +346,11 @@ def test_a_bug_in_the_journals_thread_is_told(
 
     anyio.run(write_twice)
     folder.close()
-    folder = open_data_folder(tmp_path)
+    folder = open_data_directory(tmp_path)
     assert bodies(folder.recovered) == {1: [b"a"]}
     folder.close()
+
+
+def test_sync_data_reports_the_error_of_the_system_call() -> None:
+    with pytest.raises(OSError, match=r"Invalid argument|not supported"), open(os.devnull) as file:
+        sync_data(file.fileno())

@@ -15,7 +15,7 @@ from amqbroker.store.records import (
     JOURNAL_MAGIC,
     SNAPSHOT_MAGIC,
     BlockWriter,
-    SegmentPart,
+    SegmentRecord,
     file_header,
     header_crc,
 )
@@ -81,7 +81,7 @@ def entry() -> Entry:
 PLACE = {"queue": 5, "index": 6, "expires at": 7, "deliveries": 8}
 LENGTHS = {"address length": 6, "header length": 6, "body length": 8}
 BYTES = {"address": b"\x01x\x03key", "header": b"header", "body": b"the body"}
-PART = SegmentPart(1, 2, SEED, 3, 4, 5, 6, 7, 8, 9, 10)
+PART = SegmentRecord(1, 2, SEED, 3, 4, 5, 6, 7, 8, 9, 10)
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,8 @@ import pytest
 
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.message import PENDING, WRITTEN, Entry
-from amqbroker.store.in_flight import InFlightBatch, JournalFile, Rewritten
-from amqbroker.store.journal import RELIEF
+from amqbroker.store.in_flight import InFlightBatch, JournalFile, RewrittenEntry
+from amqbroker.store.journal import RELIEF_POSITION
 from amqbroker.store.reserve import RESERVE_BYTES, RESERVE_NAME
 from amqbroker.store.segments import SegmentWriter
 from tests.store.fake_disk import FakeDisk
@@ -31,14 +31,19 @@ def refuse(store: Store, room: int = 0) -> None:
     leave_room(store.disk, room)
     with pytest.raises(DiskFullError):
         store.files.write(take(store.journal))
-    store.journal.refused("no room")
+    store.journal.on_disk_full("no room")
 
 
 def test_what_a_batch_took() -> None:
     taken = InFlightBatch(False, 7, 3, 100)
-    assert (taken.relieves, taken.sequence, taken.covered, taken.file_bytes) == (False, 7, 3, 100)
+    assert (taken.is_relief, taken.sequence, taken.first_uncovered_file, taken.file_bytes) == (
+        False,
+        7,
+        3,
+        100,
+    )
     entry = Entry(make_message(), 1, 0)
-    assert (Rewritten(entry, 2).entry, Rewritten(entry, 2).file) == (entry, 2)
+    assert (RewrittenEntry(entry, 2).entry, RewrittenEntry(entry, 2).file) == (entry, 2)
     assert JournalFile(5).live == 0
 
 
@@ -56,7 +61,7 @@ def test_a_refused_batch_is_written_when_there_is_room() -> None:
     store.journal.retry(tries_all=True)
     store.commit()
     assert [entry.state] == [WRITTEN]
-    assert not store.journal.is_full()
+    assert not store.journal.is_disk_full()
     assert store.journal.synced_position >= position
     assert store.journal.pending_bytes == 0
     disk.crash()
@@ -94,11 +99,11 @@ def test_what_makes_room_is_written_first() -> None:
     names = disk.names()
     assert store.journal.due(1.0) or store.journal.due(2.0)
     batch = take(store.journal)
-    assert batch.position == RELIEF
+    assert batch.position == RELIEF_POSITION
     assert batch.deletable
     synced = store.journal.synced_position
     store.files.write(batch)
-    store.journal.synced(RELIEF)
+    store.journal.synced(RELIEF_POSITION)
     assert store.journal.synced_position == synced
     assert len(disk.names()) <= len(names)
     assert disk.free_bytes() > 1500
@@ -113,9 +118,9 @@ def test_what_is_refused_on_its_way_to_a_segment_needs_room_once() -> None:
     store = Store(FakeDisk())
     entries = store.publish(bytes(10_000), 1)
     store.logs[1].backlog.append(SegmentWriter(), [*entries])
-    store.logs[1].stored(entries)
+    store.logs[1].moved_to_segment(entries)
     refuse(store)
-    assert 10_000 < store.journal.wanted_bytes() < 11_000
+    assert 10_000 < store.journal.needed_disk_bytes() < 11_000
 
 
 def test_a_range_that_waits_for_its_segment_is_written_once() -> None:
@@ -125,7 +130,7 @@ def test_a_range_that_waits_for_its_segment_is_written_once() -> None:
     entries = store.publish(b"a", 1) + store.publish(b"b", 1)
     store.commit()
     log.backlog.append(SegmentWriter(), [*entries])
-    log.stored(entries)
+    log.moved_to_segment(entries)
     refuse(store)
     log.settle_ranges([(0, 0)])
     journal.due(1.0)
@@ -180,10 +185,10 @@ def test_files_that_go_while_a_new_file_has_no_room(is_settled: bool) -> None:
     log.backlog.drop_unread()
     assert store.journal.due(3.0)
     batch = take(store.journal)
-    assert batch.position == RELIEF
+    assert batch.position == RELIEF_POSITION
     assert batch.chunks == []
     store.files.write(batch)
-    store.journal.synced(RELIEF)
+    store.journal.synced(RELIEF_POSITION)
     assert store.disk.names() == ["journal-000000000001", "journal.last"]
     store.journal.retry(tries_all=True)
     refuse(store, 100)
@@ -222,7 +227,7 @@ def test_every_size_of_room(room: int) -> None:
     try:
         store.files.write(batch)
     except DiskFullError:
-        store.journal.refused("no room")
+        store.journal.on_disk_full("no room")
         assert {name: len(disk.content(name)) for name in disk.names()} == before
         leave_room(disk, PLENTY)
         store.journal.retry(tries_all=True)
@@ -269,7 +274,7 @@ def test_what_cannot_be_undone_is_final() -> None:
 def test_the_reserve_goes_when_the_disk_is_full_and_comes_back() -> None:
     disk = FakeDisk(100 * RESERVE_BYTES)
     store = Store(disk)
-    store.files.keep_reserve()
+    store.files.create_reserves()
     assert len(disk.content(RESERVE_NAME)) == RESERVE_BYTES
     store.publish(bytes(1000), 1)
     refuse(store)
@@ -286,7 +291,7 @@ def test_the_reserve_goes_when_the_disk_is_full_and_comes_back() -> None:
 
 def test_a_small_disk_has_no_reserve() -> None:
     disk = FakeDisk(7 * RESERVE_BYTES)
-    Store(disk).files.keep_reserve()
+    Store(disk).files.create_reserves()
     assert RESERVE_NAME not in disk.names()
 
 
@@ -320,7 +325,7 @@ def test_a_start_without_room_begins_its_file_later(room: int) -> None:
 def test_a_start_that_needs_the_reserve_knows_of_the_clean_stop() -> None:
     disk = FakeDisk(100 * RESERVE_BYTES)
     store = Store(disk)
-    store.files.keep_reserve()
+    store.files.create_reserves()
     store.publish(b"a", 1)
     store.journal.stop([])
     store.commit()
@@ -333,7 +338,7 @@ def test_a_start_that_needs_the_reserve_knows_of_the_clean_stop() -> None:
 def test_a_start_on_a_full_disk_takes_the_reserve() -> None:
     disk = FakeDisk(100 * RESERVE_BYTES)
     store = Store(disk)
-    store.files.keep_reserve()
+    store.files.create_reserves()
     store.publish(b"a", 1)
     store.commit()
     disk.crash()
@@ -350,7 +355,7 @@ def test_counts_of_deliveries_wait_as_well() -> None:
     (entry,) = store.publish(b"a", 1)
     store.commit()
     entry.deliveries = 3
-    store.logs[1].returned(entry)
+    store.logs[1].record_requeue(entry)
     store.publish(b"b", 1)
     refuse(store)
     leave_room(disk, PLENTY)

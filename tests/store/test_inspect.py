@@ -10,8 +10,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from amqbroker.message import IN_SEGMENT, WRITTEN, Entry
-from amqbroker.store.directory import read_folder
-from amqbroker.store.inspect import FolderReport, StoredMessage, inspect_folder, stored_messages
+from amqbroker.store.directory import read_directory
+from amqbroker.store.inspect import (
+    DirectoryReport,
+    StoredMessage,
+    inspect_directory,
+    stored_messages,
+)
 from amqbroker.store.mark import MARK_NAME
 from amqbroker.store.records import (
     FILE_HEADER_BYTES,
@@ -30,7 +35,7 @@ def page_out(store: Store, queue_id: int, entries: list[Entry]) -> None:
     """Move entries to a segment, as a queue does; with the next batch."""
     log = store.logs[queue_id]
     log.backlog.append(SegmentWriter(), entries)
-    log.stored(entries)
+    log.moved_to_segment(entries)
     store.commit()
 
 
@@ -66,13 +71,13 @@ def make_folder() -> FakeDisk:
     return disk
 
 
-def places(report: FolderReport) -> list[tuple[str, int]]:
+def places(report: DirectoryReport) -> list[tuple[str, int]]:
     """Where something is broken or worth a note."""
     return [(problem.file, problem.offset) for problem in report.problems + report.notes]
 
 
 def test_a_sound_folder_is_counted() -> None:
-    report = inspect_folder(make_folder())
+    report = inspect_directory(make_folder())
     assert [str(problem) for problem in report.problems + report.notes] == []
     assert report.recovered is not None
     assert report.recovered.clean
@@ -92,7 +97,7 @@ def test_a_sound_folder_is_counted() -> None:
 
 def test_messages_come_in_index_order_from_both_places() -> None:
     disk = make_folder()
-    recovered = read_folder(disk)
+    recovered = read_directory(disk)
     found = list(stored_messages(disk, recovered, 1))
     assert [message.index for message in found] == sorted(message.index for message in found)
     assert found[-1].message.body == b"kept"
@@ -103,7 +108,7 @@ def test_messages_come_in_index_order_from_both_places() -> None:
 
 
 def test_an_empty_folder_is_sound() -> None:
-    report = inspect_folder(FakeDisk())
+    report = inspect_directory(FakeDisk())
     assert (report.problems, report.notes, report.queues) == ([], [], [])
 
 
@@ -131,13 +136,13 @@ def test_a_flipped_bit_is_reported_where_it_is(name: str, data: st.DataObject) -
     assert place // 8 - first.offset < 1400
 
 
-def damaged(name: str, content: bytes) -> FolderReport:
+def damaged(name: str, content: bytes) -> DirectoryReport:
     """The folder with another content of one file."""
     disk = FakeDisk()
     for other in BITS:
         disk.put(other, FOLDER.content(other))
     disk.put(name, content)
-    return inspect_folder(disk)
+    return inspect_directory(disk)
 
 
 LAST = max(name for name in BITS if name.startswith("journal-"))
@@ -150,7 +155,7 @@ def test_a_block_that_was_cut_short_is_what_a_crash_leaves() -> None:
         # But not behind a clean stop.
         assert [problem.file for problem in report.problems] == [MARK_NAME]
         assert [note.file for note in report.notes] == [LAST]
-        assert "the next start cuts off the last" in report.notes[0].what
+        assert "the next start cuts off the last" in report.notes[0].description
         assert report.recovered is not None
         assert not report.recovered.clean
 
@@ -169,8 +174,8 @@ def test_a_file_in_the_middle_that_is_gone_or_cut_is_missed() -> None:
     for name in BITS:
         if name != middle:
             disk.put(name, FOLDER.content(name))
-    report = inspect_folder(disk)
-    assert "are missing before this one" in report.problems[0].what
+    report = inspect_directory(disk)
+    assert "are missing before this one" in report.problems[0].description
 
 
 def test_a_segment_that_is_gone_or_cut_is_missed() -> None:
@@ -181,7 +186,7 @@ def test_a_segment_that_is_gone_or_cut_is_missed() -> None:
     for name in BITS:
         if name != SEGMENT:
             disk.put(name, FOLDER.content(name))
-    report = inspect_folder(disk)
+    report = inspect_directory(disk)
     assert [str(problem) for problem in report.problems] == [
         f"{SEGMENT}, offset 0: missing, with 24 messages"
     ]
@@ -209,7 +214,7 @@ def messages_with(content: bytes) -> tuple[list[StoredMessage], list[tuple[str, 
             disk.put(name, FOLDER.content(name))
     if content:
         disk.put(SEGMENT, content)
-    recovered = read_folder(disk)
+    recovered = read_directory(disk)
     found = list(stored_messages(disk, recovered, 1))
     return found, [(problem.file, problem.offset) for problem in recovered.problems]
 
@@ -222,7 +227,7 @@ def test_a_segment_in_the_place_of_another_is_missed() -> None:
         page_out(store, 1, [store.publish(b"same size", 1)[0] for _ in range(3)])
         store.logs[1].backlog.seal()
     disk.put(segment_name(1, 2), disk.content(segment_name(1, 1)))
-    report = inspect_folder(disk)
+    report = inspect_directory(disk)
     assert [str(problem) for problem in report.problems] == [
         f"{segment_name(1, 2)}, offset 32: expected 3 messages, but 0 can be read"
     ]
@@ -241,7 +246,10 @@ def test_a_segment_that_nothing_names_is_a_note_and_so_is_what_is_wrong_in_it() 
     report = damaged(stray, bytes(content))
     assert report.problems == []
     assert [note.file for note in report.notes] == [stray, stray]
-    assert report.notes[0].what == "the journal does not reference it: the next start removes it"
+    assert (
+        report.notes[0].description
+        == "the journal does not reference it: the next start removes it"
+    )
 
 
 def test_a_newer_format_is_named_and_refused() -> None:
@@ -274,7 +282,7 @@ def test_leftovers_are_notes() -> None:
     report = damaged("journal-000000000001.damaged", b"?")
     assert places(report) == [("journal-000000000001.damaged", 0)]
     report = damaged("notes.txt", b"?")
-    assert (places(report), report.others) == ([], ["notes.txt"])
+    assert (places(report), report.unknown_files) == ([], ["notes.txt"])
 
 
 def test_without_its_definitions_a_folder_says_why_a_start_refuses() -> None:
@@ -300,7 +308,7 @@ def test_no_damaged_block_doubles_a_message() -> None:
             for other in BITS:
                 disk.put(other, FOLDER.content(other))
             disk.put(name, bytes(content))
-            found = [each.index for each in stored_messages(disk, read_folder(disk), 1)]
+            found = [each.index for each in stored_messages(disk, read_directory(disk), 1)]
             assert len(found) == len(set(found)), (name, at)
             at = FOLDER.content(name).find(b"blok", at + 1)
 

@@ -6,7 +6,7 @@ import pytest
 
 from amqbroker.message import PENDING, SETTLED, VOLATILE, WRITTEN, Entry
 from amqbroker.store.blocks import BlockReader
-from amqbroker.store.journal import WAITING_RANGES_MAX, Batch, Journal
+from amqbroker.store.journal import PENDING_RANGES_MAX, Batch, Journal
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.records import (
     JOURNAL_MAGIC,
@@ -14,7 +14,7 @@ from amqbroker.store.records import (
     header_crc,
     read_records,
 )
-from amqbroker.store.recovery import fold
+from amqbroker.store.recovery import recover_from_bytes
 from tests.store.fake_disk import FakeDisk
 from tests.store.helpers import Store, bodies, make_message, take
 from tests.store.test_backlog import SegmentStore
@@ -190,9 +190,9 @@ def test_settles_alone_wait_a_little() -> None:
 def test_many_settled_ranges_do_not_wait() -> None:
     journal = Journal()
     log = journal.open_queue(1)
-    entries = [append(log) for _ in range(2 * WAITING_RANGES_MAX)]
+    entries = [append(log) for _ in range(2 * PENDING_RANGES_MAX)]
     write(journal)
-    settle_all(log, entries[0 : 2 * WAITING_RANGES_MAX - 2 : 2])
+    settle_all(log, entries[0 : 2 * PENDING_RANGES_MAX - 2 : 2])
     assert not journal.due(0.0)
     log.settle(entries[-1])
     assert journal.due(0.0)
@@ -339,7 +339,7 @@ def test_a_snapshot_has_definitions_and_what_ids_come_next() -> None:
     batch = write(journal)
     assert batch.deletable == [1]
     assert batch.sync  # the snapshot says that it covers this batch
-    recovered = fold(batch.snapshot, [])
+    recovered = recover_from_bytes(batch.snapshot, [])
     assert recovered.definitions == {b"kept": b"1"}
     assert recovered.next_index == {5: 1}
     assert recovered.next_queue_id == 6
@@ -368,7 +368,7 @@ def test_a_queue_id_is_not_given_twice_after_its_files_went() -> None:
     write(journal)
     log.close()
     journal.undefine(b"queue 7")
-    assert fold(write(journal).snapshot, []).next_queue_id == 8
+    assert recover_from_bytes(write(journal).snapshot, []).next_queue_id == 8
 
 
 def test_a_snapshot_is_made_only_for_files_that_none_covers() -> None:
@@ -522,17 +522,17 @@ def test_ranges_that_one_batch_leaves_out_are_in_a_later_one() -> None:
 
 def test_a_definition_that_can_wait_goes_with_the_next_batch() -> None:
     journal = Journal(settle_delay_s=0.05)
-    journal.can_wait = True
+    journal.delays_definitions = True
     journal.define(b"first", b"1")
-    journal.can_wait = False
+    journal.delays_definitions = False
     assert not journal.due(10.0)
     # Nobody waits for it.
-    assert journal.covers() == journal.synced_position
+    assert journal.barrier_position() == journal.synced_position
     assert journal.deadline() == pytest.approx(10.05)
     assert journal.due(10.06)
     journal.define(b"second", b"2")
     assert journal.due(10.0)
-    assert journal.covers() == journal.position
+    assert journal.barrier_position() == journal.position
     write(journal)
     assert not journal.due(11.0)
     assert journal.deadline() is None

@@ -7,7 +7,7 @@ from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
 
 from amqbroker.errors import DiskFullError
 from amqbroker.message import PENDING, WRITTEN, Entry
-from amqbroker.store.journal import RELIEF, Batch
+from amqbroker.store.journal import RELIEF_POSITION, Batch
 from tests.store.fake_disk import FakeDisk
 from tests.store.helpers import Store, make_message
 
@@ -136,7 +136,7 @@ class JournalModel(RuleBasedStateMachine):
         if self.batch is not None:
             number = self.batch.file_number
             self.one_file_is_enough = all(entry.file == number for entry in self.live.values())
-        elif not self.store.journal.is_full():
+        elif not self.store.journal.is_disk_full():
             assert all(entry.state == WRITTEN for entry in self.live.values())
 
     @precondition(lambda self: self.batch is not None)
@@ -154,7 +154,7 @@ class JournalModel(RuleBasedStateMachine):
         finally:
             self.disk.capacity_bytes = 1 << 40
         self.store.journal.synced(self.batch.position)
-        if self.batch.position != RELIEF:
+        if self.batch.position != RELIEF_POSITION:
             assert self.store.journal.synced_position == self.batch.position
         if self.batch.sync:
             self.confirmed |= {key for key in self.taken if key in self.live}
@@ -166,9 +166,9 @@ class JournalModel(RuleBasedStateMachine):
     def refuse(self) -> None:
         """All of the batch waits again. A crash may bring back what was undone."""
         self.unsure |= set(self.taken)
-        self.store.journal.refused("no room")
+        self.store.journal.on_disk_full("no room")
         self.batch = None
-        assert self.store.journal.is_full()
+        assert self.store.journal.is_disk_full()
         for key in self.confirmed:
             assert self.live[key].state == WRITTEN
 

@@ -6,7 +6,7 @@ import pytest
 
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.message import Entry
-from amqbroker.store.directory import open_folder
+from amqbroker.store.directory import open_directory
 from amqbroker.store.pinned_disk import PinnedDisk
 from amqbroker.store.reserve import RESERVE_BYTES, RESERVE_NAME
 from tests.store.fake_disk import FakeDisk
@@ -33,8 +33,8 @@ def test_without_a_hold_it_is_the_disk_itself(fake: FakeDisk) -> None:
     disk.rename("queues/1-1.seg", "queues/1-1.seg.damaged")
     disk.delete("journal-1")
     disk.create("journal-3").write([b"3"])
-    disk.make_folder("more")
-    disk.sync_folder()
+    disk.make_directory("more")
+    disk.sync_directory()
     assert fake.names() == ["definitions", "journal-2", "journal-3", "queues/1-1.seg.damaged"]
     assert disk.free_bytes() == fake.free_bytes()
 
@@ -57,15 +57,15 @@ def test_the_reserve_is_given_up_in_a_hold() -> None:
     """The disk is full while a backup copies: what makes room needs some at once."""
     fake = FakeDisk(100 * RESERVE_BYTES)
     disk = PinnedDisk(fake)
-    _, journal, files = open_folder(disk, SEED)
-    files.keep_reserve()
+    _, journal, files = open_directory(disk, SEED)
+    files.create_reserves()
     journal.open_queue(1).append(Entry(make_message(bytes(1000)), 1, 0))
     disk.hold()
     fake.capacity_bytes -= fake.free_bytes()
     with pytest.raises(DiskFullError):
         files.write(take(journal))
     assert fake.free_bytes() == RESERVE_BYTES
-    journal.refused("no room")
+    journal.on_disk_full("no room")
     journal.retry(tries_all=True)
     assert commit(journal, files)
     disk.release()
@@ -110,7 +110,7 @@ def test_a_crash_in_a_hold_is_a_crash(publishes_after: int) -> None:
     fake = FakeDisk()
     disk = PinnedDisk(fake)
     store = Store(fake, file_bytes_max=200)
-    _, store.journal, store.files = open_folder(disk, SEED, 200)
+    _, store.journal, store.files = open_directory(disk, SEED, 200)
     store.logs = {1: store.journal.open_queue(1)}
     old = [store.publish(b"%d" % number, 1)[0] for number in range(3)]
     store.commit()

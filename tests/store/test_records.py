@@ -30,7 +30,7 @@ from amqbroker.store.records import (
     BlockWriter,
     RecordError,
     RecordVisitor,
-    SegmentPart,
+    SegmentRecord,
     file_header,
     header_crc,
     journal_name,
@@ -61,7 +61,7 @@ class Collector(RecordVisitor):
         if entry.expires_at or entry.deliveries:
             self.seen.append(("entry", entry.expires_at, entry.deliveries))
 
-    def on_segment(self, part: SegmentPart) -> None:
+    def on_segment(self, part: SegmentRecord) -> None:
         numbers = (part.first, part.last, part.added_from, part.count, part.size)
         sums = (part.body_bytes, part.expires_from, part.expires_until)
         self.seen.append(("segment", part.queue_id, part.number, part.seed, *numbers, *sums))
@@ -163,7 +163,7 @@ def write(writer: BlockWriter, record: object) -> list[tuple[object, ...]]:
             writer.end()
         case ("segment", int(queue_id), int(number), bytes(seed), *rest):
             numbers = [each for each in rest if isinstance(each, int)]
-            writer.segment(SegmentPart(queue_id, number, seed, *numbers))
+            writer.segment(SegmentRecord(queue_id, number, seed, *numbers))
         case _:
             raise AssertionError(record)
     assert isinstance(record, tuple)

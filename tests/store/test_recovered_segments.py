@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from amqbroker.store.records import SegmentPart
+from amqbroker.store.records import SegmentRecord
 from amqbroker.store.recovered_segments import RecoveredSegments
 from tests.store.helpers import SEED
 
@@ -13,9 +13,9 @@ INDEXES = range(30)
 STEPS = st.tuples(st.sampled_from(["put", "settle"]), st.integers(0, 19), st.integers(0, 10))
 
 
-def part(first: int, count: int) -> SegmentPart:
+def part(first: int, count: int) -> SegmentRecord:
     """Return the record of a segment whose number is its first index."""
-    return SegmentPart(1, first, SEED, first, first + count - 1, first, count, 100, count, 0, 0)
+    return SegmentRecord(1, first, SEED, first, first + count - 1, first, count, 100, count, 0, 0)
 
 
 @given(st.lists(STEPS, max_size=30))

@@ -6,8 +6,8 @@ import pytest
 
 from amqbroker.errors import DiskError
 from amqbroker.message import WRITTEN, Entry
-from amqbroker.store.directory import read_folder
-from amqbroker.store.inspect import inspect_folder
+from amqbroker.store.directory import read_directory
+from amqbroker.store.inspect import inspect_directory
 from amqbroker.store.mark import MARK_NAME
 from amqbroker.store.records import (
     DELIVERIES,
@@ -22,17 +22,17 @@ from amqbroker.store.records import (
     header_crc,
     journal_name,
 )
-from amqbroker.store.recovery import Recovered, fold
+from amqbroker.store.recovery import Recovered, recover_from_bytes
 from tests.store.fake_disk import FakeDisk
 from tests.store.helpers import SEED, Store, bodies, make_message
 
 
 def recover(disk: FakeDisk) -> Recovered:
-    return read_folder(disk)
+    return read_directory(disk)
 
 
 def test_nothing_recovers_to_nothing() -> None:
-    recovered = fold(None, [])
+    recovered = recover_from_bytes(None, [])
     assert recovered.messages == {}
     assert recovered.definitions == {}
     assert recovered.next_queue_id == 1
@@ -90,7 +90,7 @@ def test_the_tail_is_cut_wherever_it_is_torn() -> None:
         ends.append(len(disk.content(journal_name(1))))
     data = disk.content(journal_name(1))
     for size in range(len(data) + 1):
-        recovered = fold(None, [(1, data[:size])])
+        recovered = recover_from_bytes(None, [(1, data[:size])])
         whole = sum(end <= size for end in ends) - 1
         expected = [b"%d" % number for number in range(whole)]
         assert bodies(recovered).get(1, []) == expected, size
@@ -113,7 +113,7 @@ def test_a_definition_is_there_or_not_wherever_the_tail_is_torn() -> None:
     # It is there twice.
     length = (len(data) - FILE_HEADER_BYTES) // 2
     for size in range(len(data) + 1):
-        recovered = fold(None, [(1, data[:size])])
+        recovered = recover_from_bytes(None, [(1, data[:size])])
         assert recovered.problems == []
         is_there = size >= FILE_HEADER_BYTES + length
         assert recovered.definitions == ({b"key": b"1"} if is_there else {})
@@ -125,11 +125,11 @@ def test_a_tail_of_zeros_is_torn() -> None:
     store.publish(b"a", 1)
     store.commit()
     size = len(disk.content(journal_name(1)))
-    recovered = fold(None, [(1, disk.content(journal_name(1)) + bytes(5000))])
+    recovered = recover_from_bytes(None, [(1, disk.content(journal_name(1)) + bytes(5000))])
     assert bodies(recovered) == {1: [b"a"]}
     assert recovered.torn_tail is not None
     assert recovered.torn_tail.offset == size
-    assert "the last 5000 bytes are cut off" in recovered.torn_tail.what
+    assert "the last 5000 bytes are cut off" in recovered.torn_tail.description
 
 
 def build_folder() -> FakeDisk:
@@ -189,7 +189,7 @@ def test_blocks_after_a_damaged_one_are_served() -> None:
         ends.append(len(disk.content(journal_name(1))))
     data = bytearray(disk.content(journal_name(1)))
     data[ends[1] - 1] ^= 1
-    recovered = fold(None, [(1, bytes(data))])
+    recovered = recover_from_bytes(None, [(1, bytes(data))])
     assert bodies(recovered) == {1: [b"first", b"third"]}
     assert [str(problem) for problem in recovered.problems] == [
         f"journal-000000000001, offset {ends[0]}: the records of a block are damaged",
@@ -206,7 +206,7 @@ def test_a_damaged_file_header_does_not_cost_the_file(position: int) -> None:
     store.commit()
     data = bytearray(disk.content(journal_name(1)))
     data[position] ^= 0x10
-    recovered = fold(None, [(1, bytes(data))])
+    recovered = recover_from_bytes(None, [(1, bytes(data))])
     assert bodies(recovered) == {1: [b"a"]}
     assert [problem.offset for problem in recovered.problems] == [0]
 
@@ -225,7 +225,7 @@ def test_a_damaged_end_of_a_file_that_is_not_the_last_is_no_torn_tail() -> None:
     assert recovered.torn_tail is None
     assert recovered.problems[0].file == name
     assert recovered.problems[0].offset == FILE_HEADER_BYTES
-    assert recovered.problems[0].what == "a block is incomplete"
+    assert recovered.problems[0].description == "a block is incomplete"
 
 
 def test_a_missing_file_is_reported() -> None:
@@ -235,10 +235,10 @@ def test_a_missing_file_is_reported() -> None:
         store.publish(body, 1)
         store.commit()
     data = [(number, disk.content(journal_name(number))) for number in (1, 3)]
-    recovered = fold(None, data)
+    recovered = recover_from_bytes(None, data)
     assert bodies(recovered) == {1: [b"a", b"c"]}
     assert recovered.problems[0].file == journal_name(3)
-    assert recovered.problems[0].what == "blocks 2 to 2 are missing before this one"
+    assert recovered.problems[0].description == "blocks 2 to 2 are missing before this one"
 
 
 def covered_folder() -> FakeDisk:
@@ -265,7 +265,7 @@ def test_a_missing_file_is_reported_though_the_snapshot_covers_it() -> None:
     assert [str(problem) for problem in recovered.problems] == [
         "journal-000000000004, offset 32: blocks 3 to 3 are missing before this one"
     ]
-    assert [str(problem) for problem in inspect_folder(disk).problems] == [
+    assert [str(problem) for problem in inspect_directory(disk).problems] == [
         "journal-000000000004, offset 32: blocks 3 to 3 are missing before this one"
     ]
 
@@ -286,7 +286,7 @@ def test_the_last_files_are_missed_by_what_the_snapshot_covers(
     assert [str(problem) for problem in recover(disk).problems] == [
         f"definitions, offset 0: {what}"
     ]
-    assert [str(problem) for problem in inspect_folder(disk).problems] == [
+    assert [str(problem) for problem in inspect_directory(disk).problems] == [
         f"definitions, offset 0: {what}"
     ]
 
@@ -337,7 +337,7 @@ def test_a_damaged_first_block_stops_the_start() -> None:
         match=r"journal-000000000001, offset 32: the records of a block are damaged\. The first "
         "intact block is 2, but the file 'definitions' covers blocks up to 0 only",
     ):
-        fold(None, [(1, bytes(data))])
+        recover_from_bytes(None, [(1, bytes(data))])
 
 
 def test_an_incomplete_snapshot_stops_the_start() -> None:
@@ -346,7 +346,7 @@ def test_an_incomplete_snapshot_stops_the_start() -> None:
     writer.begin(header_crc(header))
     writer.define(b"key", b"value")
     with pytest.raises(DiskError, match=r"definitions, offset \d+: the end is missing"):
-        fold(header + b"".join(writer.take()), [])
+        recover_from_bytes(header + b"".join(writer.take()), [])
 
 
 def test_definitions_that_the_snapshot_covers_are_not_replayed() -> None:
@@ -363,7 +363,7 @@ def test_definitions_that_the_snapshot_covers_are_not_replayed() -> None:
     writer = BlockWriter(0)
     writer.begin(header_crc(header))
     writer.end()
-    recovered = fold(header + b"".join(writer.take()), [(1, bytes(data))])
+    recovered = recover_from_bytes(header + b"".join(writer.take()), [(1, bytes(data))])
     assert recovered.definitions == {}
 
 
@@ -374,9 +374,9 @@ def test_records_that_cannot_be_read_are_reported() -> None:
     writer.message(Entry(make_message(b"a"), 1, 0))
     writer._begin_record(77)
     writer.message(Entry(make_message(b"b"), 1, 1))
-    recovered = fold(None, [(1, header + b"".join(writer.take()))])
+    recovered = recover_from_bytes(None, [(1, header + b"".join(writer.take()))])
     assert bodies(recovered) == {1: [b"a"]}
-    assert recovered.problems[0].what == "a record of unknown kind 77"
+    assert recovered.problems[0].description == "a record of unknown kind 77"
 
 
 def test_what_was_written_once_more_and_settled_does_not_come_back() -> None:
@@ -390,12 +390,16 @@ def test_what_was_written_once_more_and_settled_does_not_come_back() -> None:
     header = file_header(JOURNAL_MAGIC, 2, SEED)
     writer.begin(header_crc(header))
     writer.message(entry)
-    assert bodies(fold(None, [(1, first), (2, header + b"".join(writer.take()))])) == {1: [b"a"]}
+    assert bodies(
+        recover_from_bytes(None, [(1, first), (2, header + b"".join(writer.take()))])
+    ) == {1: [b"a"]}
     writer = BlockWriter(1)
     writer.begin(header_crc(header))
     writer.message(entry)
     writer.ranges(SETTLED_RANGES, 1, [(0, 0)])
-    assert bodies(fold(None, [(1, first), (2, header + b"".join(writer.take()))])) == {}
+    assert (
+        bodies(recover_from_bytes(None, [(1, first), (2, header + b"".join(writer.take()))])) == {}
+    )
 
 
 def test_a_huge_settled_range_costs_no_time() -> None:
@@ -405,7 +409,7 @@ def test_a_huge_settled_range_costs_no_time() -> None:
     for index in (0, 5, 2**40):
         writer.message(Entry(make_message(b"%d" % index), 1, index))
     writer.ranges(SETTLED_RANGES, 1, [(1, 2**40 - 1)])
-    recovered = fold(None, [(1, header + b"".join(writer.take()))])
+    recovered = recover_from_bytes(None, [(1, header + b"".join(writer.take()))])
     assert bodies(recovered) == {1: [b"0", b"%d" % 2**40]}
 
 
@@ -430,7 +434,7 @@ def test_the_next_index_counts_what_was_only_delivered(kind: int) -> None:
     writer.begin(header_crc(header))
     writer.message(Entry(make_message(b"a"), 1, 0))
     writer.ranges(kind, 1, [(0, 0), (4, 4)])
-    recovered = fold(None, [(1, header + b"".join(writer.take()))])
+    recovered = recover_from_bytes(None, [(1, header + b"".join(writer.take()))])
     assert recovered.next_index == {1: 5}
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from amqbroker.message import IN_SEGMENT, REPLACED, SETTLED, Entry
-from amqbroker.store.journal import RELIEF
+from amqbroker.store.journal import RELIEF_POSITION
 from amqbroker.store.replacing import in_segments, ranges_of
 from tests.store.fake_disk import FakeDisk
 from tests.store.helpers import Store, bodies, make_message, take
@@ -18,9 +18,9 @@ from tests.store.test_in_flight import PLENTY, leave_room, refuse
 
 def replace(store: Store, *entries: Entry) -> None:
     """Others take the places of these."""
-    store.journal.replaces = True
+    store.journal.is_replacing = True
     store.settle(*entries)
-    store.journal.replaces = False
+    store.journal.is_replacing = False
 
 
 def relieve(store: Store) -> None:
@@ -28,9 +28,9 @@ def relieve(store: Store) -> None:
     store.journal.due(100.0)
     assert store.journal.due(200.0)
     batch = take(store.journal)
-    assert batch.position == RELIEF
+    assert batch.position == RELIEF_POSITION
     store.files.write(batch)
-    store.journal.synced(RELIEF)
+    store.journal.synced(RELIEF_POSITION)
 
 
 def test_indexes_by_queue() -> None:
@@ -130,7 +130,7 @@ def test_one_in_a_file_that_is_being_emptied_stays() -> None:
     replace(store, old)
     assert old.file > first
     assert batch.starts_file
-    store.journal.refused("no room")
+    store.journal.on_disk_full("no room")
     assert old.file == first
     assert store.journal.files_by_number[first].live == 2
 

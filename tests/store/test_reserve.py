@@ -16,7 +16,7 @@ from tests.store.test_in_flight import leave_room, refuse
 def test_each_emptied_file_is_deleted_although_the_disk_fills_again() -> None:
     disk = FakeDisk(100 * RESERVE_BYTES)
     store = Store(disk, file_bytes_max=RESERVE_BYTES)
-    store.files.keep_reserve()
+    store.files.create_reserves()
     entries = []
     for body in (b"small", bytes(3 * RESERVE_BYTES), bytes(3 * RESERVE_BYTES), b"stays"):
         entries += store.publish(body, 1)
@@ -27,7 +27,7 @@ def test_each_emptied_file_is_deleted_although_the_disk_fills_again() -> None:
     leave_room(disk, 0)
     with pytest.raises(DiskFullError):
         store.files.write(take(store.journal))
-    store.journal.refused("no room")
+    store.journal.on_disk_full("no room")
     assert LAST_RESERVE_NAME in disk.names()
     for entry in entries[1:3]:
         leave_room(disk, 0)
@@ -42,6 +42,6 @@ def test_each_emptied_file_is_deleted_although_the_disk_fills_again() -> None:
 
 def test_a_reserve_takes_space_on_a_disk_that_compresses() -> None:
     disk = FakeDisk()
-    Store(disk).files.keep_reserve()
+    Store(disk).files.create_reserves()
     for name in RESERVE_NAMES:
         assert len(zlib.compress(disk.content(name), 1)) >= RESERVE_BYTES

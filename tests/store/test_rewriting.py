@@ -52,7 +52,7 @@ def test_what_was_settled_meanwhile_is_not_put_back() -> None:
     batch = store.journal.take_batch()
     assert batch is not None
     store.settle(old[0])
-    store.journal.refused("no room")
+    store.journal.on_disk_full("no room")
     assert old[1].file == 1
     assert store.logs[1].live[1] == 1
     store.journal.retry(tries_all=True)

@@ -32,7 +32,7 @@ def next_block(store: SegmentStore) -> list[Entry]:
 def test_what_is_given_back_is_read_once_more_and_first() -> None:
     store = stored(*range(12))
     entries = [next_block(store)[0] for _ in range(7)]
-    assert store.backlog.give_back([entries[2], entries[3], entries[6]]) == []
+    assert store.backlog.evict([entries[2], entries[3], entries[6]]) == []
     assert store.backlog.unread == 5 + 3
     assert store.backlog.next_index == 2
     assert bodies_of(store.read_all()) == [2, 3, 6, 7, 8, 9, 10, 11]
@@ -44,7 +44,7 @@ def test_what_is_given_back_outlives_a_crash_and_what_was_settled_does_not() -> 
     store = stored(*range(6))
     entries = store.read_all()
     store.settle(entries[0], entries[4])
-    assert store.backlog.give_back(entries[1:3]) == []
+    assert store.backlog.evict(entries[1:3]) == []
     store.commit()
     store.disk.crash(kept_bytes=1 << 20)
     again = SegmentStore(store.disk)
@@ -56,7 +56,7 @@ def test_a_message_may_be_given_back_many_times() -> None:
     for _ in range(3):
         entries = store.read_all()
         assert bodies_of(entries) == [1, 2, 3]
-        assert store.backlog.give_back(entries) == []
+        assert store.backlog.evict(entries) == []
     entries = store.read_all()
     store.settle(*entries)
     store.commit()
@@ -69,7 +69,7 @@ def test_a_read_that_was_under_way_is_not_wanted_any_more() -> None:
     (entry,) = next_block(store)
     piece = store.backlog.next_read(1)
     assert piece is not None
-    store.backlog.give_back([entry])
+    store.backlog.evict([entry])
     assert store.backlog.generation != piece.generation
     assert bodies_of(store.read_all()) == [1, 2]
 
@@ -78,7 +78,7 @@ def test_delivered_messages_are_read_as_such() -> None:
     store = stored(1, 2)
     entries = store.read_all()
     entries[1].redelivered = True
-    store.backlog.give_back(entries)
+    store.backlog.evict(entries)
     assert store.backlog.redelivered.items() == [(1, 1)]
     store.journal.stop([])
     store.commit()
@@ -90,7 +90,7 @@ def test_delivered_messages_are_read_as_such() -> None:
 def test_what_is_damaged_meanwhile_is_missing() -> None:
     store = stored(1, 2, 3)
     entries = store.read_all()
-    store.backlog.give_back(entries)
+    store.backlog.evict(entries)
     damage(store, 1, FILE_HEADER_BYTES + 40)
     found = store.read_all()
     assert bodies_of(found) == [2, 3]
@@ -105,7 +105,7 @@ def test_what_is_damaged_meanwhile_is_missing() -> None:
 def test_what_is_given_back_and_dropped_is_to_be_settled() -> None:
     store = stored(*range(6))
     entries = store.read_all()
-    store.backlog.give_back([entries[1], entries[2], entries[4]])
+    store.backlog.evict([entries[1], entries[2], entries[4]])
     store.backlog.drop_unread()
     assert store.backlog.unread == 0
     assert store.backlog.dropped == [(1, 2), (4, 4)]
@@ -123,10 +123,10 @@ def test_transient_messages_can_go_back_as_long_as_their_file_is_there() -> None
     store.move(store.put(2, transient=True))
     store.commit()
     first = next_block(store)
-    assert store.backlog.give_back(first) == []
+    assert store.backlog.evict(first) == []
     both = store.read_all()
     assert bodies_of(both) == [1, 2]
-    assert store.backlog.give_back(both) == both
+    assert store.backlog.evict(both) == both
 
 
 def test_what_came_back_gets_a_segment_of_its_own_before_others() -> None:
@@ -135,14 +135,14 @@ def test_what_came_back_gets_a_segment_of_its_own_before_others() -> None:
     store.commit()
     store.move(store.put(3, 4))
     store.commit()
-    assert store.backlog.give_back(taken) == taken
-    assert store.backlog.gap(0) == 3
+    assert store.backlog.evict(taken) == taken
+    assert store.backlog.next_stored_index(0) == 3
     store.backlog.insert(WRITER, list(taken))
-    store.log.stored(list(taken))
+    store.log.moved_to_segment(list(taken))
     assert store.backlog.next_read(100) is None
     store.commit()
-    assert store.backlog.gap(0) == 0
-    assert store.backlog.gap(5) == INDEX_MAX
+    assert store.backlog.next_stored_index(0) == 0
+    assert store.backlog.next_stored_index(5) == INDEX_MAX
     store.disk.crash()
     again = SegmentStore(store.disk)
     assert again.recovered.messages == {}
@@ -156,8 +156,8 @@ def test_what_came_back_gets_a_segment_of_its_own_before_others() -> None:
 def out(store: SegmentStore, *entries: Entry) -> None:
     """These are out for delivery, and go to a segment of their own."""
     group = list(entries)
-    holes = store.backlog.insert_out(WRITER, group)
-    store.log.stored(group)
+    holes = store.backlog.insert_unacked(WRITER, group)
+    store.log.moved_to_segment(group)
     store.log.settle_ranges(holes)
     for entry in group:
         entry.state = WRITTEN if entry.state == SETTLED else entry.state
@@ -171,7 +171,7 @@ def test_what_is_out_is_not_read_until_it_comes_back() -> None:
     store.commit()
     out(store, *taken)
     assert store.backlog.unread == 2
-    assert store.backlog.give_back(taken[1:3]) == []
+    assert store.backlog.evict(taken[1:3]) == []
     # It is on its way.
     assert store.read() == []
     store.commit()
@@ -205,7 +205,7 @@ def test_messages_of_both_kinds_go_back_to_one_segment() -> None:
     taken = store.put(0) + store.put(1, transient=True) + store.put(2)
     out(store, *taken)
     store.commit()
-    assert store.backlog.give_back(taken) == []
+    assert store.backlog.evict(taken) == []
     store.backlog.drop_unread()
     assert store.backlog.dropped == [(0, 0), (2, 2)]
     store.log.settle_ranges(store.backlog.dropped)
@@ -220,12 +220,12 @@ def test_a_file_stays_for_what_is_out_and_transient() -> None:
     out(store, *taken)
     store.commit()
     for entry in taken:
-        store.backlog.hold_out(entry.index, 1)
-    store.backlog.hold_out(0, -1)
+        store.backlog.adjust_unacked_transient(entry.index, 1)
+    store.backlog.adjust_unacked_transient(0, -1)
     store.commit()
     assert len(store.segments()) == 1
-    assert store.backlog.give_back(taken[1:]) == []
-    store.backlog.hold_out(1, -1)
+    assert store.backlog.evict(taken[1:]) == []
+    store.backlog.adjust_unacked_transient(1, -1)
     assert bodies_of(store.read_all()) == [1]
     store.commit()
     assert store.segments() == []
@@ -236,11 +236,11 @@ def test_one_of_many_is_read_from_near_where_it_is() -> None:
     taken = store.put(*range(5000))
     out(store, *taken)
     store.commit()
-    assert store.backlog.give_back([taken[4000]]) == []
+    assert store.backlog.evict([taken[4000]]) == []
     piece = store.backlog.next_read(1000)
     assert piece is not None
     assert piece.offset > 90_000
-    store.backlog.forget_read()
+    store.backlog.cancel_read()
     assert bodies_of(store.read()) == [4000]
     assert store.backlog.unread == 0
 
@@ -257,7 +257,7 @@ def test_it_does_no_harm_to_settle_the_gaps_between_messages() -> None:
     store.commit()
     for _ in range(2):
         for gap in ((1, 2), (5, 5)):
-            store.log.settle_ranges(store.backlog.parts_of(*gap))
+            store.log.settle_ranges(store.backlog.stored_ranges(*gap))
             store.commit()
         assert store.backlog.live_ranges() == [(0, 0), (3, 4), (6, 6)]
         store = SegmentStore(store.disk)
@@ -280,7 +280,7 @@ def test_the_gaps_of_an_old_segment_are_learned_from_its_file() -> None:
     store = SegmentStore(store.disk)
     (segment,) = store.backlog.segments
     data = store.disk.content(segment.name)
-    store.log.learn_holes(segment, data[FILE_HEADER_BYTES:])
+    store.log.scan_holes(segment, data[FILE_HEADER_BYTES:])
     store.commit()
     for _ in range(2):
         assert store.backlog.segments[0].knows_holes()

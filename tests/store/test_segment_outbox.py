@@ -33,15 +33,15 @@ def test_a_large_file_goes_in_pieces_and_holds_up_nobody() -> None:
     store.log.close()
     store.journal.define(b"somebody", b"waits")
     batch = next_batch(store)
-    assert (batch.sync, batch.unlinks, batch.cuts) == (True, [], [])
+    assert (batch.sync, batch.unlinks, batch.truncations) == (True, [], [])
     store.journal.define(b"somebody", b"waits again")
     batch = next_batch(store)
     assert (batch.sync, batch.unlinks) == (True, [])
-    assert batch.cuts == [(segment_name(1, 1), size - DELETE_BUDGET_BYTES)]
+    assert batch.truncations == [(segment_name(1, 1), size - DELETE_BUDGET_BYTES)]
     assert len(store.disk.read(segment_name(1, 1))) == size - DELETE_BUDGET_BYTES
     # From now on nobody waits.
     batch = next_batch(store)
-    assert batch.cuts == [
+    assert batch.truncations == [
         (segment_name(1, 1), size - DELETE_BUDGET_BYTES - IDLE_DELETE_BUDGET_BYTES)
     ]
     batch = next_batch(store)
@@ -78,7 +78,7 @@ def test_what_a_batch_writes_lets_as_much_go() -> None:
     store.backlog.drop_unread()
     store.journal.define(b"somebody", b"waits")
     batch = next_batch(store)
-    assert batch.cuts == []
+    assert batch.truncations == []
     entries = store.put(4)
     entries[0].message.body = bytes(1 << 20)
     store.move(entries)
@@ -86,7 +86,7 @@ def test_what_a_batch_writes_lets_as_much_go() -> None:
     batch = next_batch(store)
     written = sum(len(chunk) for write in batch.segments for chunk in write.chunks)
     assert written > 1 << 20
-    assert batch.cuts == [(segment_name(1, 1), size - DELETE_BUDGET_BYTES - written)]
+    assert batch.truncations == [(segment_name(1, 1), size - DELETE_BUDGET_BYTES - written)]
 
 
 def test_small_files_go_at_once() -> None:

@@ -9,11 +9,11 @@ from hypothesis import strategies as st
 from amqbroker.message import PENDING, VOLATILE, WRITTEN, Entry, Message
 from amqbroker.store.records import FILE_HEADER_BYTES
 from amqbroker.store.segments import (
-    KEPT,
+    FLAG_DURABLE,
+    FLAG_PERSISTENT,
+    FLAG_REDELIVERED,
+    FLAG_SAME_HEADER,
     LARGE_BODY_BYTES,
-    LIKE,
-    PERSISTENT,
-    REDELIVERED,
     SEGMENT_BLOCK_BYTES,
     SEGMENT_BLOCK_HEADER_BYTES,
     SegmentReader,
@@ -61,14 +61,14 @@ def read(data: bytes, step: int) -> tuple[list[Found], list[tuple[int, str]]]:
             while (message := reader.next_record()) is not None:
                 count += 1
                 assert reader.first <= reader.index <= reader.last
-                flags = reader.flags & ~LIKE
+                flags = reader.flags & ~FLAG_SAME_HEADER
                 fields = (reader.index, reader.expires_at, flags, reader.deliveries)
                 found.append((*fields, message.address, message.header, message.body))
-                assert message.persistent == bool(reader.flags & PERSISTENT)
+                assert message.persistent == bool(reader.flags & FLAG_PERSISTENT)
             assert count == reader.count
         problems += reader.problems
-        assert reader.offset > offset or reader.wanted > len(piece)
-        offset, wanted, searching = reader.offset, reader.wanted, reader.searching
+        assert reader.offset > offset or reader.needed_bytes > len(piece)
+        offset, wanted, searching = reader.offset, reader.needed_bytes, reader.searching
     assert offset == len(data)
     return found, problems
 
@@ -107,8 +107,10 @@ def test_what_is_written_is_read(
         entry.state, entry.redelivered = state, redelivered
         entry.expires_at, entry.deliveries = expires, deliveries
         written.append(entry)
-        flags = (KEPT if state != VOLATILE else 0) | (REDELIVERED if redelivered else 0)
-        flags |= PERSISTENT if message.persistent else 0
+        flags = (FLAG_DURABLE if state != VOLATILE else 0) | (
+            FLAG_REDELIVERED if redelivered else 0
+        )
+        flags |= FLAG_PERSISTENT if message.persistent else 0
         fields = (number * 3, expires, flags, deliveries)
         expected.append((*fields, message.address, message.header, message.body))
     found, problems = read(write(written), step)
@@ -146,7 +148,7 @@ def test_a_block_is_closed_when_it_is_large_enough() -> None:
         writer.add(make_entry(index, bytes(1000)))
     chunks = writer.take()
     assert max(map(len, chunks)) < SEGMENT_BLOCK_BYTES + 1100
-    assert writer.kept == 1000
+    assert writer.durable_count == 1000
 
 
 def test_a_large_body_is_not_copied() -> None:

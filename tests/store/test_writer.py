@@ -53,7 +53,7 @@ def small(position: int) -> Batch:
 def patient_writer(disk: Disk) -> JournalWriter:
     """One for which the disk of a busy machine is quick, too."""
     writer = JournalWriter(disk)
-    writer.quick_s = 1.0
+    writer.fast_write_s = 1.0
     return writer
 
 
@@ -82,11 +82,11 @@ async def test_once_the_disk_is_slow_a_thread_writes_again() -> None:
     writer = patient_writer(disk)
     await warm_up(writer)
     # Every write takes longer than this.
-    writer.quick_s = 0.0
+    writer.fast_write_s = 0.0
     await write(writer, small(100))
     await warm_up(writer)
     await write(writer, small(101))
-    writer.quick_s = 1.0
+    writer.fast_write_s = 1.0
     await write(writer, small(102))
     await write(writer, small(103))
     by_thread = ["journal"] * (TRIAL_WRITES + 2)
@@ -110,7 +110,7 @@ async def test_batches_that_the_event_loop_writes_share_a_mark() -> None:
 async def test_a_setting_leaves_all_to_the_thread() -> None:
     disk = Disk()
     writer = patient_writer(disk)
-    writer.is_direct = False
+    writer.allows_direct_writes = False
     await warm_up(writer)
     await write(writer, small(100))
     assert set(disk.threads) == {"journal"}

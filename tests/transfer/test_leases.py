@@ -7,7 +7,7 @@ from pamqp.commands import Queue
 
 from amqbroker.core.cluster_api import Redirect
 from amqbroker.errors import AmqpError
-from amqbroker.sessions.leader_changes import leave
+from amqbroker.sessions.leader_changes import release_queue
 from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
 from amqbroker.transfer.leases import LEASE_BYTES_MAX, Lease, Leases
 from tests.cluster.nodes import MemoryCluster
@@ -56,25 +56,25 @@ def test_what_is_there_comes_at_once(ch: Channel, lender: Lender, house: House) 
     ch.fill("q", b"1", b"2", b"3")
     lease = lender.open(count=2)
     assert bodies(lease) == [b"1", b"2"]
-    lease.begin(60)
+    lease.start_expiry(60)
     assert ch.get_bodies("q") == [b"3"]
     assert lender.settle("a", 1, ACK)
     assert not lender.settle("a", 1, ACK)
     assert lender.settle("a", 2, REQUEUE)
     assert not lender.settle("a", 0, ACK)
     again = lender.open("b")
-    again.begin(60)
+    again.start_expiry(60)
     assert (again.taken[0].redelivered, house.queue("q").traffic.redelivered) == (True, 1)
     assert lender.settle("b", 0, REQUEUE)
-    assert lender.open("b", 1).begin(60)
-    assert lender.open("c").begin(60) == []
+    assert lender.open("b", 1).start_expiry(60)
+    assert lender.open("c").start_expiry(60) == []
     assert lender.settle("b", 0, REQUEUE)
-    assert not any(lender.leases.knows(name) for name in "abc")
+    assert not any(lender.leases.exists(name) for name in "abc")
     message = ch.must_get("q")
     assert (message.body, message.redelivered) == (b"2", True)
     ch.ack(2)
     ch.sync("q")
-    assert (house.queue("q").unacked_count, lender.leases.lent) == (0, 0)
+    assert (house.queue("q").unacked_count, lender.leases.leased_count) == (0, 0)
     assert core(house.node).timers.next_deadline() is None
 
 
@@ -98,7 +98,7 @@ def test_one_who_waits_hears_once_of_all_that_a_turn_has(
     house.paused = False
     house.run()
     assert (lender.heard, bodies(lease)) == (1, [b"1", b"2"])
-    lease.begin(60)
+    lease.start_expiry(60)
     ch.publish(b"3", key="q")
     assert bodies(lease) == [b"1", b"2"]
     assert lender.leases.waiting == 0
@@ -111,7 +111,7 @@ def test_a_lease_that_is_settled_while_it_waits_gives_nothing(
     ch.fill("q", b"1", b"2")
     lease = lender.open()
     assert lender.settle("a", 0, REQUEUE)
-    assert lease.begin(10) == []
+    assert lease.start_expiry(10) == []
     assert house.queue("q").ready_count() == 2
 
 
@@ -122,7 +122,7 @@ def test_a_lease_that_has_ended_leaves_the_next_one_of_its_name_alone(
     first = lender.open()
     lender.settle("a", 0, REQUEUE)
     lender.open()
-    assert first.begin(10) == []
+    assert first.start_expiry(10) == []
     ch.publish(b"1", key="q")
     assert lender.settle("a", 1, ACK)
     assert lender.settle("a", 0, REQUEUE)
@@ -151,12 +151,12 @@ def test_a_lease_without_messages_awaits_the_disk_and_no_other_consumer() -> Non
     ch.expect_delivery(b"1")
     house.disk_is_slow = True
     lease = lender.open()
-    assert not lease.must_come()
+    assert not lease.is_awaiting_page_in()
     ch.cancel("c")
-    assert lease.must_come()
+    assert lease.is_awaiting_page_in()
     house.disk_is_slow = False
     house.run()
-    assert (bodies(lease), lease.must_come()) == ([b"2", b"3"], False)
+    assert (bodies(lease), lease.is_awaiting_page_in()) == ([b"2", b"3"], False)
 
 
 def test_consumers_and_waiting_leases_take_turns(ch: Channel, lender: Lender, house: House) -> None:
@@ -179,7 +179,7 @@ def test_what_is_not_settled_in_time_goes_back_to_its_place(
 ) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2", b"3")
-    lender.open().begin(10)
+    lender.open().start_expiry(10)
     lender.settle("a", 2, ACK)
     house.advance(9)
     assert ch.get_bodies("q") == []
@@ -195,7 +195,7 @@ def test_only_messages_that_were_not_settled_in_time_have_failed(
     waits = {"x-delayed-retry-type": "failed", "x-delayed-retry-min": 60_000}
     ch.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum", **waits})
     ch.fill("q", b"1", b"2")
-    lender.open().begin(10)
+    lender.open().start_expiry(10)
     lender.settle("a", 1, REQUEUE)
     assert ch.get_bodies("q") == [b"1"]
     house.advance(11)
@@ -210,7 +210,7 @@ def test_rejected_messages_are_dead_letters(ch: Channel, lender: Lender) -> None
         "q", arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     )
     ch.fill("q", b"1", b"2")
-    lender.open().begin(10)
+    lender.open().start_expiry(10)
     assert lender.settle("a", 0, REJECT)
     assert ch.get_bodies("dead") == [b"1", b"2"]
 
@@ -218,7 +218,7 @@ def test_rejected_messages_are_dead_letters(ch: Channel, lender: Lender) -> None
 def test_what_a_lease_settles_is_a_part_of_the_turn(ch: Channel, lender: Lender) -> None:
     ch.declare_queue("q")
     ch.fill("q", *[b"m"] * 50)
-    lender.open(count=50).begin(10)
+    lender.open(count=50).start_expiry(10)
     turn = lender.leases.broker.turn
     before = turn.work
     lender.leases.settle(lender.house.queue("q"), "a", 0, ACK)
@@ -228,25 +228,25 @@ def test_what_a_lease_settles_is_a_part_of_the_turn(ch: Channel, lender: Lender)
 def test_a_wait_that_ends_leaves_an_auto_delete_queue_alone(ch: Channel, lender: Lender) -> None:
     """Only real consumers count: their last one takes the queue with it."""
     ch.declare_queue("q", auto_delete=True)
-    lender.open().begin(10)
+    lender.open().start_expiry(10)
     ch.consume("q", "c")
     lease = lender.open()
     ch.cancel("c")
     assert ch.queue_exists("q")
-    lease.begin(10)
+    lease.start_expiry(10)
     assert not ch.queue_exists("q")
 
 
 def test_a_queue_that_goes_ends_the_wait(ch: Channel, lender: Lender, house: House) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1")
-    lender.open("a", 1).begin(10)
+    lender.open("a", 1).start_expiry(10)
     waiting = lender.open("b")
     ch.delete_queue("q")
     assert (lender.heard, waiting.is_waiting) == (2, False)
-    assert waiting.begin(10) == []
+    assert waiting.start_expiry(10) == []
     house.advance(11)
-    assert (lender.leases.lent, lender.leases.held()) == (0, [])
+    assert (lender.leases.leased_count, lender.leases.held()) == (0, [])
 
 
 def test_one_lease_does_not_take_all_memory(ch: Channel, lender: Lender, house: House) -> None:
@@ -285,19 +285,19 @@ def test_deliveries_are_counted_and_traced(ch: Channel, lender: Lender, house: H
     house.advance(1)
     ch.fill("q", b"1")
     house.advance(3)
-    lender.open().begin(10)
+    lender.open().start_expiry(10)
     assert core(house.node).turn.waits.seconds == 3
     assert ch.get_bodies("copies") == [b"1"]
     lender.settle("a", 1, ACK)
     for traffic in (house.queue("q").traffic, house.vhost().traffic):
-        assert (traffic.got - traffic.got_no_ack, traffic.acknowledged) == (1, 1)
+        assert (traffic.gets - traffic.gets_no_ack, traffic.acknowledged) == (1, 1)
 
 
 def test_the_node_knows_what_is_out(ch: Channel, lender: Lender, house: House) -> None:
     """It moves messages out of old journal files, wherever they are."""
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"1")
-    lender.open().begin(10)
+    lender.open().start_expiry(10)
     assert lender.leases in core(house.node).holders()
     assert [entry.message.body for entry in lender.leases.held()] == [b"1"]
 
@@ -308,19 +308,19 @@ def test_a_queue_that_another_node_leads_ends_its_leases(
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2")
     house.is_unfinished = True
-    lender.open("a", 1).begin(10)
+    lender.open("a", 1).start_expiry(10)
     lease = lender.open("b")
     heard = lender.heard
-    held = leave(core(house.node), house.queue("q"))
+    held = release_queue(core(house.node), house.queue("q"))
     assert [(entry.message.body, entry.outstanding) for entry in held] == [
         (b"1", False),
         (b"2", False),
     ]
     assert lender.heard == heard + 1
-    assert lease.begin(10) == []
+    assert lease.start_expiry(10) == []
     assert not lender.settle("a", 1, ACK)
-    assert (lender.leases.lent, lender.leases.waiting) == (0, 0)
-    assert not lender.leases.knows("a")
+    assert (lender.leases.leased_count, lender.leases.waiting) == (0, 0)
+    assert not lender.leases.exists("a")
     assert core(house.node).timers.next_deadline() is None
 
 
@@ -329,10 +329,10 @@ def test_messages_that_are_out_go_to_disk_if_memory_is_short(
 ) -> None:
     ch.declare_queue("q")
     ch.fill("q", *[bytes(1000)] * 5)
-    lender.open().begin(10)
+    lender.open().start_expiry(10)
     memory = core(house.node).memory
     assert memory.bytes > 5000
-    memory.bytes_max, memory.back_count_min = 0, 2
+    memory.bytes_max, memory.segment_count_min = 0, 2
     ch.sync("q")
     house.advance(1)
     assert memory.bytes == 0

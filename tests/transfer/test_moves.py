@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic
 
-from amqbroker.sessions.leader_changes import leave
+from amqbroker.sessions.leader_changes import release_queue
 from amqbroker.transfer import moves
 from amqbroker.transfer.moves import Move
 from amqbroker.transfer.selection import Selection
@@ -25,9 +25,9 @@ def begin(house: House, source: str, target: str = "", **where: object) -> Move:
 
 def carry_out(house: House, move: Move, count: int = 100) -> int:
     """Take so many messages, and let go of those that have arrived; how many did not."""
-    move.take(count, 1000)
+    move.send_batch(count, 1000)
     house.run()
-    assert move.is_answered()
+    assert move.is_batch_resolved()
     refused = len(move.settle())
     house.run()
     return refused
@@ -66,7 +66,7 @@ def test_a_moved_message_is_counted_and_keeps_its_secrets(ch: Channel, house: Ho
     assert ch.must_get("other", no_ack=True).properties.headers == {"h": 1}
     assert core(house.node).turn.waits.seconds == 3
     for traffic in (house.queue("q").traffic, house.vhost().traffic):
-        assert (traffic.got, traffic.acknowledged) == (1, 1)
+        assert (traffic.gets, traffic.acknowledged) == (1, 1)
 
 
 def test_a_moved_message_expires_in_its_new_queue(ch: Channel, house: House) -> None:
@@ -90,7 +90,7 @@ def test_messages_move_from_disk() -> None:
     ch.fill("q", b"1", b"2", b"3")
     move = begin(house, "q", "other")
     for _ in range(4):
-        move.take(100, 1000)
+        move.send_batch(100, 1000)
         house.run()
         assert not move.is_waiting
         move.settle()
@@ -114,10 +114,10 @@ def test_messages_that_a_move_holds_go_to_disk_if_memory_is_short(
     ch.fill("q", *[bytes(1000)] * 5)
     move = begin(house, "q", routing_key="none")
     before = core(house.node).turn.work
-    move.take(100, 1000)
+    move.send_batch(100, 1000)
     assert core(house.node).turn.work >= before + 5
     memory = core(house.node).memory
-    memory.bytes_max, memory.back_count_min = 0, 2
+    memory.bytes_max, memory.segment_count_min = 0, 2
     ch.sync("q")
     house.advance(1)
     assert memory.bytes == 0
@@ -216,12 +216,12 @@ def test_a_message_leaves_when_the_disk_has_it(ch: Channel, house: House) -> Non
     ch.fill("q", b"1", properties=PERSISTENT)
     house.disk_is_slow = True
     move = begin(house, "q", "other")
-    move.take(100, 100)
+    move.send_batch(100, 100)
     house.run()
-    assert not move.is_answered()
+    assert not move.is_batch_resolved()
     house.disk_is_slow = False
     house.run()
-    assert move.is_answered()
+    assert move.is_batch_resolved()
     move.end()
     assert (move.moved, ch.get_bodies("other"), ch.get_bodies("q")) == (1, [b"1"], [])
 
@@ -232,7 +232,7 @@ def test_a_move_that_ends_early_returns_what_may_be_nowhere(ch: Channel, house: 
     ch.fill("q", b"1", properties=PERSISTENT)
     house.disk_is_slow = True
     move = begin(house, "q", "other")
-    move.take(100, 100)
+    move.send_batch(100, 100)
     move.end()
     house.disk_is_slow = False
     house.run()
@@ -247,14 +247,14 @@ def waiting_for_the_disk() -> tuple[SmallHouse, Move]:
     ch.fill("q", b"1", b"2", properties=PERSISTENT)
     house.disk_is_slow = True
     move = begin(house, "q")
-    assert (move.take(100, 100), move.is_waiting) == (0, True)
+    assert (move.send_batch(100, 100), move.is_waiting) == (0, True)
     return house, move
 
 
 def test_a_move_does_not_wait_for_the_disk_if_another_node_leads() -> None:
     house, move = waiting_for_the_disk()
-    leave(core(house.node), house.queue("q"))
-    assert (move.is_waiting, move.is_over()) == (False, True)
+    release_queue(core(house.node), house.queue("q"))
+    assert (move.is_waiting, move.is_aborted()) == (False, True)
 
 
 def test_a_move_that_ends_while_it_waits_for_the_disk_takes_nothing() -> None:
@@ -269,20 +269,20 @@ def test_a_move_that_ends_while_it_waits_for_the_disk_takes_nothing() -> None:
 def test_a_move_ends_with_its_queue_and_with_too_much_to_hold(
     ch: Channel, house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(moves, "HELD_MAX", 2)
+    monkeypatch.setattr(moves, "SKIPPED_MAX", 2)
     ch.declare_queue("q")
     ch.declare_queue("other")
     ch.fill("q", b"1", b"2", b"3")
     move = begin(house, "q", "other", routing_key="none")
     carry_out(house, move)
-    assert move.is_over()
+    assert move.is_aborted()
     move.end()
     assert ch.get_bodies("q") == [b"1", b"2", b"3"]
     gone = begin(house, "q", "other", routing_key="none")
     ch.fill("q", b"1")
-    gone.take(1, 1)
+    gone.send_batch(1, 1)
     ch.delete_queue("q")
-    assert (gone.is_over(), gone.take(1, 1)) == (True, 0)
+    assert (gone.is_aborted(), gone.send_batch(1, 1)) == (True, 0)
     gone.end()
 
 
@@ -292,13 +292,13 @@ def test_another_leader_gets_all_that_the_move_has(ch: Channel, house: House, ke
     ch.declare_queue("other")
     ch.fill("q", b"1", b"2")
     move = begin(house, "q", "other", routing_key=key)
-    move.take(10, 1)
+    move.send_batch(10, 1)
     queue = house.queue("q")
-    (entry,) = leave(core(house.node), queue)
+    (entry,) = release_queue(core(house.node), queue)
     assert (entry.message.body, entry.outstanding, queue.unacked_count) == (b"1", False, 0)
-    assert (move.is_over(), move.held()) == (True, [])
+    assert (move.is_aborted(), move.held()) == (True, [])
     move.end()
-    queue.come_back([entry])
+    queue.make_ready([entry])
     assert ch.get_bodies("q") == [b"1", b"2"]
 
 
@@ -357,8 +357,8 @@ def test_a_move_also_counts_the_drops_that_its_target_has_yet_to_make(
     ch.declare_queue("other", durable=True, arguments=arguments)
     ch.fill("q", b"1", b"2", b"3", properties=PERSISTENT)
     move = begin(house, "q", "other")
-    move.take(3, 3)
+    move.send_batch(3, 3)
     # Until the messages are on disk, they push out no others.
-    move.targets.look()
+    move.targets.update_drop_counts()
     assert move.targets.dropped() == 2
     move.end()

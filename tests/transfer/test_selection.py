@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from amqbroker.errors import AmqpError
-from amqbroker.queues.dead_letters import Death, make_letter, origin_of, unmarked
+from amqbroker.queues.dead_letters import Death, build_dead_letter, demote_marker, origin_of
 from amqbroker.transfer.selection import Selection
 from amqbroker.wire.properties import encode_header
 from tests.core.house import make_message
@@ -18,11 +18,11 @@ def message_with(headers, key="orders.new"):
 
 
 def dead(message, queue="q", reason="rejected"):
-    return make_letter(message, Death(queue, reason, 1, "dlx", "elsewhere", True)).message
+    return build_dead_letter(message, Death(queue, reason, 1, "dlx", "elsewhere", True)).message
 
 
 def has(fields, message):
-    return Selection(fields).has(message, origin_of(message.header))
+    return Selection(fields).matches(message, origin_of(message.header))
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def test_the_last_death_counts():
 
 def test_a_publisher_cannot_say_where_its_message_died():
     forged = dead(message_with({}))
-    forged.header = unmarked(forged.header)
+    forged.header = demote_marker(forged.header)
     assert origin_of(forged.header) is None
 
 

@@ -15,8 +15,8 @@ from amqbroker.wire.handshake import (
     MORE,
     PROTOCOL_HEADER,
     REFUSED,
+    ClientHello,
     Handshake,
-    Introduction,
     Offer,
     check_header,
     login_refused,
@@ -38,8 +38,8 @@ def tuning(channel_max: int = 2047, frame_max: int = 131072) -> Handshake:
     return handshake
 
 
-def introduction(properties: FieldTable) -> Introduction:
-    return Introduction(methods.ConnectionStartOk(client_properties=properties))
+def introduction(properties: FieldTable) -> ClientHello:
+    return ClientHello(methods.ConnectionStartOk(client_properties=properties))
 
 
 def test_the_whole_way() -> None:
@@ -125,7 +125,7 @@ def test_a_response_that_is_not_text_comes_as_it_was() -> None:
     start_ok = methods.ConnectionStartOk(response="\x00u\x00\udcff\u00e9")
     read = methods.decode_method(methods.encode_method(0, start_ok)[7:-1])
     assert isinstance(read, methods.ConnectionStartOk)
-    assert Introduction(read).response == b"\x00u\x00\xff\xc3\xa9"
+    assert ClientHello(read).response == b"\x00u\x00\xff\xc3\xa9"
 
 
 def test_a_client_introduces_itself() -> None:

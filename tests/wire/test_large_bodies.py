@@ -59,7 +59,7 @@ def test_the_end_of_a_large_frame_is_checked(missing: int) -> None:
     parser = make()
     stream = message_of(frame_of(3, 1, OCTETS[:SIZE]), body_size=SIZE)[:-1] + b"\xcd"
     assert read(parser, stream, [len(stream) - 1 - missing]) == []
-    assert parser.lost
+    assert parser.framing_lost
     assert parser.error is not None
     assert parser.error.code == FRAME_ERROR
     assert "type 3, first 16 octets = <<" in parser.error.reply_text
@@ -74,4 +74,4 @@ def test_a_channel_that_is_closed_in_the_middle_of_a_large_frame() -> None:
     assert parser.receive(stream[-50:] + HEARTBEAT) == []
     assert parser.error is not None
     assert parser.error.code == UNEXPECTED_FRAME
-    assert not parser.lost
+    assert not parser.framing_lost

@@ -265,7 +265,7 @@ def test_only_the_close_handshake_is_read_after_an_error(cut: int) -> None:
     assert isinstance(close.frame, methods.ConnectionClose)
     assert isinstance(close_ok, Method)
     assert isinstance(close_ok.frame, methods.ConnectionCloseOk)
-    assert not parser.lost
+    assert not parser.framing_lost
 
 
 @pytest.mark.parametrize(
@@ -276,7 +276,7 @@ def test_nothing_is_read_after_a_stream_is_lost(rubbish: bytes) -> None:
     parser = make()
     parser.receive(publish() + publish() + rubbish + CLOSE)
     parser.receive(CLOSE)
-    assert parser.lost
+    assert parser.framing_lost
     assert parser.after_error == []
     assert parser.error is not None
     assert parser.error.code == UNEXPECTED_FRAME

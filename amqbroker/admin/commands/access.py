@@ -64,23 +64,23 @@ class AccessCommands:
         commands.add(On.CONTROLLER, self.change_password)
         commands.add(On.CONTROLLER, self.set_policy)
         commands.add(On.CONTROLLER, self.set_operator_policy)
-        self._add_change(On.CONTROLLER, users.delete_user, users.note)
-        self._add_change(On.CONTROLLER, users.clear_password, users.note)
-        self._add_change(On.CONTROLLER, users.set_user_tags, users.note)
-        self._add_change(On.CONTROLLER, users.set_user_limits, users.note)
-        self._add_change(On.CONTROLLER, users.clear_user_limits, users.note)
-        self._add_change(On.CONTROLLER, users.set_permissions, users.note)
-        self._add_change(On.CONTROLLER, users.clear_permissions, users.note)
-        self._add_change(On.CONTROLLER, users.set_topic_permissions, users.note)
-        self._add_change(On.CONTROLLER, users.clear_topic_permissions, users.note)
-        self._add_change(On.CONTROLLER, vhosts.add_vhost, vhosts.note)
+        self._add_change(On.CONTROLLER, users.delete_user, users.config_warning)
+        self._add_change(On.CONTROLLER, users.clear_password, users.config_warning)
+        self._add_change(On.CONTROLLER, users.set_user_tags, users.config_warning)
+        self._add_change(On.CONTROLLER, users.set_user_limits, users.config_warning)
+        self._add_change(On.CONTROLLER, users.clear_user_limits, users.config_warning)
+        self._add_change(On.CONTROLLER, users.set_permissions, users.config_warning)
+        self._add_change(On.CONTROLLER, users.clear_permissions, users.config_warning)
+        self._add_change(On.CONTROLLER, users.set_topic_permissions, users.config_warning)
+        self._add_change(On.CONTROLLER, users.clear_topic_permissions, users.config_warning)
+        self._add_change(On.CONTROLLER, vhosts.add_vhost, vhosts.config_warning)
         self._add_change(
-            On.CONTROLLER, vhosts.update_vhost, vhosts.note, name="update_vhost_metadata"
+            On.CONTROLLER, vhosts.update_vhost, vhosts.config_warning, name="update_vhost_metadata"
         )
-        self._add_change(On.CONTROLLER, vhosts.set_vhost_tags, vhosts.note)
-        self._add_change(On.CONTROLLER, vhosts.delete_vhost, vhosts.note)
-        self._add_change(On.CONTROLLER, vhosts.set_vhost_limits, vhosts.note)
-        self._add_change(On.CONTROLLER, vhosts.clear_vhost_limits, vhosts.note)
+        self._add_change(On.CONTROLLER, vhosts.set_vhost_tags, vhosts.config_warning)
+        self._add_change(On.CONTROLLER, vhosts.delete_vhost, vhosts.config_warning)
+        self._add_change(On.CONTROLLER, vhosts.set_vhost_limits, vhosts.config_warning)
+        self._add_change(On.CONTROLLER, vhosts.clear_vhost_limits, vhosts.config_warning)
         self._add_change(On.CONTROLLER, policies.clear_policy)
         self._add_change(On.CONTROLLER, policies.clear_operator_policy)
         self._add_change(On.CONTROLLER, parameters.set_parameter, _no_effect_note)
@@ -121,7 +121,7 @@ class AccessCommands:
         self, change: Callable[[Broker], int], name: str, note: Note = _no_note
     ) -> Result:
         """Apply a change to the named object and wait until it is durable."""
-        await self._runner.wait_durable(await self._runner.carry_out(change))
+        await self._runner.wait_durable(await self._runner.administer_across_turns(change))
         text = note(self._runner.node.broker, name)
         return {"note": text} if text else {}
 
@@ -136,7 +136,7 @@ class AccessCommands:
         """Create a user with a password, a password hash, or no password."""
         stored = None if no_password else await self._hash(password, password_hash)
         return await self._apply(
-            lambda broker: users.add_user(broker, name, stored, tags), name, users.note
+            lambda broker: users.add_user(broker, name, stored, tags), name, users.config_warning
         )
 
     async def change_password(
@@ -145,7 +145,7 @@ class AccessCommands:
         """Replace a user's password, given as plaintext or as a hash."""
         stored = await self._hash(password, password_hash)
         return await self._apply(
-            lambda broker: users.change_password(broker, name, stored), name, users.note
+            lambda broker: users.change_password(broker, name, stored), name, users.config_warning
         )
 
     async def _hash(self, password: str, stored: str) -> str:

@@ -26,7 +26,7 @@ logger = logging.getLogger("amqbroker")
 
 
 @final
-class AlarmLimits:
+class AlarmCommands:
     """The commands that change alarm limits or force an alarm."""
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
@@ -48,9 +48,9 @@ class AlarmLimits:
         if resource not in (alarms.MEMORY, alarms.DISK):
             raise CommandError(BAD_ARGUMENT, f"unknown resource '{resource}': use memory or disk")
         state = self._runner.node.broker.alarms
-        state.raised = [each for each in state.raised if each != resource]
+        state.forced = [each for each in state.forced if each != resource]
         if on:
-            state.raised.append(resource)
+            state.forced.append(resource)
         logger.warning("the %s alarm was %s by command", resource, "raised" if on else "cleared")
         check_alarms(self._runner)
         return {}

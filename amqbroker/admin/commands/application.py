@@ -5,15 +5,15 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final
 
-from amqbroker.admin.commands.node import greeting
+from amqbroker.admin.commands.node import server_info
 from amqbroker.admin.registry import BAD_DATA, STOPPED, CommandError, Commands, On, Result
 from amqbroker.config import ConfigError
-from amqbroker.config.display import shown
+from amqbroker.config.display import redacted_settings
 
 if TYPE_CHECKING:
     from amqbroker.server.application import Application
 
-IS_STOPPED: Final = "the broker was stopped by stop_app: run start_app to start it"
+STOPPED_TEXT: Final = "the broker was stopped by stop_app: run start_app to start it"
 
 logger = logging.getLogger("amqbroker")
 
@@ -33,13 +33,13 @@ def add_application_commands(commands: Commands, application: Application) -> No
 
 def commands_while_stopped(application: Application) -> Commands:
     """Return the commands that are available between `stop_app` and `start_app`."""
-    commands = Commands(CommandError(STOPPED, IS_STOPPED))
+    commands = Commands(CommandError(STOPPED, STOPPED_TEXT))
 
     async def ping() -> Result:
-        return {**greeting(commands), "running": False, "failure": application.failure}
+        return {**server_info(commands), "running": False, "failure": application.failure}
 
     async def environment() -> Result:
-        return shown(application.config)
+        return redacted_settings(application.config)
 
     async def start_app() -> Result:
         try:
@@ -50,7 +50,7 @@ def commands_while_stopped(application: Application) -> Commands:
 
     async def shutdown() -> Result:
         logger.info("shutting down on the shutdown command")
-        application.end()
+        application.request_exit()
         return {}
 
     commands.add(On.NAMED_NODE, ping)

@@ -21,10 +21,10 @@ from amqbroker.cluster.definitions.log import NONE
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.replication.critical_queues import (
     endangered_queues,
-    has_one_copy,
-    refusing_alone,
+    is_unreplicated,
+    queues_needing_peers,
 )
-from amqbroker.core.apply_definitions import follow
+from amqbroker.core.apply_definitions import apply_definition
 from amqbroker.core.broker import Broker
 from amqbroker.queues.arguments import queue_type
 from amqbroker.queues.placement import ELSEWHERE
@@ -39,7 +39,7 @@ CUT_OFF: Final = "cut off"
 # The maximum number of queue names in an error message.
 NAMES_SHOWN: Final = 5
 # The timeout for each step that `take_over` and `renew_cluster` wait for.
-TAKE_OVER_S: Final = 10.0
+TAKEOVER_TIMEOUT_S: Final = 10.0
 
 
 @final
@@ -73,7 +73,7 @@ class ClusterCommands:
 
         def apply(broker: Broker) -> int:
             for key, value in changes:
-                follow(broker, b64decode(key), b64decode(value), is_transient=False)
+                apply_definition(broker, b64decode(key), b64decode(value), is_transient=False)
             return int(broker.journal.position)
 
         if changes:
@@ -92,7 +92,7 @@ class ClusterCommands:
         """Report the cluster's members as this node knows them."""
         register = self._cluster.election.register
         members: list[Result] = []
-        for member in [] if register is None else register.known():
+        for member in [] if register is None else register.known_nodes():
             status = self._others.statuses.of(member.id)
             members.append(
                 {
@@ -102,10 +102,10 @@ class ClusterCommands:
                     "running": self._others.is_up(member.id),
                     "controller": register is not None and member.id == register.controller,
                     "draining": status.is_draining,
-                    "leads": status.leads,
-                    "lacking": status.lacking,
+                    "leads": status.leader_count,
+                    "lacking": status.under_replicated_count,
                     "memory_alarm": status.memory_is_low,
-                    "disk_alarm": status.disk_is_short,
+                    "disk_alarm": status.disk_is_low,
                     "disk_hangs": status.disk_hangs,
                 }
             )
@@ -120,7 +120,7 @@ class ClusterCommands:
         }
 
     def _is_coordinator_available(self) -> bool:
-        return self._coordination.answers() and not self._cluster.election.is_stuck
+        return self._coordination.is_available() and not self._cluster.election.is_stuck
 
     async def endangered_queues(self) -> Result:
         """List the durable queues that would become unavailable without this node.
@@ -139,7 +139,7 @@ class ClusterCommands:
                     "name": queue.name,
                     "vhost": "" if queue.vhost is None else queue.vhost.name,
                     "type": queue_type(queue.arguments),
-                    "only_copy": has_one_copy(queue),
+                    "only_copy": is_unreplicated(queue),
                 }
                 for queue in queues
             ],
@@ -157,7 +157,7 @@ class ClusterCommands:
 
         def let_lead(_broker: Broker) -> tuple[int, int]:
             placements = self._others.placements
-            waiting = placements.without_leader(member)
+            waiting = placements.leaderless_queues(member)
             if waiting and not force:
                 text = (
                     f"{len(waiting)} queues are waiting for nodes that are down, and node "
@@ -167,8 +167,8 @@ class ClusterCommands:
                 )
                 raise CommandError(REFUSED, text)
             for queue in waiting:
-                placements.force(queue, member)
-            return len(waiting), int(_broker.journal.covers())
+                placements.force_leader(queue, member)
+            return len(waiting), int(_broker.journal.barrier_position())
 
         queues, position = self._runner.administer(let_lead)
         await self._runner.wait_durable(position)
@@ -183,7 +183,7 @@ class ClusterCommands:
             raise CommandError(REFUSED, f"node '{node}' is running: stop it first")
 
         def forget(broker: Broker) -> tuple[int, int]:
-            lost = self._others.placements.lost_with(member)
+            lost = self._others.placements.queues_lost_with(member)
             if lost and not force:
                 text = (
                     f"{len(lost)} queues exist only on node '{node}' and would be deleted with all "
@@ -222,7 +222,7 @@ class ClusterCommands:
         if self._cluster.election.cluster_id and self._cluster.commits.log.newest.is_same(NONE):
             text = "this node never received the cluster's definitions and would delete all queues"
             raise CommandError(REFUSED, f"{text}: use another node")
-        with anyio.move_on_after(TAKE_OVER_S):
+        with anyio.move_on_after(TAKEOVER_TIMEOUT_S):
             while not self._cluster.commits.has_stored_all():
                 await self._runner.wait_turn()
             return
@@ -241,7 +241,7 @@ class ClusterCommands:
             raise CommandError(REFUSED, f"{text}: use let_lead")
         await self._require_durable_definitions()
         names = [each.name for each in register.members.values() if each.id != election.me.id]
-        warning = refusal_warning(self._runner.node.broker, others.home)
+        warning = refusal_warning(self._runner.node.broker, others.node_id)
         if not force:
             text = (
                 f"this node may lack the latest definitions and messages, which are on: "
@@ -255,7 +255,7 @@ class ClusterCommands:
             return sum(_is_mirrored_here(queue, others) for queue in broker.queues_by_id.values())
 
         queues = self._runner.administer(take_over)
-        with anyio.move_on_after(TAKE_OVER_S):
+        with anyio.move_on_after(TAKEOVER_TIMEOUT_S):
             await self._runner.wait_turn()
             while not self._cluster.nodes.is_controller:
                 await self._runner.wait_turn()
@@ -264,7 +264,7 @@ class ClusterCommands:
 
         def lead(_broker: Broker) -> None:
             # Queues that this node knows to be in sync need no `let_lead` from the operator.
-            others.placements.lead_alone(others.home)
+            others.placements.force_lead_all(others.node_id)
 
         self._runner.administer(lead)
         return {"queues": queues, "warning": warning}
@@ -273,14 +273,18 @@ class ClusterCommands:
 def _is_mirrored_here(queue: Queue, others: ClusterGateway) -> bool:
     """Return whether this node has a replica of the queue but is not its leader."""
     placement = queue.placement
-    return placement is not None and queue.role == ELSEWHERE and others.home in placement.copies
+    return (
+        placement is not None and queue.role == ELSEWHERE and others.node_id in placement.replicas
+    )
 
 
 def refusal_warning(broker: Broker, node: str) -> str:
     """Return a warning about the queues that refuse publishes while this node is alone, or ""."""
-    refusing = refusing_alone(broker, node)
-    queues = [queue for queue in refusing if not queue.delays]
-    exchanges = {queue.rules.dead_letter_exchange or "" for queue in refusing if queue.delays}
+    refusing = queues_needing_peers(broker, node)
+    queues = [queue for queue in refusing if not queue.is_delay_queue]
+    exchanges = {
+        queue.rules.dead_letter_exchange or "" for queue in refusing if queue.is_delay_queue
+    }
     affected: list[str] = []
     if queues:
         affected.append(f"{len(queues)} queues ({_format_queue_names(queues)})")

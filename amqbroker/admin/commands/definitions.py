@@ -24,17 +24,17 @@ from amqbroker.admin.registry import (
     Result,
     Rows,
 )
-from amqbroker.management.definitions.export import head, items
+from amqbroker.management.definitions.export import items, version_fields
 from amqbroker.management.definitions.importer import DefinitionsImport
-from amqbroker.server.definitions_file import report, shortened
+from amqbroker.server.definitions_file import log_import, truncate_lines
 from amqbroker.server.runner import Runner
 
 # The section name for top-level fields that are not lists.
-HEAD: Final = ""
+HEADER_SECTION: Final = ""
 
 
 @final
-class Definitions:
+class DefinitionsCommands:
     """The commands `export_definitions` and `import_definitions`."""
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
@@ -49,7 +49,7 @@ class Definitions:
         broker = self._runner.node.broker
 
         def rows() -> Iterator[list[object]]:
-            yield [HEAD, head(broker, __version__)]
+            yield [HEADER_SECTION, version_fields(broker, __version__)]
             for section, item in items(broker):
                 yield [section, item]
 
@@ -69,16 +69,16 @@ class Definitions:
         while _run_slice(checks):
             await anyio.lowlevel.checkpoint()
         if work.problems:
-            raise CommandError(BAD_DATA, "\n".join(shortened(work.problems)))
+            raise CommandError(BAD_DATA, "\n".join(truncate_lines(work.problems)))
         if work.losses and strict:
-            raise CommandError(BAD_DATA, "\n".join(shortened(work.losses)))
+            raise CommandError(BAD_DATA, "\n".join(truncate_lines(work.losses)))
         steps = _Steps(work.apply())
         while self._runner.administer(lambda _broker: _run_slice(steps)):
             await anyio.lowlevel.checkpoint()
-        self._runner.administer(lambda broker: report(broker, work))
+        self._runner.administer(lambda broker: log_import(broker, work))
         await self._runner.wait_durable(steps.position)
         if work.failures:
-            raise CommandError(FAILED, "\n".join(shortened(work.failures)))
+            raise CommandError(FAILED, "\n".join(truncate_lines(work.failures)))
         return {"imported": work.counts, "notes": work.notes, "losses": work.losses}
 
 

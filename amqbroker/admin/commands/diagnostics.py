@@ -8,7 +8,7 @@ import anyio.lowlevel
 
 from amqbroker.admin.commands.queues import checked_count
 from amqbroker.admin.registry import Commands, On, Rows
-from amqbroker.cluster.replication.critical_queues import has_one_copy
+from amqbroker.cluster.replication.critical_queues import is_unreplicated
 from amqbroker.core.broker import Broker
 from amqbroker.management import findings
 from amqbroker.management.actions import find_queue
@@ -21,12 +21,12 @@ from amqbroker.server.runner import Runner
 from amqbroker.sessions.consumer import ChannelConsumer
 
 # The number of queues or channels to inspect before yielding to the event loop.
-AT_ONCE: Final = 100
-UNACKNOWLEDGED: Final = (
+ITEMS_PER_SLICE: Final = 100
+UNACKNOWLEDGED_COLUMNS: Final = (
     *("consumer_tag", "channel_name", "age_s", "redelivered", "exchange", "routing_key"),
     "payload_bytes",
 )
-BLOCKED_GROUPS: Final = ("group", "messages_blocked")
+BLOCKED_GROUP_COLUMNS: Final = ("group", "messages_blocked")
 UNREPLICATED_SINCE: Final = 4
 
 
@@ -46,10 +46,12 @@ class DiagnosticCommands:
         broker = self._runner.node.broker
         vhosts = [find_vhost(broker, vhost)] if vhost else list(broker.vhosts.values())
         queues = [queue for each in vhosts for queue in each.queues.values()]
-        found = Findings(broker, has_one_copy if await self._should_report_unreplicated() else None)
+        found = Findings(
+            broker, is_unreplicated if await self._should_report_unreplicated() else None
+        )
         for index, queue in enumerate(queues):
             found.look(queue)
-            if index % AT_ONCE == AT_ONCE - 1:
+            if index % ITEMS_PER_SLICE == ITEMS_PER_SLICE - 1:
                 await anyio.lowlevel.checkpoint()
         return Rows(list(findings.COLUMNS), iter(found.rows()))
 
@@ -59,8 +61,8 @@ class DiagnosticCommands:
         This requires several nodes, all upgraded: an older node's web UI cannot display the
         finding.
         """
-        others = self._runner.node.broker.others
-        if others is None or others.lacks_release(UNREPLICATED_SINCE):
+        others = self._runner.node.broker.cluster
+        if others is None or others.why_unsupported(UNREPLICATED_SINCE):
             return False
         status = await self._commands.run_here("cluster_status", {})
         assert isinstance(status, dict), status
@@ -72,7 +74,7 @@ class DiagnosticCommands:
         broker = self._runner.node.broker
         queue = find_queue(broker, vhost, name)
         groups = states.blocked_groups(queue, checked_count(count))
-        return Rows(list(BLOCKED_GROUPS), iter([[key, size] for key, size in groups]))
+        return Rows(list(BLOCKED_GROUP_COLUMNS), iter([[key, size] for key, size in groups]))
 
     async def list_unacknowledged(self, vhost: str, name: str, count: int = 100) -> Rows:
         """List the oldest unacknowledged messages of a queue."""
@@ -83,11 +85,11 @@ class DiagnosticCommands:
             entries += [
                 entry for entry in states.unacknowledged_of(holder) if entry.line.queue is queue
             ]
-            if index % AT_ONCE == AT_ONCE - 1:
+            if index % ITEMS_PER_SLICE == ITEMS_PER_SLICE - 1:
                 await anyio.lowlevel.checkpoint()
         entries.sort(key=_index_of)
         rows = [_row(broker, entry) for entry in entries[:count]]
-        return Rows(list(UNACKNOWLEDGED), iter(rows))
+        return Rows(list(UNACKNOWLEDGED_COLUMNS), iter(rows))
 
 
 def _index_of(entry: QueueEntry) -> int:
@@ -100,9 +102,13 @@ def _row(broker: Broker, entry: QueueEntry) -> list[object]:
     row: list[object] = [consumer.tag if consumer else "", "", None, entry.redelivered]
     if isinstance(consumer, ChannelConsumer):
         channel = consumer.channel
-        age = channel.deliveries.age(broker.now, entry.delivery_tag) if channel.deliveries else 0.0
+        age = (
+            channel.delivery_times.age(broker.now, entry.delivery_tag)
+            if channel.delivery_times
+            else 0.0
+        )
         row[1:3] = channel_name(channel), age
-    if message.is_absent():
+    if message.is_evicted():
         # The message is paged out, so its routing information and size are unknown.
         return [*row, None, None, None]
     end = 1 + message.address[0]

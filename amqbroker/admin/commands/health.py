@@ -12,7 +12,7 @@ from typing import Final, final
 from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.admin.registry import On, Result
 from amqbroker.cluster.gateway import ClusterGateway
-from amqbroker.cluster.replication.lagging import queues_behind
+from amqbroker.cluster.replication.lagging import lagging_queues
 from amqbroker.node import Node
 from amqbroker.server.listeners import Listeners
 
@@ -38,8 +38,8 @@ class Health:
         return {"live": not failure, "ready": not reason, "reason": reason}
 
     def _why_not_serving(self) -> str:
-        others = self._node.broker.others
-        if not self._node.serves:
+        others = self._node.broker.cluster
+        if not self._node.is_serving:
             return STARTING if others is None else f"{STARTING}: it has not joined its cluster yet"
         if self._admin.under_maintenance:
             return "the node is draining"
@@ -51,9 +51,9 @@ class Health:
 
     def _why_behind(self) -> str:
         broker = self._node.broker
-        if self._has_caught_up or not isinstance(broker.others, ClusterGateway):
+        if self._has_caught_up or not isinstance(broker.cluster, ClusterGateway):
             return ""
-        behind = queues_behind(broker, broker.others.nodes)
+        behind = lagging_queues(broker, broker.cluster.nodes)
         if behind:
             # Omit the queue names, because health probes are unauthenticated.
             return f"the node is catching up: {len(behind):,} of its replicas are not in sync"

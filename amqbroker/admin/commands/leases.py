@@ -26,25 +26,25 @@ from amqbroker.admin.registry import (
 from amqbroker.core.broker import Broker
 from amqbroker.errors import AmqpError
 from amqbroker.management import actions
-from amqbroker.management.errors import REFUSED, refusal
+from amqbroker.management.errors import REFUSED, refused_error
 from amqbroker.management.lookup import find_vhost
 from amqbroker.queues.queue import Queue
 from amqbroker.server.runner import Runner
 from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
-from amqbroker.transfer.leases import Lease, Leases, Lent
+from amqbroker.transfer.leases import Lease, LeasedMessage, Leases
 
 COUNT_MAX: Final = 1000
 # This must be shorter than the timeout for commands forwarded between nodes.
 WAIT_S_MAX: Final = 300
-RETURN_S_MAX: Final = 86_400
+LEASE_DURATION_S_MAX: Final = 86_400
 NAME_LENGTH_MAX: Final = 64
 # Per-node limits on waiting requests and on unsettled leased messages.
 WAITING_MAX: Final = 1024
-LENT_MAX: Final = 100_000
+LEASED_MAX: Final = 100_000
 
 OUTCOMES: Final = {"ack": ACK, "requeue": REQUEUE, "reject": REJECT}
 # Separates the lease name from the message number in a token.
-DOT: Final = "."
+TOKEN_SEPARATOR: Final = "."
 
 
 @final
@@ -71,9 +71,9 @@ class LeaseCommands:
         """Lease up to `count` messages, waiting up to `wait_s` for the first one."""
         _check_range("count", count, 1, COUNT_MAX)
         _check_range("wait_s", wait_s, 0, WAIT_S_MAX)
-        _check_range("return_after_s", return_after_s, 1, RETURN_S_MAX)
+        _check_range("return_after_s", return_after_s, 1, LEASE_DURATION_S_MAX)
         lease = lease or secrets.token_urlsafe(16)
-        if DOT in lease or len(lease) > NAME_LENGTH_MAX or self._leases.knows(lease):
+        if TOKEN_SEPARATOR in lease or len(lease) > NAME_LENGTH_MAX or self._leases.exists(lease):
             text = (
                 f"a lease needs an unused name of at most {NAME_LENGTH_MAX} characters, without "
                 "dots"
@@ -87,9 +87,9 @@ class LeaseCommands:
             with anyio.move_on_after(wait_s):
                 await arrived.wait()
             with anyio.fail_after(DISK_TIMEOUT_S):
-                while opened.must_come():
+                while opened.is_awaiting_page_in():
                     await self._runner.wait_turn()
-            taken = self._runner.administer(lambda _broker: opened.begin(return_after_s))
+            taken = self._runner.administer(lambda _broker: opened.start_expiry(return_after_s))
             is_started = True
         except TimeoutError:
             raise CommandError(FAILED, "timed out reading the messages from disk") from None
@@ -105,8 +105,8 @@ class LeaseCommands:
             raise CommandError(
                 REFUSED, f"{WAITING_MAX:,} requests are already waiting for messages"
             )
-        if self._leases.lent >= LENT_MAX:
-            text = f"{LENT_MAX:,} leased messages are not settled yet: settle some first"
+        if self._leases.leased_count >= LEASED_MAX:
+            text = f"{LEASED_MAX:,} leased messages are not settled yet: settle some first"
             raise CommandError(REFUSED, text)
 
     def _open(self, vhost: str, name: str, lease: str, count: int, arrived: anyio.Event) -> Lease:
@@ -117,7 +117,7 @@ class LeaseCommands:
                     lease, find_vhost(broker, vhost), queue, count, arrived.set
                 )
             except AmqpError as error:
-                raise refusal(error) from None
+                raise refused_error(error) from None
 
         return self._runner.administer(begin)
 
@@ -138,7 +138,7 @@ class LeaseCommands:
         return {"settled": len(tokens) - len(unknown), "unknown": unknown}
 
     def _settle(self, queue: Queue, token: str, outcome: int) -> bool:
-        name, dot, digits = token.partition(DOT)
+        name, dot, digits = token.partition(TOKEN_SEPARATOR)
         if not dot:
             return self._leases.settle(queue, name, 0, outcome)
         if not (digits.isascii() and digits.isdigit() and len(digits) < 9 and int(digits) > 0):
@@ -153,12 +153,12 @@ def _check_range(name: str, number: int, smallest: int, largest: int) -> None:
         )
 
 
-def _rows(name: str, taken: list[Lent], body_bytes_max: int) -> Rows:
+def _rows(name: str, taken: list[LeasedMessage], body_bytes_max: int) -> Rows:
     def rows() -> Iterator[list[object]]:
         for lent in taken:
-            shown = actions.shown_message(
+            shown = actions.message_row(
                 lent.message, lent.redelivered, lent.deliveries, body_bytes_max
             )
-            yield [*shown, f"{name}{DOT}{lent.number}"]
+            yield [*shown, f"{name}{TOKEN_SEPARATOR}{lent.number}"]
 
     return Rows([*actions.MESSAGE_COLUMNS, "token"], rows())

@@ -19,7 +19,7 @@ def add_list(commands: Commands, runner: Runner, on: On, kind: Kind[Any]) -> Non
         name: str | None = None,
         names: Annotated[Sequence[str] | None, Since(3)] = None,
     ) -> Rows:
-        chosen = kind.chosen(list(columns))
+        chosen = kind.resolve_columns(list(columns))
         return Rows(chosen, kind.rows(runner.node.broker, chosen, vhost, name_filter(name, names)))
 
     commands.add(on, list_objects, name=f"list_{kind.name}", listing=kind)

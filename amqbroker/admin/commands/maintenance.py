@@ -26,20 +26,20 @@ from amqbroker.server.runner import Runner
 from amqbroker.sessions.read_ahead import flush_all
 
 # The close reason sent to clients, as worded by RabbitMQ.
-REASON: Final = "Node was put into maintenance mode"
+CLOSE_REASON: Final = "Node was put into maintenance mode"
 
 # The timeout and poll interval for handing queue leadership over to other nodes.
-HAND_OVER_S: Final = 30.0
-LOOK_S: Final = 0.1
+HANDOVER_TIMEOUT_S: Final = 30.0
+HANDOVER_POLL_S: Final = 0.1
 # The timeout and poll interval for replicas to catch up before the handover.
-CATCH_UP_S: Final = 240.0
-CATCH_UP_LOOK_S: Final = 0.25
+CATCH_UP_TIMEOUT_S: Final = 240.0
+CATCH_UP_POLL_S: Final = 0.25
 
 logger = logging.getLogger("amqbroker")
 
 
 @final
-class Maintenance:
+class MaintenanceCommands:
     """The commands that prepare one broker for maintenance."""
 
     def __init__(self, runner: Runner, listeners: Listeners, admin: NodeCommands) -> None:
@@ -82,7 +82,9 @@ class Maintenance:
             raise CommandError(FAILED, "the drain was cancelled by revive")
         await self._hand_over_leadership()
         self._runner.administer(flush_all)
-        closed = self._runner.administer(lambda broker: actions.close_connections(broker, REASON))
+        closed = self._runner.administer(
+            lambda broker: actions.close_connections(broker, CLOSE_REASON)
+        )
         return {"connections": closed}
 
     async def _wait_for_replicas(self) -> None:
@@ -90,9 +92,9 @@ class Maintenance:
         if not self._count_catching_up():
             return
         logger.info("the drain is waiting for replicas on other nodes to catch up")
-        with anyio.move_on_after(CATCH_UP_S):
+        with anyio.move_on_after(CATCH_UP_TIMEOUT_S):
             while self._admin.under_maintenance:
-                await anyio.sleep(CATCH_UP_LOOK_S)
+                await anyio.sleep(CATCH_UP_POLL_S)
                 if not self._count_catching_up():
                     break
             return
@@ -100,31 +102,31 @@ class Maintenance:
             "the drain continues after %g s, although %d queues still need this node: "
             "`amqbroker ctl check_if_node_is_quorum_critical` and "
             "check_if_node_is_mirror_sync_critical list them",
-            CATCH_UP_S,
+            CATCH_UP_TIMEOUT_S,
             self._count_catching_up(),
         )
 
     def _count_catching_up(self) -> int:
         """Count the queues that need this node and have a running replica that is not in sync."""
         broker = self._runner.node.broker
-        if not isinstance(broker.others, ClusterGateway):
+        if not isinstance(broker.cluster, ClusterGateway):
             return 0
-        nodes = broker.others.nodes
+        nodes = broker.cluster.nodes
         return sum(
-            any(nodes.is_up(node) and node not in placement.in_sync for node in placement.copies)
+            any(nodes.is_up(node) and node not in placement.in_sync for node in placement.replicas)
             for queue in endangered_queues(broker, nodes, can_change=True)
             if (placement := queue.placement) is not None
         )
 
     async def _hand_over_leadership(self) -> None:
         """Hand over the leadership of this node's replicated queues, or give up after a timeout."""
-        others = self._runner.node.broker.others
+        others = self._runner.node.broker.cluster
         if not isinstance(others, ClusterGateway) or not others.led.queues:
             return
-        with anyio.move_on_after(HAND_OVER_S):
-            while others.led.could_be_led_by_others():
+        with anyio.move_on_after(HANDOVER_TIMEOUT_S):
+            while others.led.has_in_sync_mirrors():
                 await self._commands.run("rebalance", {})
-                await anyio.sleep(LOOK_S)
+                await anyio.sleep(HANDOVER_POLL_S)
 
     async def revive(self) -> Result:
         """End maintenance mode and accept connections again."""
@@ -147,6 +149,6 @@ class Maintenance:
     def _set_draining(self, *, is_draining: bool) -> None:
         """Enter or leave maintenance mode. A cluster places no new queues on a draining node."""
         self._admin.under_maintenance = is_draining
-        others = self._runner.node.broker.others
+        others = self._runner.node.broker.cluster
         if isinstance(others, ClusterGateway):
             others.is_draining = is_draining

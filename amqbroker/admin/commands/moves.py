@@ -11,7 +11,7 @@ from typing import Annotated, Final, NamedTuple, final
 
 import anyio
 
-from amqbroker.admin.confirms import TURNED_DOWN
+from amqbroker.admin.confirms import NACKED_TEXT
 from amqbroker.admin.registry import Commands, On, Result, Rows, Since
 from amqbroker.core.broker import Broker
 from amqbroker.errors import AmqpError, DiskError
@@ -21,29 +21,29 @@ from amqbroker.management.errors import (
     NOT_FOUND,
     REFUSED,
     ManagementError,
-    led_elsewhere,
-    refusal,
+    leader_changed_text,
+    refused_error,
 )
 from amqbroker.management.lookup import find_vhost
-from amqbroker.management.session import full_queue, why_down
+from amqbroker.management.session import queue_full_text, why_down
 from amqbroker.management.users import find_user
-from amqbroker.management.values import problem_of
+from amqbroker.management.values import field_value_error
 from amqbroker.queues.limits import REFUSED as NOT_TAKEN
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.server.runner import Runner
-from amqbroker.sessions.access import locked
-from amqbroker.transfer.moves import HELD_MAX, Move, Sent
+from amqbroker.sessions.access import locked_error
+from amqbroker.transfer.moves import SKIPPED_MAX, InFlightMessage, Move
 from amqbroker.transfer.selection import Selection
 
 # The most messages that a move has in flight, and the most that it scans per turn.
-AT_ONCE: Final = 100
-LOOKS_A_TURN: Final = 1000
+BATCH_SIZE: Final = 100
+SCANNED_PER_TURN: Final = 1000
 # The number of batches per second in a rate-limited move.
-BATCHES_A_SECOND: Final = 10
+BATCHES_PER_SECOND: Final = 10
 # The delay before retrying when the destination refuses messages or an alarm is on.
 RETRY_S: Final = 1.0
 # The number of finished moves that `list_moves` remembers.
-ENDED_MAX: Final = 100
+FINISHED_MOVES_MAX: Final = 100
 
 RUNNING: Final = "running"
 WAITING: Final = "waiting"
@@ -85,8 +85,8 @@ class Progress:
         self.state = RUNNING
         # The reason why the move is waiting or has failed.
         self.reason = ""
-        self.must_end = asyncio.Event()
-        self.has_ended = asyncio.Event()
+        self.cancel_requested = asyncio.Event()
+        self.finished = asyncio.Event()
         # The earliest time for the next batch of a rate-limited move.
         self.next_at = 0.0
 
@@ -107,7 +107,7 @@ class Progress:
     def row(self) -> list[object]:
         """Return this move's row for `list_moves`."""
         move = self.move
-        left = 0 if self.has_ended.is_set() else max(move.left, 0)
+        left = 0 if self.finished.is_set() else max(move.remaining, 0)
         counters = [move.moved, move.skipped, left, self.rate]
         reason = "; ".join([text for text in (self.reason, move.warning()) if text])
         return [self.vhost, self.name, self.destination, self.state, *counters, reason]
@@ -153,11 +153,11 @@ class MoveCommands:
     async def cancel_move(self, vhost: str, name: str) -> Result:
         """Cancel a move. Messages that are already in flight still reach the destination."""
         progress = self._moves.get((vhost, name))
-        if progress is None or progress.has_ended.is_set():
+        if progress is None or progress.finished.is_set():
             text = f"no messages are being moved out of queue '{name}'"
             raise ManagementError(NOT_FOUND, text)
-        progress.must_end.set()
-        await progress.has_ended.wait()
+        progress.cancel_requested.set()
+        await progress.finished.wait()
         return progress.result()
 
     # Running a move.
@@ -175,7 +175,7 @@ class MoveCommands:
                 text = f"{option} must be 0 or greater, not {number}"
                 raise ManagementError(BAD_ARGUMENT, text)
         previous = self._moves.get((vhost.name, name))
-        if previous is not None and not previous.has_ended.is_set():
+        if previous is not None and not previous.finished.is_set():
             text = (
                 f"messages are already being moved out of queue '{name}': wait or use cancel_move"
             )
@@ -183,9 +183,9 @@ class MoveCommands:
         user = find_user(broker, request.user) if request.user else None
         selection = _selection(dict(request.where))
         if queue.owner != 0:
-            raise refusal(locked(name, vhost.name))
+            raise refused_error(locked_error(name, vhost.name))
         if queue.role == ELSEWHERE:
-            raise ManagementError(REFUSED, led_elsewhere(name))
+            raise ManagementError(REFUSED, leader_changed_text(name))
         queue.catch_up()
         move = Move(broker, vhost, queue, target, selection, user)
         progress = Progress(request, move)
@@ -215,7 +215,7 @@ class MoveCommands:
         state = CANCELLED
         try:
             await self._move_batches(progress, may_wait=may_wait)
-            if not progress.must_end.is_set():
+            if not progress.cancel_requested.is_set():
                 state = DONE
         except (ManagementError, DiskError) as error:
             state, progress.reason = FAILED, str(error.args[-1])
@@ -223,30 +223,30 @@ class MoveCommands:
         finally:
             self._runner.administer(lambda _: progress.move.end())
             progress.state = state
-            progress.has_ended.set()
-            ended = [key for key, each in self._moves.items() if each.has_ended.is_set()]
-            for key in ended[:-ENDED_MAX]:
+            progress.finished.set()
+            ended = [key for key, each in self._moves.items() if each.finished.is_set()]
+            for key in ended[:-FINISHED_MOVES_MAX]:
                 del self._moves[key]
 
     async def _move_batches(self, progress: Progress, *, may_wait: bool) -> None:
         move, runner = progress.move, self._runner
-        while not progress.must_end.is_set() and not runner.is_stopping:
+        while not progress.cancel_requested.is_set() and not runner.is_stopping:
             if runner.node.broker.alarm:
                 reason = f"publishers are blocked: the broker is {runner.node.broker.alarm}"
                 await self._back_off(progress, reason, may_wait=may_wait)
                 continue
-            count = min(AT_ONCE, progress.count - move.moved)
+            count = min(BATCH_SIZE, progress.count - move.moved)
             if progress.rate:
-                count = min(count, max(1, progress.rate // BATCHES_A_SECOND))
+                count = min(count, max(1, progress.rate // BATCHES_PER_SECOND))
                 await anyio.sleep(max(0.0, progress.next_at - runner.now))
             moved = move.moved
             runner.administer(partial(_take, move, count))
             await self._wait_for_confirms(move)
             refused = runner.administer(lambda _: move.settle())
             if progress.rate:
-                begin = max(progress.next_at, runner.now - 1 / BATCHES_A_SECOND)
+                begin = max(progress.next_at, runner.now - 1 / BATCHES_PER_SECOND)
                 progress.next_at = begin + (move.moved - moved) / progress.rate
-            if move.is_over():
+            if move.is_aborted():
                 raise ManagementError(REFUSED, _abort_reason(move))
             if refused:
                 reason = _refusal_reason(runner.node.broker, move, refused[0])
@@ -258,7 +258,7 @@ class MoveCommands:
     async def _wait_for_confirms(self, move: Move) -> None:
         """Wait until every message in flight is confirmed or refused. Raises DiskError."""
         await self._runner.wait_turn()
-        while move.is_waiting or not move.is_answered():
+        while move.is_waiting or not move.is_batch_resolved():
             failure = self._runner.node.journal_failure()
             if failure:
                 raise DiskError(failure)
@@ -271,17 +271,17 @@ class MoveCommands:
             raise ManagementError(REFUSED, f"{reason} (moved so far: {moved})" if moved else reason)
         progress.state, progress.reason = WAITING, reason
         with anyio.move_on_after(RETRY_S):
-            await progress.must_end.wait()
+            await progress.cancel_requested.wait()
         progress.state, progress.reason = RUNNING, ""
 
 
 def _take(move: Move, count: int, _broker: Broker) -> int:
-    return move.take(count, LOOKS_A_TURN)
+    return move.send_batch(count, SCANNED_PER_TURN)
 
 
 def _selection(where: dict[str, object]) -> Selection:
     """Parse the `where` filter. Raises ManagementError."""
-    problem = problem_of(where, "where")
+    problem = field_value_error(where, "where")
     if problem is not None:
         raise ManagementError(BAD_ARGUMENT, f"{problem[0]}: {problem[1]}")
     try:
@@ -292,19 +292,17 @@ def _selection(where: dict[str, object]) -> Selection:
 
 def _abort_reason(move: Move) -> str:
     """Return the reason why a move ended early."""
-    if move.has_left:
-        return led_elsewhere(move.queue.name)
+    if move.lost_leadership:
+        return leader_changed_text(move.queue.name)
     if move.queue.deleted:
         return f"queue '{move.queue.name}' was deleted"
-    return (
-        f"{HELD_MAX:,} messages have been skipped, which is the limit: move or consume some first"
-    )
+    return f"{SKIPPED_MAX:,} messages were skipped, which is the limit: move or consume some first"
 
 
-def _refusal_reason(broker: Broker, move: Move, sent: Sent) -> str:
+def _refusal_reason(broker: Broker, move: Move, sent: InFlightMessage) -> str:
     """Return the reason why the destination refused a message."""
     target = sent.target
     if target.deleted:
         return f"queue '{target.name}' was deleted"
-    reason = TURNED_DOWN if sent.position != NOT_TAKEN else full_queue(broker)
+    reason = NACKED_TEXT if sent.position != NOT_TAKEN else queue_full_text(broker)
     return why_down(broker, target, move.vhost) or reason

@@ -27,18 +27,18 @@ from amqbroker.admin.registry import (
     On,
     Result,
 )
-from amqbroker.config.display import shown
+from amqbroker.config.display import redacted_settings
 from amqbroker.errors import DiskError
 from amqbroker.management.statistics import totals_of
 from amqbroker.node import Node
 from amqbroker.server.monitor import resident_bytes
 from amqbroker.store.backup import GrowingFiles
-from amqbroker.store.files import DataFolder
+from amqbroker.store.files import DataDirectory
 
 logger = logging.getLogger("amqbroker")
 
 
-def greeting(commands: Commands) -> Result:
+def server_info(commands: Commands) -> Result:
     """Return the product name, the versions and the names of the available commands."""
     return {
         "product": "amqbroker",
@@ -55,7 +55,7 @@ class NodeCommands:
     def __init__(
         self,
         node: Node,
-        directory: DataFolder,
+        directory: DataDirectory,
         data_dir: Path,
         listening: Callable[[], list[Result]],
         stop: Callable[[], None],
@@ -80,7 +80,11 @@ class NodeCommands:
 
     async def ping(self) -> Result:
         """Report the broker's version, its commands and whether it is serving."""
-        return {**greeting(self.commands), "running": self._node.serves, "fault": self.failure()}
+        return {
+            **server_info(self.commands),
+            "running": self._node.is_serving,
+            "fault": self.failure(),
+        }
 
     def failure(self) -> str:
         """Return why the node needs a restart, or "". A reason makes every health check fail."""
@@ -95,7 +99,7 @@ class NodeCommands:
         vhosts = self._node.broker.vhosts.values()
         totals = totals_of(queue for vhost in vhosts for queue in vhost.queues.values())
         await anyio.lowlevel.checkpoint()
-        account = self._node.memory_account()
+        account = self._node.memory_usage()
         alarms, claimed = self._node.broker.alarms, self._node.broker.config.server_properties
         return {
             "version": __version__,
@@ -126,7 +130,7 @@ class NodeCommands:
 
     async def environment(self) -> Result:
         """Return the effective configuration, without passwords."""
-        return shown(self._node.broker.config)
+        return redacted_settings(self._node.broker.config)
 
     async def shutdown(self) -> Result:
         """Stop the broker as SIGTERM does. The response is sent before shutdown begins."""

@@ -13,7 +13,7 @@ from typing import Annotated, Final, final
 import anyio
 
 from amqbroker.admin.commands.lists import add_list
-from amqbroker.admin.confirms import TURNED_DOWN, wait_answered
+from amqbroker.admin.confirms import NACKED_TEXT, wait_for_confirms
 from amqbroker.admin.registry import (
     BAD_ARGUMENT,
     FAILED,
@@ -29,7 +29,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.errors import DiskError
 from amqbroker.management import actions, listing
 from amqbroker.management.lookup import find_vhost
-from amqbroker.management.peeking import Peek, Seen
+from amqbroker.management.peeking import Peek, PeekedMessage
 from amqbroker.management.queue_settings import change_queue, pause_queue
 from amqbroker.management.session import Session
 from amqbroker.queues import states
@@ -40,7 +40,7 @@ from amqbroker.server.runner import Runner
 BODY_BYTES: Final = 1024 * 1024
 MESSAGES_MAX: Final = 10_000
 # The number of connections closed per turn.
-CLOSED_AT_ONCE: Final = 200
+CLOSES_PER_TURN: Final = 200
 # The timeout for reading paged-out messages.
 DISK_TIMEOUT_S: Final = 20.0
 # A peek is retried because consumers may cause its segments to be deleted while it reads them.
@@ -158,7 +158,7 @@ class QueueCommands:
                 reason,
                 vhost,
                 user,
-                min(limit - closed, CLOSED_AT_ONCE) if limit else CLOSED_AT_ONCE,
+                min(limit - closed, CLOSES_PER_TURN) if limit else CLOSES_PER_TURN,
             )
 
         while (count := self._runner.administer(close)) > 0:
@@ -205,8 +205,8 @@ class QueueCommands:
         session = self._runner.administer(lambda broker: Session(broker, find_vhost(broker, vhost)))
         try:
             routed = self._runner.administer(lambda _: session.publish(message))[0]
-            if confirm and await wait_answered(self._runner, session) == 0:
-                raise CommandError(REFUSED, session.down_queue() or TURNED_DOWN)
+            if confirm and await wait_for_confirms(self._runner, session) == 0:
+                raise CommandError(REFUSED, session.down_queue_text() or NACKED_TEXT)
         finally:
             self._runner.administer(lambda _: session.close(ack=True))
         return {"routed": routed, "confirmed": routed and confirm}
@@ -227,16 +227,16 @@ class QueueCommands:
         is_complete = False
         try:
             with anyio.fail_after(DISK_TIMEOUT_S):
-                while len(session.taken()) < count:
-                    before = len(session.taken())
+                while len(session.fetched()) < count:
+                    before = len(session.fetched())
                     self._runner.administer(lambda _broker: session.get(name))
                     while session.is_waiting():
                         await self._runner.wait_turn()
-                    if len(session.taken()) == before:
+                    if len(session.fetched()) == before:
                         break
             taken = [
-                Seen(entry.index, entry.message, entry.redelivered, entry.deliveries)
-                for entry in session.taken()
+                PeekedMessage(entry.index, entry.message, entry.redelivered, entry.deliveries)
+                for entry in session.fetched()
             ]
             is_complete = True
         except TimeoutError:
@@ -297,11 +297,11 @@ def checked_count(count: int) -> int:
     return count
 
 
-def _message_rows(messages: list[Seen], body_bytes_max: int) -> Rows:
+def _message_rows(messages: list[PeekedMessage], body_bytes_max: int) -> Rows:
     limit = max(0, body_bytes_max)
 
     def rows() -> Iterator[list[object]]:
         for seen in messages:
-            yield actions.shown_message(seen.message, seen.redelivered, seen.deliveries, limit)
+            yield actions.message_row(seen.message, seen.redelivered, seen.deliveries, limit)
 
     return Rows(list(actions.MESSAGE_COLUMNS), rows())

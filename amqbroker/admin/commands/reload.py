@@ -12,7 +12,7 @@ from amqbroker.config.changes import (
     with_channel_max,
     with_log_level,
 )
-from amqbroker.core.apply_config import differences
+from amqbroker.core.apply_config import config_differences
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.server import logs
 from amqbroker.server.reload import ConfigReloader
@@ -40,7 +40,7 @@ class ConfigCommands:
         changed, restart, position = self._reloader.reload()
         await self._runner.wait_durable(position)
         if self._runner.node.cluster is not None:
-            found = differences(self._runner.node.broker)
+            found = config_differences(self._runner.node.broker)
             changes = [[b64encode(part).decode() for part in change] for change in found]
             await self._commands.run("apply_configuration", {"changes": changes})
         return {"changed": changed, "needs_restart": restart}

@@ -17,27 +17,27 @@ from amqbroker.admin.registry import On, Result, Rows, Since
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import find_queue
 from amqbroker.management.state_columns import TOTALS
-from amqbroker.management.statistics import LENGTHS, PLACES, UNACKED, samples, totals_of
+from amqbroker.management.statistics import COUNTER_INDEXES, LENGTHS, UNACKED, samples, totals_of
 from amqbroker.queues.discard import REASONS
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.server.runner import Runner
-from amqbroker.sessions.sampling import LONG, MINUTES, Sampling
-from amqbroker.traffic import CHURN, SAMPLE_S, History
+from amqbroker.sessions.sampling import MINUTE_SAMPLES_MAX, SAMPLES_PER_HOUR, Sampling
+from amqbroker.traffic import CHURN_COUNTERS, SAMPLE_S, History
 
 # The columns of `list_nodes`, which returns one row per node.
 NODE_COLUMNS: Final = ("name", "facts")
-SERIES: Final = {**{name: (index,) for name, index in PLACES.items()}, **LENGTHS}
+SERIES: Final = {**{name: (index,) for name, index in COUNTER_INDEXES.items()}, **LENGTHS}
 # Series that only the node's history has. They follow the traffic counters and the two queue
 # lengths.
-MORE: Final = (*CHURN, *[f"dead_letter_{reason}" for reason in REASONS])
+NODE_ONLY_SERIES: Final = (*CHURN_COUNTERS, *[f"dead_letter_{reason}" for reason in REASONS])
 NODE_SERIES: Final = {
     **SERIES,
-    **{name: (index,) for index, name in enumerate(MORE, UNACKED + 1)},
+    **{name: (index,) for index, name in enumerate(NODE_ONLY_SERIES, UNACKED + 1)},
 }
 # Wake slightly late. A timer that fired early would take a second sample for the same interval.
-LATE_S: Final = 0.01
+TIMER_MARGIN_S: Final = 0.01
 # The number of queues to count before yielding to the event loop.
-AT_ONCE: Final = 1000
+QUEUES_PER_SLICE: Final = 1000
 
 
 @final
@@ -54,9 +54,9 @@ class Statistics:
         """Take one sample per interval until cancelled."""
         while True:
             sampling = Sampling(self._runner.node.broker)
-            while sampling.go_on():
+            while sampling.step():
                 await anyio.lowlevel.checkpoint()
-            await anyio.sleep(SAMPLE_S - time.time() % SAMPLE_S + LATE_S)
+            await anyio.sleep(SAMPLE_S - time.time() % SAMPLE_S + TIMER_MARGIN_S)
 
     async def list_nodes(
         self,
@@ -83,7 +83,7 @@ class Statistics:
             "memory_alarm": bool(broker.alarms.memory_is_low),
             "disk_free_bytes": status["disk_free_bytes"],
             "disk_free_limit_bytes": status["disk_free_limit_bytes"],
-            "disk_alarm": bool(broker.alarms.disk_is_short()),
+            "disk_alarm": bool(broker.alarms.is_disk_low_or_full()),
             "fault": status["fault"],
             "files_open": files,
             "files_max": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
@@ -97,7 +97,7 @@ class Statistics:
                 name: totals_of(vhost.queues.values()) for name, vhost in broker.vhosts.items()
             },
             "logins": {name: list(counts) for name, counts in broker.churn.logins.items()},
-            "churn": dict(zip(CHURN, broker.churn.figures(), strict=True)),
+            "churn": dict(zip(CHURN_COUNTERS, broker.churn.counters(), strict=True)),
             "series": _series(broker.history, broker, samples, NODE_SERIES),
             "minutes": _minutes(broker, minutes) if minutes else {},
             "vhosts": {
@@ -132,9 +132,9 @@ def _series(
 
     The extra sample allows `count` rates to be computed. `at_ms` is the time of the newest sample.
     """
-    moment = int(broker.turn.moment)
+    moment = int(broker.turn.sample_number)
     found: Result = {"at_ms": moment * SAMPLE_S * 1000}
-    count = max(2, min(count + 1, LONG))
+    count = max(2, min(count + 1, SAMPLES_PER_HOUR))
     for name, indexes in known.items():
         found[name] = samples(history, moment, indexes, count)
     return found
@@ -145,7 +145,9 @@ def _minutes(broker: Broker, count: int) -> Result:
     minute = int(broker.turn.minute)
     found: Result = {"at_ms": minute * 60_000}
     for name, indexes in SERIES.items():
-        found[name] = samples(broker.turn.minutes, minute, indexes, min(count + 1, MINUTES))
+        found[name] = samples(
+            broker.turn.minutes, minute, indexes, min(count + 1, MINUTE_SAMPLES_MAX)
+        )
     return found
 
 
@@ -161,10 +163,10 @@ async def _count_objects(broker: Broker) -> Result:
             unacked += queue.unacked_count
             placement = queue.placement
             if placement is not None:
-                behind += len(placement.copies) - len(placement.in_sync)
-        if index % AT_ONCE == 0:
+                behind += len(placement.replicas) - len(placement.in_sync)
+        if index % QUEUES_PER_SLICE == 0:
             await anyio.lowlevel.checkpoint()
-    channels = [each for client in broker.own_clients() for each in client.channels.values()]
+    channels = [each for client in broker.local_clients() for each in client.channels.values()]
     return {
         "connections": broker.open_connections,
         "channels": len(channels),

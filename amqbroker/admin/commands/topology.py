@@ -16,7 +16,7 @@ from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.session import Session
 from amqbroker.management.users import find_user
-from amqbroker.management.values import problem_of
+from amqbroker.management.values import field_value_error
 from amqbroker.server.runner import Runner
 from amqbroker.wire import methods as m
 
@@ -137,17 +137,17 @@ class TopologyCommands:
             account = find_user(broker, user) if user else None
             session = Session(broker, find_vhost(broker, vhost), account)
             try:
-                return session.carry_out(frame, client_node)
+                return session.execute(frame, client_node)
             finally:
                 session.close(ack=True)
 
-        await self._runner.wait_durable(await self._runner.carry_out(carry_out))
+        await self._runner.wait_durable(await self._runner.administer_across_turns(carry_out))
         return {}
 
 
 def _table(arguments: Mapping[str, object]) -> FieldTable:
     table = dict(arguments)
-    problem = problem_of(table, "arguments")
+    problem = field_value_error(table, "arguments")
     if problem is not None:
         raise ManagementError(BAD_ARGUMENT, f"{problem[0]}: {problem[1]}")
     return cast("FieldTable", table)

@@ -116,9 +116,9 @@ def _warn(lines: object) -> None:
 
 
 def _counted(counts: dict[str, int]) -> str:
-    from amqbroker.management.definitions.export import counted
+    from amqbroker.management.definitions.export import format_counts
 
-    return counted(counts)
+    return format_counts(counts)
 
 
 def _read(file: str) -> dict[str, object]:

@@ -19,32 +19,32 @@ from amqbroker.cluster.links.packing import Packer, PacketError, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.config.model import MESSAGE_SIZE_BYTES_CAP
 from amqbroker.core.broker import Broker
-from amqbroker.core.cluster_api import Committer, Question
+from amqbroker.core.cluster_api import CommitPart, Committer
 from amqbroker.message import Message
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.channel import Channel
-from amqbroker.sessions.commit_checks import has_room, spare
-from amqbroker.sessions.transaction_buffer import ACCEPTED, NO_ROOM, TAKEN_BACK, UNDECIDED
+from amqbroker.sessions.commit_checks import can_accept_all, exempt_from_timeout
+from amqbroker.sessions.transaction_buffer import ACCEPTED, DELIVERY_REVOKED, QUEUE_FULL, UNDECIDED
 
 
 @final
-class Check:
+class PendingCheck:
     """A commit that is waiting for verdicts.
 
     `leaders` pairs each queue with the node that was asked, and `awaited` holds the nodes that have
     not replied.
     """
 
-    def __init__(self, committer: Committer, questions: list[Question]) -> None:
+    def __init__(self, committer: Committer, questions: list[CommitPart]) -> None:
         self.committer = committer
         self.leaders = [(each.queue, each.queue.leader) for each in questions]
         self.awaited = {node: True for _, node in self.leaders}
-        self.must_start_over = False
+        self.must_retry = False
 
     def is_outdated(self) -> bool:
         """Return whether the replies may never arrive or would come from former leaders."""
-        return self.must_start_over or any(
+        return self.must_retry or any(
             queue.deleted or queue.leader != node for queue, node in self.leaders
         )
 
@@ -57,20 +57,20 @@ class CommitChecks:
         self._broker = broker
         self._nodes = nodes
         self._sessions = sessions
-        self._checks: dict[int, Check] = {}
+        self._checks: dict[int, PendingCheck] = {}
         self._number = 0
 
     # Commits of local clients.
 
-    def ask(self, committer: Committer, questions: list[Question]) -> None:
+    def request(self, committer: Committer, questions: list[CommitPart]) -> None:
         """Send each leader the checks for its queues. If there are none, retry the commit at the
         next tick.
         """
         self._number += 1
-        check = Check(committer, questions)
+        check = PendingCheck(committer, questions)
         self._checks[self._number] = check
         if not questions or any(self._nodes.link_to(node) is None for node in check.awaited):
-            check.must_start_over = True
+            check.must_retry = True
             return
         for node in check.awaited:
             packer = Packer()
@@ -79,35 +79,35 @@ class CommitChecks:
             for question in questions:
                 if question.queue.leader == node:
                     _pack(packer, question)
-            self._nodes.tell(node, protocol.CHECK_COMMIT, packer)
+            self._nodes.send(node, protocol.CHECK_COMMIT, packer)
 
     def on_checked(self, node: str, unpacker: Unpacker) -> None:
         """Process one leader's verdict. Raises PacketError."""
         number, verdict = unpacker.number(), unpacker.number()
-        if verdict not in (UNDECIDED, ACCEPTED, NO_ROOM, TAKEN_BACK):
+        if verdict not in (UNDECIDED, ACCEPTED, QUEUE_FULL, DELIVERY_REVOKED):
             raise PacketError(f"unknown commit verdict {verdict}")
         check = self._checks.get(number)
         if check is None:
             return
         check.awaited.pop(node, None)
         if verdict == UNDECIDED:
-            check.must_start_over = True
+            check.must_retry = True
         elif verdict != ACCEPTED or not (check.awaited or check.is_outdated()):
             del self._checks[number]
-            check.committer.decided(verdict)
+            check.committer.on_verdict(verdict)
 
     def link_lost(self, node: str) -> None:
         """Mark all checks that involve `node` for retry."""
         for check in self._checks.values():
             if any(leader == node for _, leader in check.leaders):
-                check.must_start_over = True
+                check.must_retry = True
 
     def tick(self) -> None:
         """Retry the commits whose checks can no longer complete."""
         for number, check in list(self._checks.items()):
             if check.is_outdated():
                 del self._checks[number]
-                check.committer.decided(UNDECIDED)
+                check.committer.on_verdict(UNDECIDED)
 
     # Commits of remote clients.
 
@@ -120,7 +120,7 @@ class CommitChecks:
         packer.number(
             self._evaluate(unpacker, None if proxy is None else proxy.channels.get(number))
         )
-        self._nodes.tell(node, protocol.COMMIT_CHECKED, packer)
+        self._nodes.send(node, protocol.COMMIT_CHECKED, packer)
 
     def _evaluate(self, unpacker: Unpacker, channel: Channel | None) -> int:
         tags: list[int] = []
@@ -131,17 +131,17 @@ class CommitChecks:
             messages = _read_messages(unpacker)
             if queue is None or queue.role == ELSEWHERE or _term_of(queue) != term:
                 return UNDECIDED
-            if not has_room(queue, messages):
-                return NO_ROOM
-        is_held = not tags or (channel is not None and spare(channel, tags))
-        return ACCEPTED if is_held else TAKEN_BACK
+            if not can_accept_all(queue, messages):
+                return QUEUE_FULL
+        is_held = not tags or (channel is not None and exempt_from_timeout(channel, tags))
+        return ACCEPTED if is_held else DELIVERY_REVOKED
 
 
 def _term_of(queue: Queue) -> int:
     return 0 if queue.placement is None else int(queue.placement.term)
 
 
-def _pack(packer: Packer, question: Question) -> None:
+def _pack(packer: Packer, question: CommitPart) -> None:
     queue = question.queue
     packer.number(queue.id)
     packer.number(_term_of(queue))
@@ -149,7 +149,7 @@ def _pack(packer: Packer, question: Question) -> None:
     for entry in question.deliveries:
         for number in (entry.deliveries, entry.queue_id, entry.index):
             packer.number(number)
-    reads_headers = queue.seen is not None or queue.groups is not None
+    reads_headers = queue.deduplication is not None or queue.groups is not None
     packer.number(len(question.messages))
     for message in question.messages:
         packer.number(len(message.body))

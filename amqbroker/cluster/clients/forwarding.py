@@ -11,22 +11,22 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.cluster.clients.outgoing import (
-    AGAIN,
-    HAS_ROOM,
-    KEPT_BYTES_MAX,
-    MUST_COME_IN,
+    BUFFERED_BYTES_MAX,
+    CAPACITY_CHECKED,
+    IGNORE_LIMITS,
     OLDEST,
-    Arrived,
-    Outgoing,
-    Unanswered,
-    read_arrived,
+    RESENT,
+    ForwardedPublish,
+    PendingPublish,
+    PublishBuffer,
+    read_publish,
 )
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
-from amqbroker.cluster.replication.leader import LedQueue, LedQueues, Publishers
-from amqbroker.cluster.replication.publish_numbers import PublishNumbers, source_of
+from amqbroker.cluster.replication.leader import QueueLeader, QueueLeaders, ReplicaCountListener
+from amqbroker.cluster.replication.publish_numbers import PublishNumbers, source_id
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import Publisher
 from amqbroker.message import Message
@@ -36,48 +36,48 @@ from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.queue import Queue
 from amqbroker.wire.properties import EXPIRATION, HEADERS, flags_of
 
-NOBODY: Final = 0
+NO_PUBLISHER: Final = 0
 # Returned instead of a journal position, like REFUSED: the queue cannot yet decide whether to
 # accept the publish.
-LATER: Final = -2
+DEFERRED: Final = -2
 # Returned instead of a journal position: the queue already has the message.
 DUPLICATE: Final = -3
 
 
 @final
-class Incoming:
+class IncomingPublishes:
     """The state of the publishes arriving from one peer on its current link."""
 
     def __init__(self, source: i64) -> None:
         self.source: i64 = source
         # The last message received, for SAME_MESSAGE.
-        self.last: Message | None = None
+        self.last_message: Message | None = None
         # The queues for which the peer has sent its OLDEST publish. The value is False if the queue
         # has refused a publish since.
-        self.begun: dict[int, bool] = {}
+        self.started_queues: dict[int, bool] = {}
 
 
 @final
-class Forwarding(Publishers):
+class Forwarding(ReplicaCountListener):
     """Handles both directions of publish forwarding on one node."""
 
     def __init__(
-        self, broker: Broker, nodes: Nodes, led: LedQueues, numbers: PublishNumbers
+        self, broker: Broker, nodes: Nodes, led: QueueLeaders, numbers: PublishNumbers
     ) -> None:
         self._broker = broker
         self._nodes = nodes
         self._led = led
         self._numbers = numbers
         # The source id of this node's publishes.
-        self._own_source: i64 = source_of(nodes.own_id, nodes.election.life)
+        self._own_source: i64 = source_id(nodes.own_id, nodes.election.incarnation)
         # The buffered publishes for each leader, including this node.
-        self._outgoing: dict[str, Outgoing] = {}
+        self._outgoing: dict[str, PublishBuffer] = {}
         self._number: i64 = 0
         # The locally led queues with deferred local publishes, which new ones must not overtake.
         self._deferred_queues: dict[int, bool] = {}
         # Whether any publish has to be resent at the next tick.
         self._needs_resend = False
-        self._incoming: dict[str, Incoming] = {}
+        self._incoming: dict[str, IncomingPublishes] = {}
 
     # Outgoing publishes.
 
@@ -87,17 +87,17 @@ class Forwarding(Publishers):
         """Publish to a queue with a local or remote leader. Return the journal position to wait
         for, or REFUSED.
         """
-        if not self.can_be_led(queue):
+        if not self.can_have_leader(queue):
             return REFUSED
         position = self._broker.journal.position
         self._number += 1
         turn = self._broker.turn
-        flags: i64 = MUST_COME_IN if publisher is None and not turn.may_be_refused else 0
-        if turn.may_repeat:
-            flags |= AGAIN
-        if turn.room_is_known:
-            flags |= HAS_ROOM
-        pending = Unanswered(self._number, queue, message, flags, position, publisher, sequence)
+        flags: i64 = IGNORE_LIMITS if publisher is None and not turn.may_be_refused else 0
+        if turn.may_be_duplicate:
+            flags |= RESENT
+        if turn.limits_checked:
+            flags |= CAPACITY_CHECKED
+        pending = PendingPublish(self._number, queue, message, flags, position, publisher, sequence)
         outgoing = self._buffer_for(queue.leader)
         if queue.leader != self._nodes.own_id:
             outgoing.add(self._nodes.link_to(queue.leader), pending, position)
@@ -112,53 +112,53 @@ class Forwarding(Publishers):
             if taken == DUPLICATE and not self._broker.journal.awaits_turn:
                 # No mirror is involved, and the current position may stay unwritten for a long
                 # time.
-                return self._broker.journal.covers()
+                return self._broker.journal.barrier_position()
             outgoing.add(None, pending, position)
         return position
 
-    def _admit_local(self, pending: Unanswered, position: i64) -> i64:
+    def _admit_local(self, pending: PendingPublish, position: i64) -> i64:
         source = self._own_source
-        publisher = NOBODY if pending.publisher is None else pending.publisher.client_id
+        publisher = NO_PUBLISHER if pending.publisher is None else pending.publisher.client_id
         taken = self._admit(
             pending.queue, pending.message, source, pending.number, pending.flags, publisher
         )
-        if taken == LATER:
+        if taken == DEFERRED:
             self._deferred_queues[pending.queue.id] = True
             self._needs_resend = True
         else:
             pending.sent_at = position
         return taken
 
-    def _buffer_for(self, node: str) -> Outgoing:
+    def _buffer_for(self, node: str) -> PublishBuffer:
         found = self._outgoing.get(node)
         if found is None:
-            found = Outgoing()
+            found = PublishBuffer()
             self._outgoing[node] = found
         return found
 
-    def led_anew(self, queues: dict[int, Queue]) -> None:
+    def leaders_changed(self, queues: dict[int, Queue]) -> None:
         """Resend the unacknowledged publishes for these queues to their new leaders."""
-        moved: dict[str, list[Unanswered]] = {}
+        moved: dict[str, list[PendingPublish]] = {}
         for outgoing in self._outgoing.values():
             for pending in outgoing.take(queues):
                 if pending.queue.deleted:
-                    if pending.is_apart and pending.publisher is not None:
-                        pending.publisher.taken(pending.sequence)
+                    if pending.is_detached and pending.publisher is not None:
+                        pending.publisher.accepted(pending.sequence)
                     continue
                 moved.setdefault(pending.queue.leader, []).append(pending)
         for node, taken in moved.items():
             self._buffer_for(node).put(taken)
-            self.send_again(node)
+            self.resend(node)
 
     def forget(self, queue: Queue) -> None:
         """Forget a deleted queue, and release its publishes that were waiting for more replicas."""
         for node, outgoing in self._outgoing.items():
-            self.few_copies(node, queue.id, has_few=False)
+            self.set_too_few_replicas(node, queue.id, has_few=False)
             outgoing.forget(queue.id)
         for incoming in self._incoming.values():
-            incoming.begun.pop(queue.id, None)
+            incoming.started_queues.pop(queue.id, None)
 
-    def send_again(self, node: str) -> None:
+    def resend(self, node: str) -> None:
         """Send or resend all outstanding publishes to the leader `node`."""
         outgoing = self._outgoing.get(node)
         if outgoing is None:
@@ -166,65 +166,65 @@ class Forwarding(Publishers):
         position = self._broker.journal.position
         if node == self._nodes.own_id:
             self._deferred_queues = {}
-            for pending in list(outgoing.kept):
+            for pending in list(outgoing.pending):
                 if pending.queue.id in self._deferred_queues or pending.is_refused:
                     continue
                 if pending.sent_at > position and self._accepts_publishes(pending.queue):
-                    pending.flags |= AGAIN
+                    pending.flags |= RESENT
                     # The publish is confirmed at this position, even if it is a duplicate.
                     self._broker.journal.await_turn()
                     if self._admit_local(pending, position) == REFUSED:
                         pending.is_refused = True
                         self._refuse(pending)
-                    elif self._led.has_few_copies(pending.queue):
-                        self.few_copies(node, pending.queue.id, has_few=True)
+                    elif self._led.has_too_few_replicas(pending.queue):
+                        self.set_too_few_replicas(node, pending.queue.id, has_few=True)
             return
         link = self._nodes.link_to(node)
         if link is not None:
-            outgoing.send_again(link, position)
+            outgoing.resend(link, position)
 
     def tick(self, now: float) -> None:
         """Resend publishes that leaders did not accept, and refuse those whose queues cannot get a
         leader.
         """
         for outgoing in self._outgoing.values():
-            outgoing.look_at_progress(now)
+            outgoing.check_progress(now)
         if not self._needs_resend:
             return
         self._needs_resend = False
         for node, outgoing in self._outgoing.items():
-            for pending in outgoing.kept:
+            for pending in outgoing.pending:
                 if pending.publisher is None and pending.queue.role != ELSEWHERE:
                     continue
-                if not pending.is_refused and not self.can_be_led(pending.queue):
+                if not pending.is_refused and not self.can_have_leader(pending.queue):
                     pending.is_refused = True
                     self._refuse(pending)
             # Free refused publishes now, because this leader may be absent for a long time.
             outgoing.drop_refused()
-            self.send_again(node)
+            self.resend(node)
             self._needs_resend = self._needs_resend or any(
-                pending.sent_at > self._broker.journal.position for pending in outgoing.kept
+                pending.sent_at > self._broker.journal.position for pending in outgoing.pending
             )
 
-    def answered(self, node: str, position: i64) -> None:
+    def acknowledge(self, node: str, position: i64) -> None:
         """Drop the publishes that `node` has acknowledged, up to our `position`."""
         outgoing = self._outgoing.get(node)
         if outgoing is not None:
-            outgoing.answered(position)
+            outgoing.acknowledge(position)
 
-    def seen(self, link: Link) -> None:
+    def resume(self, link: Link) -> None:
         """Resume queues that were paused after a refusal, once their leader has seen enough."""
         outgoing = self._outgoing.get(link.id)
         if outgoing is not None:
-            outgoing.go_on(link, self._broker.journal.position)
+            outgoing.resume(link, self._broker.journal.position)
 
-    def answered_up_to(self) -> i64:
+    def acked_up_to(self) -> i64:
         """Return the position up to which leaders have acknowledged all publishes, or -1 for no
         limit.
         """
         limit: i64 = -1
         for outgoing in self._outgoing.values():
-            awaited = outgoing.answered_up_to()
+            awaited = outgoing.acked_up_to()
             if awaited >= 0 and (limit < 0 or awaited < limit):
                 limit = awaited
         return limit
@@ -233,51 +233,51 @@ class Forwarding(Publishers):
         """Return whether a publish to this queue has yet to be sent to its leader."""
         return self._buffer_for(queue.leader).has_unsent(queue.id)
 
-    def is_behind(self) -> bool:
+    def is_buffer_full(self) -> bool:
         """Return whether so many publishes are buffered that publishers must pause."""
-        return any(outgoing.bytes > KEPT_BYTES_MAX for outgoing in self._outgoing.values())
+        return any(outgoing.bytes > BUFFERED_BYTES_MAX for outgoing in self._outgoing.values())
 
-    def on_turned_away(self, node: str, unpacker: Unpacker) -> None:
+    def on_publish_refused(self, node: str, unpacker: Unpacker) -> None:
         """Handle a leader's refusal of a publish."""
         number, queue_id = unpacker.number(), unpacker.number()
         outgoing, link = self._outgoing.get(node), self._nodes.link_to(node)
         if outgoing is not None and link is not None:
             position = self._broker.journal.position
-            pending = outgoing.turned_away(link, number, queue_id, position)
+            pending = outgoing.mark_refused(link, number, queue_id, position)
             if pending is not None:
                 self._refuse(pending)
 
-    def on_not_taken(self, node: str, unpacker: Unpacker) -> None:
+    def on_resend_required(self, node: str, unpacker: Unpacker) -> None:
         """Mark a queue's publishes for resending, because `node` is not, or not yet, its leader."""
         outgoing = self._outgoing.get(node)
         if outgoing is not None:
-            outgoing.not_taken(unpacker.number())
+            outgoing.mark_for_resend(unpacker.number())
             self._needs_resend = True
 
-    def on_few_copies(self, node: str, unpacker: Unpacker) -> None:
+    def on_too_few_replicas(self, node: str, unpacker: Unpacker) -> None:
         """Handle a leader's report that a queue has too few in-sync replicas, or enough again."""
         queue_id = unpacker.number()
-        self.few_copies(node, queue_id, has_few=unpacker.number() != 0)
+        self.set_too_few_replicas(node, queue_id, has_few=unpacker.number() != 0)
 
-    def few_copies(self, node: str, queue_id: i64, *, has_few: bool) -> None:
+    def set_too_few_replicas(self, node: str, queue_id: i64, *, has_few: bool) -> None:
         """Hold back or release the confirms for a queue, depending on whether it has too few
         replicas.
         """
         outgoing = self._outgoing.get(node)
         if outgoing is not None:
-            for pending in outgoing.few_copies(queue_id, has_few):
+            for pending in outgoing.set_too_few_replicas(queue_id, has_few):
                 self._refuse(pending)
 
-    def _refuse(self, pending: Unanswered) -> None:
+    def _refuse(self, pending: PendingPublish) -> None:
         """Nack a local client's publish, or return a dead letter to its source queue."""
         if pending.publisher is None:
-            self._broker.dead_letters.came_back(pending.message, pending.queue)
+            self._broker.dead_letters.on_rejected(pending.message, pending.queue)
         else:
             pending.publisher.refused(pending.sequence)
 
     # Leaders.
 
-    def can_be_led(self, queue: Queue) -> bool:
+    def can_have_leader(self, queue: Queue) -> bool:
         """Return whether a node with all of the queue's messages is a member.
 
         A node that has not read the register yet assumes so.
@@ -298,7 +298,7 @@ class Forwarding(Publishers):
     def _source_of(self, node: str) -> int:
         """Return the source id of a peer's current incarnation."""
         found = self._nodes.election.neighbours.get(node)
-        return source_of(node, 0 if found is None else found.life)
+        return source_id(node, 0 if found is None else found.incarnation)
 
     # Links.
 
@@ -316,46 +316,48 @@ class Forwarding(Publishers):
         """Handle a publish forwarded by another node. Raises PacketError."""
         incoming = self._incoming.get(node)
         if incoming is None:
-            incoming = Incoming(self._source_of(node))
+            incoming = IncomingPublishes(self._source_of(node))
             self._incoming[node] = incoming
-        arrived = read_arrived(body, incoming.last)
-        incoming.last = arrived.message
+        arrived = read_publish(body, incoming.last_message)
+        incoming.last_message = arrived.message
         queue = self._broker.queues_by_id.get(arrived.queue_id)
         if queue is None:
             # The queue was deleted, so publishes in flight to it are dropped.
             return
-        begun = incoming.begun
+        begun = incoming.started_queues
         if arrived.flags & OLDEST != 0:
             begun[arrived.queue_id] = True
         if not self._accepts_publishes(queue):
             begun.pop(arrived.queue_id, None)
         if begun.get(arrived.queue_id, False):
             self._admit_remote(node, incoming, queue, arrived)
-        elif arrived.queue_id in begun and arrived.flags & (MUST_COME_IN | HAS_ROOM) == 0:
-            self._send(node, protocol.TURNED_AWAY, arrived.number, queue.id)
+        elif arrived.queue_id in begun and arrived.flags & (IGNORE_LIMITS | CAPACITY_CHECKED) == 0:
+            self._send(node, protocol.PUBLISH_REFUSED, arrived.number, queue.id)
         else:
-            self._send(node, protocol.NOT_TAKEN, queue.id)
+            self._send(node, protocol.RESEND_REQUIRED, queue.id)
 
-    def copies_changed(self, queue: Queue, *, has_few: bool) -> None:
+    def replica_count_changed(self, queue: Queue, *, has_few: bool) -> None:
         """Notify all nodes, including this one, whether a locally led queue has too few replicas to
         confirm.
         """
-        self.few_copies(self._nodes.own_id, queue.id, has_few=has_few)
+        self.set_too_few_replicas(self._nodes.own_id, queue.id, has_few=has_few)
         for link in self._nodes.links.values():
-            self._send(link.id, protocol.FEW_COPIES, queue.id, i64(has_few))
+            self._send(link.id, protocol.TOO_FEW_REPLICAS, queue.id, i64(has_few))
 
-    def stop_taking(self, queue: Queue) -> None:
+    def stop_accepting(self, queue: Queue) -> None:
         """Stop accepting publishes for a queue that is moving to another leader.
 
         Senders are told to resend, so that they do not consider publishes done that the next leader
         lacks.
         """
         for node, incoming in self._incoming.items():
-            if queue.id in incoming.begun:
-                del incoming.begun[queue.id]
-                self._send(node, protocol.NOT_TAKEN, queue.id)
+            if queue.id in incoming.started_queues:
+                del incoming.started_queues[queue.id]
+                self._send(node, protocol.RESEND_REQUIRED, queue.id)
 
-    def _admit_remote(self, node: str, incoming: Incoming, queue: Queue, arrived: Arrived) -> None:
+    def _admit_remote(
+        self, node: str, incoming: IncomingPublishes, queue: Queue, arrived: ForwardedPublish
+    ) -> None:
         message = arrived.message
         flags = flags_of(message.header)
         if flags & EXPIRATION != 0:
@@ -363,72 +365,76 @@ class Forwarding(Publishers):
         if flags & HEADERS != 0 and has_bcc(message.header):
             queue.expect_bcc()
         source, number = incoming.source, arrived.number
-        taken = self._admit(queue, message, source, number, arrived.flags, NOBODY)
+        taken = self._admit(queue, message, source, number, arrived.flags, NO_PUBLISHER)
         if taken == REFUSED:
-            incoming.begun[arrived.queue_id] = False
-            self._send(node, protocol.TURNED_AWAY, arrived.number, queue.id)
-        elif taken == LATER:
-            del incoming.begun[arrived.queue_id]
-            self._send(node, protocol.NOT_TAKEN, queue.id)
-        elif arrived.flags & AGAIN != 0 and self._led.has_few_copies(queue):
+            incoming.started_queues[arrived.queue_id] = False
+            self._send(node, protocol.PUBLISH_REFUSED, arrived.number, queue.id)
+        elif taken == DEFERRED:
+            del incoming.started_queues[arrived.queue_id]
+            self._send(node, protocol.RESEND_REQUIRED, queue.id)
+        elif arrived.flags & RESENT != 0 and self._led.has_too_few_replicas(queue):
             # This is a resend, so the sender may have missed the report of too few replicas.
-            self._send(node, protocol.FEW_COPIES, queue.id, 1)
+            self._send(node, protocol.TOO_FEW_REPLICAS, queue.id, 1)
 
     def _admit(
         self, queue: Queue, message: Message, source: i64, number: i64, flags: i64, publisher: int
     ) -> i64:
         """Add a publish to a locally led queue, unless it is a duplicate.
 
-        Return the position to wait for, or REFUSED, `LATER` or DUPLICATE.
+        Return the position to wait for, or REFUSED, `DEFERRED` or DUPLICATE.
         """
         # A first attempt from a local client cannot be a duplicate.
-        is_new = publisher != NOBODY and flags & AGAIN == 0
+        is_new = publisher != NO_PUBLISHER and flags & RESENT == 0
         led = self._led.queues.get(queue.id)
         if not is_new and self._numbers.has(queue.id, source, number):
             return _duplicate(led)
-        ignore_limits = flags & MUST_COME_IN != 0
+        ignore_limits = flags & IGNORE_LIMITS != 0
         if led is not None and not ignore_limits:
-            if flags & AGAIN != 0 and led.misses_some and (led.is_short or queue.refuses(message)):
+            if (
+                flags & RESENT != 0
+                and led.has_lagging_replica
+                and (led.is_below_min_in_sync or queue.refuses(message))
+            ):
                 # Do not refuse yet: a mirror that could lead next may have it from the previous
                 # leader.
-                return LATER
-            if led.is_short:
+                return DEFERRED
+            if led.is_below_min_in_sync:
                 # Refuse duplicates too, because the original may have fewer replicas than a confirm
                 # promises.
                 return REFUSED
-        if queue.seen is not None and queue.seen.drops(message):
+        if queue.deduplication is not None and queue.deduplication.drop_if_duplicate(message):
             return _duplicate(led)
         self._led.source = source
         self._led.number = number
-        room_was_known = queue.turn.room_is_known
-        queue.turn.room_is_known = flags & HAS_ROOM != 0
+        room_was_known = queue.turn.limits_checked
+        queue.turn.limits_checked = flags & CAPACITY_CHECKED != 0
         if queue.role == ELSEWHERE:
             # The queue is not being served yet, because claims are still outstanding.
             assert led is not None, queue.name
             position = led.store(message)
         elif ignore_limits:
-            position = queue.admit_any(message)
-        elif flags & AGAIN != 0:
+            position = queue.admit_ignoring_limits(message)
+        elif flags & RESENT != 0:
             position = queue.admit(message)
         else:
             position = queue.publish(message, publisher)
-        if position != REFUSED and flags & AGAIN != 0 and queue.role != ELSEWHERE:
+        if position != REFUSED and flags & RESENT != 0 and queue.role != ELSEWHERE:
             queue.mark_redelivered(message)
-        queue.turn.room_is_known = room_was_known
+        queue.turn.limits_checked = room_was_known
         self._led.source = 0
         self._led.number = 0
         if position != REFUSED:
-            self._numbers.note(queue.id, source, number)
+            self._numbers.record(queue.id, source, number)
         return position
 
     def _send(self, node: str, kind: int, *numbers: i64) -> None:
         packer = Packer()
         for number in numbers:
             packer.number(number)
-        self._nodes.tell(node, kind, packer)
+        self._nodes.send(node, kind, packer)
 
 
-def _duplicate(led: LedQueue | None) -> i64:
+def _duplicate(led: QueueLeader | None) -> i64:
     """Return DUPLICATE, and delay the confirm until all in-sync replicas have the original."""
     if led is not None:
         led.await_mirrors()

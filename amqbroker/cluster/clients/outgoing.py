@@ -35,35 +35,35 @@ from amqbroker.message import MOVED, Message
 from amqbroker.queues.queue import Queue
 
 PERSISTENT: Final = 1
-AGAIN: Final = 2
+RESENT: Final = 2
 SAME_MESSAGE: Final = 4
 # The queue must accept the message regardless of its limits. Used for dead letters and delayed
 # messages.
-MUST_COME_IN: Final = 8
+IGNORE_LIMITS: Final = 8
 # This is the sender's oldest buffered publish for the queue.
 OLDEST: Final = 16
 # An administrator is moving the message. Older nodes have no queues that this flag affects.
 IS_MOVED: Final = 32
 # The leader has already confirmed capacity to the transaction, so the length limit is not checked.
-HAS_ROOM: Final = 64
+CAPACITY_CHECKED: Final = 64
 
 FIXED_BYTES: Final = 17
 # Publishers are paused when this many bytes are buffered for one leader.
-KEPT_BYTES_MAX: Final = 32 * 1024 * 1024
+BUFFERED_BYTES_MAX: Final = 32 * 1024 * 1024
 # A leader that acknowledges nothing for this long is considered stalled.
-TROUBLE_S: Final = 1.0
+STALL_TIMEOUT_S: Final = 1.0
 # The value of `sent_at` for a publish that has yet to be sent or resent.
 UNSENT: Final = 1 << 62
 
 
 @final
-class Unanswered:
+class PendingPublish:
     """A buffered publish that its leader has not acknowledged yet."""
 
     __slots__ = (
         "flags",
-        "has_few_copies",
-        "is_apart",
+        "has_too_few_replicas",
+        "is_detached",
         "is_refused",
         "message",
         "number",
@@ -99,32 +99,32 @@ class Unanswered:
         self.is_refused = False
         # Whether it is confirmed individually, and whether it has reached its leader but too few
         # replicas.
-        self.is_apart = False
-        self.has_few_copies = False
+        self.is_detached = False
+        self.has_too_few_replicas = False
 
-    def set_apart(self) -> bool:
+    def detach(self) -> bool:
         """Switch to confirming this publish individually. Return False if it is already detached or
         cannot be.
         """
         publisher = self.publisher
-        if publisher is None or self.sequence == 0 or self.is_apart or self.is_refused:
+        if publisher is None or self.sequence == 0 or self.is_detached or self.is_refused:
             return False
-        self.is_apart = True
-        publisher.waits(self.sequence)
+        self.is_detached = True
+        publisher.defer_confirm(self.sequence)
         return True
 
 
-def number_of(kept: Unanswered) -> int:
+def number_of(kept: PendingPublish) -> int:
     """Return the sort key of a publish. Numbers and positions increase in the same order."""
     return kept.number
 
 
 @final
-class Outgoing:
+class PublishBuffer:
     """This node's unacknowledged publishes to the queues of one leader."""
 
     def __init__(self) -> None:
-        self.kept: deque[Unanswered] = deque()
+        self.pending: deque[PendingPublish] = deque()
         self.bytes: i64 = 0
         # The number of detached publishes, and the cached position of the first attached one (0 if
         # there is none, -1 if it must be recomputed).
@@ -143,26 +143,26 @@ class Outgoing:
         # The last message sent on the link, for SAME_MESSAGE.
         self._last_message: Message | None = None
 
-    def add(self, link: Link | None, kept: Unanswered, position: i64) -> None:
+    def add(self, link: Link | None, kept: PendingPublish, position: i64) -> None:
         """Buffer a publish, and send it unless there is no link or older publishes are still
         unsent.
         """
         # Acknowledgements are cumulative, so the buffer must be ordered by both number and
         # position.
-        assert not self.kept or self.kept[-1].number < kept.number, kept.number
-        assert not self.kept or self.kept[-1].position <= position, position
-        self.kept.append(kept)
+        assert not self.pending or self.pending[-1].number < kept.number, kept.number
+        assert not self.pending or self.pending[-1].position <= position, position
+        self.pending.append(kept)
         self.bytes += kept.message.cost
         if link is not None and kept.queue.id not in self._held_back:
             self._send(link, kept, 0, position)
         elif kept.sent_at == UNSENT:
             self._held_back[kept.queue.id] = True
             self._detach(kept)
-        if self._first_attached_position == 0 and not kept.is_apart:
+        if self._first_attached_position == 0 and not kept.is_detached:
             self._first_attached_position = kept.position
 
-    def _detach(self, kept: Unanswered) -> None:
-        if kept.set_apart():
+    def _detach(self, kept: PendingPublish) -> None:
+        if kept.detach():
             self._detached_count += 1
             self._first_attached_position = -1
 
@@ -171,86 +171,86 @@ class Outgoing:
         self._last_message = None
         self._started_queues = {}
         self._refused_at = {}
-        for kept in self.kept:
+        for kept in self.pending:
             self._hold_back(kept)
 
-    def _hold_back(self, kept: Unanswered) -> None:
+    def _hold_back(self, kept: PendingPublish) -> None:
         if kept.sent_at != UNSENT:
-            kept.flags |= AGAIN
+            kept.flags |= RESENT
         kept.sent_at = UNSENT
-        kept.has_few_copies = False
+        kept.has_too_few_replicas = False
         self._held_back[kept.queue.id] = True
         self._detach(kept)
 
-    def few_copies(self, queue_id: i64, has_few: bool) -> list[Unanswered]:
+    def set_too_few_replicas(self, queue_id: i64, has_few: bool) -> list[PendingPublish]:
         """Record whether a queue has too few replicas to confirm the publishes already sent to it.
 
         Return the publishes that must be refused because they cannot be detached, such as those of
         transactions.
         """
-        refused: list[Unanswered] = []
-        for kept in self.kept:
+        refused: list[PendingPublish] = []
+        for kept in self.pending:
             if kept.queue.id != queue_id or kept.sent_at == UNSENT or kept.is_refused:
                 continue
             if has_few:
                 self._detach(kept)
-            kept.has_few_copies = has_few and kept.is_apart
+            kept.has_too_few_replicas = has_few and kept.is_detached
             # Dead letters, which have no publisher, make do with the available replicas.
-            if has_few and not kept.is_apart and kept.publisher is not None:
+            if has_few and not kept.is_detached and kept.publisher is not None:
                 kept.is_refused = True
                 refused.append(kept)
         return refused
 
-    def send_again(self, link: Link, position: i64) -> None:
+    def resend(self, link: Link, position: i64) -> None:
         """Send all unsent publishes, oldest first."""
         self._held_back = dict.fromkeys(self._refused_at, True)
-        for kept in self.kept:
+        for kept in self.pending:
             is_due = kept.sent_at == UNSENT and kept.queue.id not in self._refused_at
             if is_due and not kept.is_refused:
-                self._send(link, kept, AGAIN, position)
+                self._send(link, kept, RESENT, position)
 
     def has_unsent(self, queue_id: i64) -> bool:
         """Return whether a publish to this queue is still unsent."""
         return queue_id in self._held_back and any(
             kept.queue.id == queue_id and kept.sent_at == UNSENT and not kept.is_refused
-            for kept in self.kept
+            for kept in self.pending
         )
 
-    def not_taken(self, queue_id: i64) -> None:
+    def mark_for_resend(self, queue_id: i64) -> None:
         """Mark a queue's publishes for resending, because the peer is not, or not yet, its
         leader.
         """
         self._started_queues.pop(queue_id, None)
-        for kept in self.kept:
+        for kept in self.pending:
             if kept.queue.id == queue_id:
                 self._hold_back(kept)
 
-    def answered(self, position: i64) -> None:
+    def acknowledge(self, position: i64) -> None:
         """Remove the publishes sent up to `position`, which the leader has acknowledged."""
-        kept = self.kept
+        kept = self.pending
         if self._detached_count == 0:
             while kept and (kept[0].sent_at <= position or kept[0].is_refused):
                 self.bytes -= kept.popleft().message.cost
             return
-        left: deque[Unanswered] = deque()
+        left: deque[PendingPublish] = deque()
         for each in kept:
-            if each.is_refused or (each.sent_at <= position and not each.has_few_copies):
+            if each.is_refused or (each.sent_at <= position and not each.has_too_few_replicas):
                 self._complete(each)
             else:
                 left.append(each)
-        self.kept = left
+        self.pending = left
 
-    def _complete(self, kept: Unanswered) -> None:
+    def _complete(self, kept: PendingPublish) -> None:
         self.bytes -= kept.message.cost
         self._first_attached_position = -1
-        if kept.is_apart:
+        if kept.is_detached:
             self._detached_count -= 1
             if kept.publisher is not None and not kept.is_refused:
-                kept.publisher.taken(kept.sequence)
+                kept.publisher.accepted(kept.sequence)
 
-    def turned_away(
+    def mark_refused(
         self, link: Link, number: i64, queue_id: i64, position: i64
-    ) -> Unanswered | None:
+    ) -> PendingPublish | None:
         """Mark a publish as refused, and pause sending to its queue.
 
         Return the publish, or None if it is no longer pending.
@@ -258,9 +258,9 @@ class Outgoing:
         if queue_id not in self._refused_at:
             self._refused_at[queue_id] = int(position)
             self._held_back[queue_id] = True
-            link.send(protocol.ASK_STORED, b"")
-        found: Unanswered | None = None
-        for kept in self.kept:
+            link.send(protocol.STORAGE_ACK_REQUEST, b"")
+        found: PendingPublish | None = None
+        for kept in self.pending:
             if kept.number == number and not kept.is_refused:
                 found = kept
                 kept.is_refused = True
@@ -270,45 +270,45 @@ class Outgoing:
 
     def drop_refused(self) -> None:
         """Remove refused publishes from the front of the buffer."""
-        while self.kept and self.kept[0].is_refused:
-            self._complete(self.kept.popleft())
+        while self.pending and self.pending[0].is_refused:
+            self._complete(self.pending.popleft())
 
-    def go_on(self, link: Link, position: i64) -> None:
+    def resume(self, link: Link, position: i64) -> None:
         """Resume sending to queues that refused a publish, once the leader has seen everything that
         was in flight.
         """
         for queue_id, refused_at in list(self._refused_at.items()):
-            if refused_at > link.their_seen:
+            if refused_at > link.peer_seen:
                 continue
             del self._refused_at[queue_id]
             self._held_back.pop(queue_id, None)
             self._started_queues.pop(queue_id, None)
-            for kept in self.kept:
+            for kept in self.pending:
                 if kept.queue.id == queue_id and kept.sent_at == UNSENT and not kept.is_refused:
                     self._send(link, kept, 0, position)
 
-    def look_at_progress(self, now: float) -> None:
+    def check_progress(self, now: float) -> None:
         """Detach all publishes if the leader has stalled, so that they do not delay other
         confirms.
         """
-        awaited = self.answered_up_to()
+        awaited = self.acked_up_to()
         if awaited != self._last_progress:
             self._last_progress = awaited
             self._last_progress_at = now
-        elif awaited >= 0 and now - self._last_progress_at >= TROUBLE_S:
-            for kept in self.kept:
+        elif awaited >= 0 and now - self._last_progress_at >= STALL_TIMEOUT_S:
+            for kept in self.pending:
                 self._detach(kept)
 
-    def answered_up_to(self) -> i64:
+    def acked_up_to(self) -> i64:
         """Return the position up to which all attached publishes are acknowledged, or -1 for no
         limit.
         """
         if self._detached_count == 0:
-            return self.kept[0].position - 1 if self.kept else -1
+            return self.pending[0].position - 1 if self.pending else -1
         if self._first_attached_position < 0:
             self._first_attached_position = 0
-            for kept in self.kept:
-                if not kept.is_apart and not kept.is_refused:
+            for kept in self.pending:
+                if not kept.is_detached and not kept.is_refused:
                     self._first_attached_position = kept.position
                     break
         return self._first_attached_position - 1
@@ -317,42 +317,42 @@ class Outgoing:
         """Forget a deleted queue."""
         self._started_queues.pop(queue_id, None)
 
-    def take(self, queues: dict[int, Queue]) -> list[Unanswered]:
+    def take(self, queues: dict[int, Queue]) -> list[PendingPublish]:
         """Remove and return the publishes for queues that have changed leader or were deleted."""
-        taken: list[Unanswered] = []
-        left: deque[Unanswered] = deque()
-        for kept in self.kept:
+        taken: list[PendingPublish] = []
+        left: deque[PendingPublish] = deque()
+        for kept in self.pending:
             if kept.queue.id in queues:
                 self._started_queues.pop(kept.queue.id, None)
                 self._refused_at.pop(kept.queue.id, None)
                 self.bytes -= kept.message.cost
-                if kept.is_apart:
+                if kept.is_detached:
                     self._detached_count -= 1
                 self._first_attached_position = -1
                 kept.sent_at = UNSENT
-                kept.has_few_copies = False
+                kept.has_too_few_replicas = False
                 if not kept.is_refused:
                     taken.append(kept)
             else:
                 left.append(kept)
-        if len(left) < len(self.kept):
-            self.kept = left
+        if len(left) < len(self.pending):
+            self.pending = left
         return taken
 
-    def put(self, taken: list[Unanswered]) -> None:
+    def put(self, taken: list[PendingPublish]) -> None:
         """Add publishes whose queues have moved to this buffer's leader."""
         for kept in taken:
             self.bytes += kept.message.cost
             self._held_back[kept.queue.id] = True
-            if kept.is_apart:
+            if kept.is_detached:
                 self._detached_count += 1
             self._first_attached_position = -1
             self._detach(kept)
-        everything = [*self.kept, *taken]
+        everything = [*self.pending, *taken]
         everything.sort(key=number_of)
-        self.kept = deque(everything)
+        self.pending = deque(everything)
 
-    def _send(self, link: Link, kept: Unanswered, again: i64, position: i64) -> None:
+    def _send(self, link: Link, kept: PendingPublish, again: i64, position: i64) -> None:
         message = kept.message
         flags = kept.flags | again
         if message.bits & MOVED != 0:
@@ -376,7 +376,7 @@ class Outgoing:
 
 
 @final
-class Arrived:
+class ForwardedPublish:
     """A decoded PUBLISH message."""
 
     __slots__ = ("flags", "message", "number", "queue_id")
@@ -388,7 +388,7 @@ class Arrived:
         self.message = message
 
 
-def read_arrived(body: bytes, before: Message | None) -> Arrived:
+def read_publish(body: bytes, before: Message | None) -> ForwardedPublish:
     """Decode a PUBLISH. `before` is the message of the previous one. Raises PacketError."""
     if len(body) < FIXED_BYTES:
         raise PacketError("truncated PUBLISH message")
@@ -401,4 +401,4 @@ def read_arrived(body: bytes, before: Message | None) -> Arrived:
         message = before
     if flags & IS_MOVED != 0:
         message.bits = MOVED
-    return Arrived(read_i64_be(body, 0), read_i64_be(body, 8), flags, message)
+    return ForwardedPublish(read_i64_be(body, 0), read_i64_be(body, 8), flags, message)

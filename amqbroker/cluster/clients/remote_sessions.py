@@ -50,7 +50,7 @@ class RemoteSessions:
         packer.number(client_id)
         for text in (name, host, user, vhost):
             packer.text(text)
-        self._nodes.tell(node, protocol.SESSION, packer)
+        self._nodes.send(node, protocol.SESSION, packer)
 
     def send(self, node: str, client_id: int, data: bytes) -> None:
         """Send frames to a client's proxy, or from a proxy to its client."""
@@ -60,18 +60,18 @@ class RemoteSessions:
             write_i64_be(out, client_id)
             out.write(data)
 
-    def give_room(self, node: str, client_id: int, size: i64) -> None:
+    def grant_credit(self, node: str, client_id: int, size: i64) -> None:
         """Grant a proxy credit for the bytes that its client has consumed."""
         packer = Packer()
         packer.number(client_id)
         packer.number(size)
-        self._nodes.tell(node, protocol.SESSION_ROOM, packer)
+        self._nodes.send(node, protocol.SESSION_CREDIT, packer)
 
     def end(self, node: str, client_id: int) -> None:
         """Notify `node` that a client's session has ended."""
         packer = Packer()
         packer.number(client_id)
-        self._nodes.tell(node, protocol.SESSION_END, packer)
+        self._nodes.send(node, protocol.SESSION_END, packer)
 
     def revoke_entries(
         self, node: str, client_id: int, number: int, entries: list[QueueEntry]
@@ -107,7 +107,7 @@ class RemoteSessions:
         for delivery in deliveries:
             for field in delivery:
                 packer.number(field)
-        self._nodes.tell(node, protocol.REVOKED, packer)
+        self._nodes.send(node, protocol.REVOKED, packer)
 
     def end_turn(self) -> None:
         """Send this turn's output of each proxy to its client's node."""
@@ -127,7 +127,7 @@ class RemoteSessions:
         packer.text(key)
         for part in (message.address, message.header, message.body):
             packer.blob(part)
-        self._nodes.tell(node, protocol.REPLY, packer)
+        self._nodes.send(node, protocol.REPLY, packer)
 
     # Incoming messages.
 
@@ -153,13 +153,13 @@ class RemoteSessions:
             return
         client = self._broker.clients.get(client_id)
         if client is not None:
-            remote_sessions.heard(client, node, data)
+            remote_sessions.on_proxy_output(client, node, data)
 
-    def on_session_room(self, node: str, unpacker: Unpacker) -> None:
+    def on_session_credit(self, node: str, unpacker: Unpacker) -> None:
         """Give a proxy credit for the bytes that its client has consumed."""
         proxy = self.proxy(node, unpacker.number())
         if proxy is not None:
-            proxies.give_room(proxy, unpacker.number())
+            proxies.grant_credit(proxy, unpacker.number())
 
     def on_revoked(self, node: str, unpacker: Unpacker) -> None:
         """Forget deliveries that their leader has revoked. Raises PacketError."""
@@ -183,7 +183,7 @@ class RemoteSessions:
         """Close a proxy, or the remote session of a local client."""
         self._end(node, unpacker.number())
 
-    def break_off(self, proxy: Client) -> None:
+    def abort_proxy(self, proxy: Client) -> None:
         """Close a proxy, which makes its client's node retry all unanswered commands."""
         self.end(proxy.proxy_for, proxy.id)
         self._end(proxy.proxy_for, proxy.id)
@@ -192,11 +192,11 @@ class RemoteSessions:
         proxy = self._proxies.get(node, {}).pop(client_id, None)
         if proxy is not None:
             del self._broker.clients[client_id]
-            proxy.lost()
+            proxy.on_socket_closed()
             return
         client = self._broker.clients.get(client_id)
         if client is not None:
-            remote_sessions.lost(client, node)
+            remote_sessions.on_session_lost(client, node)
 
     def on_reply(self, _node: str, unpacker: Unpacker) -> None:
         """Deliver a direct reply."""
@@ -211,4 +211,4 @@ class RemoteSessions:
         for client_id in list(self._proxies.get(node, {})):
             self._end(node, client_id)
         for client in list(self._broker.clients.values()):
-            remote_sessions.lost(client, node)
+            remote_sessions.on_session_lost(client, node)

@@ -19,14 +19,14 @@ from amqbroker.core.broker import Broker
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.unacked import Lender
+from amqbroker.queues.unacked import ExternalHolder
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import Client
-from amqbroker.sessions.remote_sessions import is_claimed
+from amqbroker.sessions.remote_sessions import supports_claims
 
 # Reservations need a timeout because no node can be removed while ZooKeeper is down. By this time,
 # a node that is cut off has closed its client connections.
-RESERVED_S_MAX: Final = CUT_OFF_S
+RESERVATION_TIMEOUT_S: Final = CUT_OFF_S
 
 
 @final
@@ -49,11 +49,11 @@ class Placeholder(Consumer):
 
 
 @final
-class Reservation(Lender):
+class Reservation(ExternalHolder):
     """The messages and consumers reserved for one node's clients."""
 
     def __init__(self) -> None:
-        self.until = 0.0
+        self.expires_at = 0.0
         # Keyed by (client id, channel number, line id, index).
         self.entries: dict[tuple[int, int, int, int], QueueEntry] = {}
         # Keyed by (client id, channel number, consumer tag).
@@ -63,10 +63,10 @@ class Reservation(Lender):
         """Take over the messages and consumers of a proxy channel that is about to close."""
         client_id, number = int(channel.client.id), int(channel.number)
         for entry in channel.unacked.entries():
-            if is_claimed(entry.line.queue):
+            if supports_claims(entry.line.queue):
                 channel.unacked.take(entry.delivery_tag)
                 entry.consumer = None
-                entry.limited = False
+                entry.counts_in_global_prefetch = False
                 self.entries[(client_id, number, int(entry.queue_id), int(entry.index))] = entry
         for tag, consumer in channel.consumers.items():
             queue = consumer.queue
@@ -88,13 +88,13 @@ class Reservation(Lender):
         return list(self.entries.values())
 
     def loaded(self) -> list[QueueEntry]:
-        return [entry for entry in self.entries.values() if not entry.message.is_absent()]
+        return [entry for entry in self.entries.values() if not entry.message.is_evicted()]
 
-    def let_go(self) -> None:
+    def release_entries(self) -> None:
         self.entries = {}
         self.placeholders = {}
 
-    def leave(self, queue: Queue) -> list[QueueEntry]:
+    def surrender(self, queue: Queue) -> list[QueueEntry]:
         self.placeholders = {
             key: each for key, each in self.placeholders.items() if each.queue is not queue
         }
@@ -120,7 +120,7 @@ class Reservations:
             reservation = Reservation()
             self._by_node[node] = reservation
             self._broker.lenders.append(reservation)
-        reservation.until = self._broker.now + RESERVED_S_MAX
+        reservation.expires_at = self._broker.now + RESERVATION_TIMEOUT_S
         for proxy in proxies:
             for channel in proxy.channels.values():
                 reservation.take_from(channel)
@@ -138,7 +138,7 @@ class Reservations:
             for line_id, index in places:
                 entry = reservation.entries.pop((client_id, number, line_id, index), None)
                 if entry is not None:
-                    entry.line.queue.hand_in(entry)
+                    entry.line.queue.remove_unacked(entry)
                     found[(line_id, index)] = entry
         return found
 
@@ -155,7 +155,7 @@ class Reservations:
     def tick(self, now: float) -> None:
         """Release reservations that have expired or whose nodes have left the cluster."""
         for node, reservation in list(self._by_node.items()):
-            if now >= reservation.until or not self._nodes.is_member(node):
+            if now >= reservation.expires_at or not self._nodes.is_member(node):
                 self.release(node)
 
     def release(self, node: str) -> None:
@@ -173,7 +173,7 @@ class Reservations:
                 broker.consumer_left(broker.vhosts[queue.vhost.name], queue)
         by_queue: dict[int, list[QueueEntry]] = {}
         for entry in reservation.entries.values():
-            entry.line.queue.hand_in(entry)
+            entry.line.queue.remove_unacked(entry)
             by_queue.setdefault(int(entry.line.queue.id), []).append(entry)
         for entries in by_queue.values():
             entries[0].line.queue.requeue(entries, True)

@@ -25,7 +25,7 @@ class UncommittedChanges:
         self._first: i64 = 0
         self._last: i64 = -1
 
-    def give_up(self, first: i64) -> None:
+    def abandon(self, first: i64) -> None:
         """Close the clients that are waiting for changes from position `first` onward.
 
         Clients of other nodes retry with the new controller instead, unless closing their proxies
@@ -34,14 +34,14 @@ class UncommittedChanges:
         broker = self._broker
         self._first = first
         self._last = broker.journal.position
-        for channel in [each for each in broker.waiting if each.waiting_position >= first]:
+        for channel in [each for each in broker.awaiting_journal if each.waiting_position >= first]:
             client = channel.client
             if client.proxy_for and not _is_consuming(client):
-                self._sessions.break_off(client)
+                self._sessions.abort_proxy(client)
             elif not client.is_closing():
                 client.force_close(CONTROLLER_CHANGED)
 
-    def has(self, position: i64) -> bool:
+    def was_abandoned(self, position: i64) -> bool:
         """Return whether the change at this position was abandoned."""
         return self._first <= position <= self._last
 

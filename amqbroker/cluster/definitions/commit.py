@@ -17,7 +17,7 @@ from amqbroker.cluster.definitions.log import (
     NONE,
     Change,
     DefinitionLog,
-    Pending,
+    LogEntry,
     Version,
     read_version,
 )
@@ -30,7 +30,7 @@ from amqbroker.store.journal import Journal
 
 
 @final
-class Progress:
+class MemberProgress:
     """The latest versions that one member has stored, has applied and has been sent."""
 
     def __init__(self, stored: Version, applied: Version) -> None:
@@ -40,12 +40,12 @@ class Progress:
 
 
 @final
-class Controller:
+class ControllerState:
     """The controller's replication state for one epoch."""
 
     def __init__(self, epoch: int) -> None:
         self.epoch = epoch
-        self.members: dict[str, Progress] = {}
+        self.members: dict[str, MemberProgress] = {}
         # The newest version that has been announced as committed.
         self.committed = NONE
         # (version, journal position) of each change that some member has not applied yet.
@@ -62,7 +62,7 @@ class Controller:
                 found = progress.stored
         return self.committed if found is None or found.is_before(self.committed) else found
 
-    def answer(self, in_sync: Iterable[str]) -> None:
+    def drop_applied(self, in_sync: Iterable[str]) -> None:
         """Stop waiting for the changes that all in-sync members have applied."""
         applied: Version | None = None
         for member in in_sync:
@@ -84,7 +84,7 @@ class Controller:
 
 
 @final
-class Commits:
+class CommitProtocol:
     """Runs the commit protocol on one node, as the controller or as a follower."""
 
     def __init__(
@@ -95,7 +95,7 @@ class Commits:
         self._host = host
         self.log = log
         # Set only while this node is the controller.
-        self.controller: Controller | None = None
+        self.controller: ControllerState | None = None
         # (journal position, version) of each version that is being written to the local disk.
         self._storing: deque[tuple[int, Version]] = deque()
         # The newest version on the local disk, or NONE while this node needs a snapshot.
@@ -103,7 +103,7 @@ class Commits:
 
     # Controller changes.
 
-    def follow(self) -> None:
+    def become_follower(self) -> None:
         """Become a follower of a new controller."""
         before, self.controller = self.controller, None
         self._nodes.is_controller = False
@@ -111,17 +111,17 @@ class Commits:
         if before is None:
             return
         unshared = self._host.take_changes()
-        self._host.share_changes(False)
+        self._host.set_change_recording(False)
         if unshared:
             # No other node has these changes, so they must be rolled back.
-            self.log.spoil()
+            self.log.mark_diverged()
             self.stored = NONE
             self._storing.clear()
         if before.waiting or unshared:
             first = before.waiting[0][1] if before.waiting else int(self._journal.position)
-            self._host.changes_given_up(first)
+            self._host.changes_abandoned(first)
 
-    def begin(self, epoch: int, *, is_alone: bool) -> bool:
+    def become_controller(self, epoch: int, *, is_alone: bool) -> bool:
         """Become the controller, and return whether this founded a new cluster."""
         position = int(self._journal.position)
         unshared: list[Change] = []
@@ -131,71 +131,71 @@ class Commits:
             if self.controller.waiting:
                 # Some changes from this node's previous epoch are not yet applied on all members.
                 position = self.controller.waiting[0][1]
-        self.controller = Controller(epoch)
+        self.controller = ControllerState(epoch)
         self._nodes.is_controller = True
         has_founded = is_alone and self.log.newest.is_same(NONE)
         if has_founded:
-            self._host.found_cluster()
+            self._host.bootstrap_cluster()
         self.log.begin_epoch(epoch)
         self._host.became_controller(epoch)
-        self._host.share_changes(True)
+        self._host.set_change_recording(True)
         self._await_stored(self._journal.position, self.log.newest)
         self.controller.waiting.append((self.log.newest, position))
         self._nodes.is_ready = True
         if unshared:
-            self._announce(self.log.changed(unshared))
-        self._host.applied()
+            self._announce(self.log.log_applied(unshared))
+        self._host.definitions_applied()
         return has_founded
 
     # Controller side.
 
-    def plan(self, changes: list[Change]) -> None:
+    def propose(self, changes: list[Change]) -> None:
         """Replicate changes that every node, including the controller, applies only once they are
         committed.
         """
         if self.controller is not None:
-            self.share_changes()
-            self._announce(self.log.plan(changes))
+            self.replicate_changes()
+            self._announce(self.log.propose(changes))
 
-    def share_changes(self) -> None:
+    def replicate_changes(self) -> None:
         """Replicate the changes that the controller has applied locally since the last call."""
         changes = [] if self.controller is None else self._host.take_changes()
         if changes:
-            self._announce(self.log.changed(changes))
+            self._announce(self.log.log_applied(changes))
 
-    def _announce(self, pending: Pending) -> None:
+    def _announce(self, pending: LogEntry) -> None:
         assert self.controller is not None
         position = int(self._journal.position)
         self.controller.waiting.append((pending.version, position))
         self._await_stored(position, pending.version)
         for link in self._nodes.links.values():
             self._send_missing(link)
-        self._journal.pass_turn()
+        self._journal.advance_position()
 
     def _send_missing(self, link: Link) -> None:
         """Send a member the definition changes that it is missing."""
         # If a snapshot is sent, its version must cover the changes made so far in this turn.
-        self.share_changes()
+        self.replicate_changes()
         controller = self.controller
         progress = None if controller is None else controller.members.get(link.id)
-        if controller is None or progress is None or not link.is_greeted:
+        if controller is None or progress is None or not link.handshake_done:
             return
         known = progress.sent if progress.stored.is_before(progress.sent) else progress.stored
         for before, pending in self.log.since(known):
             packer = Packer()
             before.pack(packer)
             pending.version.pack(packer)
-            packer.number(1 if pending.is_whole else 0)
+            packer.number(1 if pending.is_snapshot else 0)
             packer.blob(pending.changes)
             link.send(protocol.CHANGE, packer.take())
         progress.sent = self.log.newest
         if not controller.committed.is_same(progress.applied):
             _send_version(link, protocol.COMMITTED, controller.committed)
 
-    def greeted(self, link: Link, stored: Version, applied: Version) -> None:
+    def on_handshake(self, link: Link, stored: Version, applied: Version) -> None:
         """Bring a newly connected node up to date, if this node is the controller."""
         if self.controller is not None:
-            self.controller.members[link.id] = Progress(stored, applied)
+            self.controller.members[link.id] = MemberProgress(stored, applied)
             self._send_missing(link)
             if self.controller.committed.is_same(applied):
                 # The node is up to date, but does not know it yet.
@@ -206,7 +206,7 @@ class Commits:
         if self.controller is not None:
             self.controller.members.pop(node, None)
 
-    def ready(self) -> dict[str, Member]:
+    def admissible_nodes(self) -> dict[str, Member]:
         """Return the nodes that can be admitted as members.
 
         They must have stored all changes and applied all committed ones.
@@ -246,7 +246,7 @@ class Commits:
     def commit(self) -> None:
         """Commit the newest version that all in-sync members have stored, and announce it."""
         # Log this turn's deletions first, so that an earlier planned change cannot undo them.
-        self.share_changes()
+        self.replicate_changes()
         controller, in_sync = self.controller, self._nodes.election.in_sync
         if controller is None or in_sync is None:
             return
@@ -257,11 +257,11 @@ class Commits:
             for link in self._nodes.links.values():
                 _send_version(link, protocol.COMMITTED, committed)
             if self.log.commit(committed):
-                self._host.applied()
+                self._host.definitions_applied()
             own = controller.members.get(self._nodes.own_id)
             if own is not None:
                 own.applied = self.log.applied_up_to()
-        controller.answer(in_sync.all())
+        controller.drop_applied(in_sync.all())
 
     def applied_up_to(self) -> i64:
         """Return the position up to which all members have applied this controller's changes, or -1
@@ -273,45 +273,45 @@ class Commits:
 
     def on_change(self, link: Link, unpacker: Unpacker) -> None:
         """Store a change from the controller as pending."""
-        if link.id != self._nodes.follows or self.controller is not None:
+        if link.id != self._nodes.followed_controller or self.controller is not None:
             return
         before, version = read_version(unpacker), read_version(unpacker)
         if version.epoch != self._nodes.epoch:
-            self._nodes.election.doubt()
+            self._nodes.election.request_read()
             return
         is_whole = unpacker.number() == 1
-        position = self.log.take(before, Pending(version, unpacker.blob(), is_whole))
+        position = self.log.append(before, LogEntry(version, unpacker.blob(), is_whole))
         if position < 0:
             # The change is a duplicate or follows a gap. Report our version once it is on disk.
             position = self._storing[-1][0] if self._storing else 0
-        self._await_stored(position, self.log.known())
+        self._await_stored(position, self.log.known_version())
 
     def on_committed(self, link: Link, unpacker: Unpacker) -> None:
         """Apply all changes up to the committed version."""
         version, epoch = read_version(unpacker), self._nodes.epoch
-        if link.id != self._nodes.follows or version.epoch != epoch:
+        if link.id != self._nodes.followed_controller or version.epoch != epoch:
             return
         if self.log.newest.epoch != epoch:
             # Pending changes from an earlier controller may have been abandoned.
             return
         if self.log.commit(version):
-            self._host.applied()
+            self._host.definitions_applied()
         _send_version(link, protocol.APPLIED, self.log.applied)
         if not self._nodes.is_ready and self.log.applied.epoch == epoch and self.log.is_complete():
             self._nodes.is_ready = True
-            self._host.ask_again()
+            self._host.resend_requests()
 
     # Local storage, in both roles.
 
     def _await_stored(self, position: i64, version: Version) -> None:
         self._storing.append((int(position), version))
-        self.look_at_disk()
+        self.report_stored()
 
     def has_stored_all(self) -> bool:
         """Return whether all definitions known to this node are on its disk."""
         return not self._storing
 
-    def look_at_disk(self) -> None:
+    def report_stored(self) -> None:
         """Report newly stored versions to the controller."""
         version: Version | None = None
         while self._storing and self._storing[0][0] <= self._journal.synced_position:
@@ -321,13 +321,15 @@ class Commits:
         self.stored = version
         controller = self.controller
         if controller is None:
-            link = self._nodes.links.get(self._nodes.follows)
+            link = self._nodes.links.get(self._nodes.followed_controller)
             if link is not None:
                 _send_version(link, protocol.STORED, version)
             return
         own = controller.members.get(self._nodes.own_id)
         if own is None:
-            controller.members[self._nodes.own_id] = Progress(version, self.log.applied_up_to())
+            controller.members[self._nodes.own_id] = MemberProgress(
+                version, self.log.applied_up_to()
+            )
         else:
             own.stored = version
             own.applied = self.log.applied_up_to()

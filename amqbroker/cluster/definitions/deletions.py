@@ -9,14 +9,14 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import Unpacker, packed
+from amqbroker.cluster.links.packing import Unpacker, pack_integers
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
 from amqbroker.queues.queue import Queue
 
 
 @final
-class Asked:
+class DeletionRequest:
     """A pending request to delete a queue. `link` is the link it was sent on, if any."""
 
     __slots__ = ("link", "position", "queue_id", "sent_at")
@@ -40,25 +40,25 @@ class Deletions:
     def __init__(self, broker: Broker, nodes: Nodes) -> None:
         self._broker = broker
         self._nodes = nodes
-        self._requests: deque[Asked] = deque()
+        self._requests: deque[DeletionRequest] = deque()
 
-    def ask(self, queue: Queue) -> i64:
+    def request(self, queue: Queue) -> i64:
         """Request the deletion of a queue, and return the journal position to wait for."""
         position = self._broker.journal.position
-        request = Asked(queue.id, position)
+        request = DeletionRequest(queue.id, position)
         self._requests.append(request)
         self._send(request)
         return position
 
-    def is_asked(self, queue: Queue) -> bool:
+    def is_pending(self, queue: Queue) -> bool:
         """Return whether a deletion request for this queue is pending."""
         return any(request.queue_id == queue.id for request in self._requests)
 
-    def answered_up_to(self) -> i64:
+    def completed_up_to(self) -> i64:
         """Return the position up to which all requests are complete, or -1 if none is pending."""
         return self._requests[0].position - 1 if self._requests else -1
 
-    def look_at_link(self, controller: Link | None, own_position: i64) -> None:
+    def drop_completed(self, controller: Link | None, own_position: i64) -> None:
         """Remove completed requests.
 
         Progress is read from the link to the controller, or from `own_position` if this node is the
@@ -70,12 +70,12 @@ class Deletions:
             if not self._nodes.is_controller:
                 if controller is None or request.link is not controller:
                     return
-                done = controller.their_done
+                done = controller.peer_done
             if request.sent_at > done or request.queue_id in self._broker.queues_by_id:
                 return
             self._requests.popleft()
 
-    def ask_again(self) -> None:
+    def resend_requests(self) -> None:
         """Resend all pending requests to the new controller."""
         for each in self._requests:
             self._send(each)
@@ -90,13 +90,13 @@ class Deletions:
         if controller is None:
             return
         for each in self._requests:
-            is_answered = each.sent_at <= controller.their_done
+            is_answered = each.sent_at <= controller.peer_done
             if each.link is not controller or (
                 is_answered and each.queue_id in self._broker.queues_by_id
             ):
                 self._send(each)
 
-    def on_ask_delete(self, _node: str, unpacker: Unpacker) -> None:
+    def on_delete_request(self, _node: str, unpacker: Unpacker) -> None:
         """Handle another node's request to delete a queue."""
         self._delete(unpacker.number())
 
@@ -106,10 +106,10 @@ class Deletions:
         if queue is not None and queue.vhost is not None and self._nodes.is_controller:
             self._broker.drop_queue(self._broker.vhosts[queue.vhost.name], queue)
 
-    def _send(self, request: Asked) -> None:
+    def _send(self, request: DeletionRequest) -> None:
         request.sent_at = self._broker.journal.position
         request.link = self._nodes.link_to(self._nodes.election.controller())
         if self._nodes.is_controller:
             self._delete(request.queue_id)
         elif request.link is not None:
-            request.link.send(protocol.ASK_DELETE, packed(request.queue_id))
+            request.link.send(protocol.DELETE_REQUEST, pack_integers(request.queue_id))

@@ -18,11 +18,11 @@ class ClusterHost:
         """Return and clear the definition changes made locally since the last call."""
         raise NotImplementedError
 
-    def share_changes(self, is_controller: bool) -> None:
+    def set_change_recording(self, is_controller: bool) -> None:
         """Start or stop recording definition changes for replication."""
         raise NotImplementedError
 
-    def changes_given_up(self, first: i64) -> None:
+    def changes_abandoned(self, first: i64) -> None:
         """Make sure that no client is told that the changes from position `first` onward succeeded.
 
         Another node has become the controller and may not have them.
@@ -45,11 +45,11 @@ class ClusterHost:
         """
         raise NotImplementedError
 
-    def ask_again(self) -> None:
+    def resend_requests(self) -> None:
         """Resend all unanswered requests to the new controller."""
         raise NotImplementedError
 
-    def found_cluster(self) -> None:
+    def bootstrap_cluster(self) -> None:
         """Turn this node's standalone state into the initial state of a new cluster."""
         raise NotImplementedError
 
@@ -57,15 +57,15 @@ class ClusterHost:
         """Take over the controller's duties, including the assignment of queue ids."""
         raise NotImplementedError
 
-    def link_made(self, member_id: str) -> None:
+    def link_established(self, member_id: str) -> None:
         """Handle a completed handshake with a peer."""
         raise NotImplementedError
 
-    def changed(self) -> None:
+    def retry_waiting(self) -> None:
         """Retry all commands that are waiting for another node."""
         raise NotImplementedError
 
-    def applied(self) -> None:
+    def definitions_applied(self) -> None:
         """React to definitions that were just applied locally."""
         raise NotImplementedError
 
@@ -73,7 +73,7 @@ class ClusterHost:
         """React to a change of the member list."""
         raise NotImplementedError
 
-    def was_left_out(self) -> None:
+    def membership_interrupted(self) -> None:
         """Handle this node's removal from the cluster, or its readmission."""
         raise NotImplementedError
 
@@ -83,10 +83,10 @@ class ClusterHost:
         """
         raise NotImplementedError
 
-    def set_wall(self, wall_s: float) -> None:
+    def set_wall_time(self, wall_s: float) -> None:
         """Adopt the controller's wall-clock time."""
         raise NotImplementedError
 
-    def wall(self) -> float:
+    def wall_time(self) -> float:
         """Return this node's wall-clock time in seconds."""
         raise NotImplementedError

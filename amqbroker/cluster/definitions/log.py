@@ -25,13 +25,13 @@ from typing import Final, final
 from mypy_extensions import i64, mypyc_attr
 
 from amqbroker.cluster.links.packing import Packer, Unpacker
-from amqbroker.cluster.membership.register import GIVEN_UP_EPOCHS
-from amqbroker.core.older_nodes import first_unknown
+from amqbroker.cluster.membership.register import TAKEOVER_EPOCH_SKIP
+from amqbroker.core.older_nodes import first_unsupported_definition
 
 # The number of recent changes kept for members that reconnect after a brief outage.
 TAIL_MAX: Final = 1_000
 
-THERE: Final = 1
+HAS_VALUE: Final = 1
 TRANSIENT: Final = 2
 
 
@@ -66,7 +66,7 @@ class Version:
 NONE: Final = Version(0, 0)
 # The version of a node whose definitions have diverged. Unlike NONE, it does not indicate a new
 # node.
-SPOILED: Final = Version(0, 1)
+DIVERGED: Final = Version(0, 1)
 
 
 def read_version(unpacker: Unpacker) -> Version:
@@ -94,7 +94,9 @@ def pack_changes(changes: list[Change]) -> bytes:
     """Encode changes for a message or a disk record."""
     packer = Packer()
     for change in changes:
-        flags = (0 if change.value is None else THERE) | (TRANSIENT if change.is_transient else 0)
+        flags = (0 if change.value is None else HAS_VALUE) | (
+            TRANSIENT if change.is_transient else 0
+        )
         packer.number(flags)
         packer.blob(change.key)
         if change.value is not None:
@@ -109,21 +111,21 @@ def read_changes(data: bytes) -> list[Change]:
     while unpacker.has_more():
         flags = unpacker.number()
         key = unpacker.blob()
-        value = unpacker.blob() if flags & THERE else None
+        value = unpacker.blob() if flags & HAS_VALUE else None
         changes.append(Change(key, value, flags & TRANSIENT != 0))
     return changes
 
 
 @final
-class Pending:
+class LogEntry:
     """Encoded changes to apply once their version is committed: a delta, or a full snapshot."""
 
-    __slots__ = ("changes", "is_whole", "version")
+    __slots__ = ("changes", "is_snapshot", "version")
 
     def __init__(self, version: Version, changes: bytes, is_whole: bool) -> None:
         self.version = version
         self.changes = changes
-        self.is_whole = is_whole
+        self.is_snapshot = is_whole
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -132,9 +134,9 @@ class Definitions:
 
     # Whether the changes being applied are known to be committed. A new controller cannot know this
     # for its pending changes, so it applies only those that it can undo.
-    is_sure = True
+    is_committed = True
 
-    def carry_out(self, changes: list[Change]) -> None:
+    def apply(self, changes: list[Change]) -> None:
         """Apply the changes to the broker."""
         raise NotImplementedError
 
@@ -146,7 +148,7 @@ class Definitions:
         """Return a snapshot of all definitions."""
         raise NotImplementedError
 
-    def remember(self, name: str, value: bytes | None, *, can_wait: bool = False) -> i64:
+    def write_local_record(self, name: str, value: bytes | None, *, can_wait: bool = False) -> i64:
         """Write a node-local record, or delete it if `value` is None. Return the journal position
         to wait for.
 
@@ -154,7 +156,7 @@ class Definitions:
         """
         raise NotImplementedError
 
-    def promised(self, changes: list[Change], is_whole: bool) -> None:
+    def on_pending(self, changes: list[Change], is_whole: bool) -> None:
         """React to pending changes, which will be applied unless the controller fails.
 
         A snapshot supersedes all earlier pending changes.
@@ -165,51 +167,53 @@ class Definitions:
 class DefinitionLog:
     """One node's log: the applied version and the pending changes."""
 
-    def __init__(self, definitions: Definitions, applied: Version, pending: list[Pending]) -> None:
+    def __init__(self, definitions: Definitions, applied: Version, pending: list[LogEntry]) -> None:
         self._definitions = definitions
         self.applied = applied
         # Transient definitions are not on disk, so a node needs one snapshot after each start.
         self._needs_snapshot = True
-        self.pending: deque[Pending] = deque(pending)
+        self.pending: deque[LogEntry] = deque(pending)
         self.newest = applied
         if pending and applied.is_before(pending[-1].version):
             self.newest = pending[-1].version
         # Whether an operator forced this controller to take over, abandoning any newer definitions.
-        self.has_given_up = False
+        self.was_forced = False
         # The controller's recent changes, each paired with its preceding version.
-        self.tail: deque[tuple[Version, Pending]] = deque()
+        self.tail: deque[tuple[Version, LogEntry]] = deque()
 
     @staticmethod
     def recover(definitions: Definitions, records: dict[str, bytes]) -> DefinitionLog:
         """Rebuild the log from the node-local records at startup."""
-        pending: list[Pending] = []
+        pending: list[LogEntry] = []
         for name, value in records.items():
-            if name.startswith(PENDING):
+            if name.startswith(PENDING_RECORD_PREFIX):
                 unpacker = Unpacker(value)
                 version = read_version(unpacker)
                 is_whole = unpacker.number() == 1
                 changes = read_changes(unpacker.blob())
                 # Transient definitions ended with the previous process.
                 durable = pack_changes([each for each in changes if not each.is_transient])
-                pending.append(Pending(version, durable, is_whole))
+                pending.append(LogEntry(version, durable, is_whole))
         pending.sort(key=_version_key)
-        applied = read_version(Unpacker(records[VERSION])) if VERSION in records else NONE
+        applied = (
+            read_version(Unpacker(records[VERSION_RECORD])) if VERSION_RECORD in records else NONE
+        )
         return DefinitionLog(definitions, applied, pending)
 
     # Operations of every member.
 
-    def is_sure(self) -> bool:
+    def is_committed(self) -> bool:
         """Return whether the changes now being applied are known to be committed."""
-        return self._definitions.is_sure
+        return self._definitions.is_committed
 
-    def take(self, after: Version, pending: Pending) -> i64:
+    def append(self, after: Version, pending: LogEntry) -> i64:
         """Store a change from the controller, and return the journal position to wait for.
 
         Return -1 if the change does not directly follow this node's newest version.
         """
-        if pending.is_whole:
+        if pending.is_snapshot:
             for old in self.pending:
-                self._definitions.remember(_record_name(old), None)
+                self._definitions.write_local_record(_record_name(old), None)
             self.pending.clear()
             self._needs_snapshot = False
         elif self._needs_snapshot or not self.newest.is_same(after):
@@ -217,7 +221,7 @@ class DefinitionLog:
         self.newest = pending.version
         return self._add_pending(pending)
 
-    def known(self) -> Version:
+    def known_version(self) -> Version:
         """Return the newest version, or NONE if this node still needs a snapshot."""
         return NONE if self._needs_snapshot else self.newest
 
@@ -225,19 +229,19 @@ class DefinitionLog:
         """Return whether this node has applied a full set of definitions, including the transient
         ones.
         """
-        return not self._needs_snapshot and not (self.pending and self.pending[0].is_whole)
+        return not self._needs_snapshot and not (self.pending and self.pending[0].is_snapshot)
 
-    def _add_pending(self, pending: Pending) -> i64:
+    def _add_pending(self, pending: LogEntry) -> i64:
         self.pending.append(pending)
-        self._definitions.promised(read_changes(pending.changes), pending.is_whole)
+        self._definitions.on_pending(read_changes(pending.changes), pending.is_snapshot)
         return self._persist(pending)
 
-    def _persist(self, pending: Pending) -> i64:
+    def _persist(self, pending: LogEntry) -> i64:
         packer = Packer()
         pending.version.pack(packer)
-        packer.number(1 if pending.is_whole else 0)
+        packer.number(1 if pending.is_snapshot else 0)
         packer.blob(pending.changes)
-        return self._definitions.remember(_record_name(pending), packer.take())
+        return self._definitions.write_local_record(_record_name(pending), packer.take())
 
     def commit(self, version: Version) -> bool:
         """Apply the pending changes up to a committed version, and return whether there were
@@ -247,11 +251,11 @@ class DefinitionLog:
         while self.pending and not version.is_before(self.pending[0].version):
             pending = self.pending.popleft()
             changes = read_changes(pending.changes)
-            if pending.is_whole:
+            if pending.is_snapshot:
                 self._definitions.replace(changes)
             else:
-                self._definitions.carry_out(changes)
-            self._definitions.remember(_record_name(pending), None, can_wait=True)
+                self._definitions.apply(changes)
+            self._definitions.write_local_record(_record_name(pending), None, can_wait=True)
             if self.applied.is_before(pending.version):
                 self.applied = pending.version
             done = True
@@ -265,10 +269,10 @@ class DefinitionLog:
         """Start an epoch as the controller. This node's newest definitions become the cluster's."""
         before = self.newest
         assert before.epoch < epoch, "the epoch did not increase"
-        self.has_given_up = epoch - before.epoch >= GIVEN_UP_EPOCHS
-        self._definitions.is_sure = False
+        self.was_forced = epoch - before.epoch >= TAKEOVER_EPOCH_SKIP
+        self._definitions.is_committed = False
         self.commit(before)
-        self._definitions.is_sure = True
+        self._definitions.is_committed = True
         self.tail.clear()
         # If this node lacks the transient definitions, force a snapshot so that all members drop
         # them too.
@@ -276,7 +280,7 @@ class DefinitionLog:
         self._needs_snapshot = False
         self._add(after, Version(epoch, before.number + 1), b"")
 
-    def changed(self, changes: list[Change]) -> Pending:
+    def log_applied(self, changes: list[Change]) -> LogEntry:
         """Log changes that the controller has already applied, and return the log entry."""
         deleted_keys = [change.key for change in changes if change.value is None]
         if deleted_keys and self.pending:
@@ -294,17 +298,17 @@ class DefinitionLog:
             planned = read_changes(each.changes)
             left = [change for change in planned if change.key not in gone]
             if len(left) < len(planned):
-                each = Pending(each.version, pack_changes(left), each.is_whole)
+                each = LogEntry(each.version, pack_changes(left), each.is_snapshot)
                 self._persist(each)
             self.pending.append(each)
 
-    def plan(self, changes: list[Change]) -> Pending:
+    def propose(self, changes: list[Change]) -> LogEntry:
         """Log changes that the controller, like every member, applies only once they are committed.
 
         The only other way in which these definitions can change is deletion.
         """
         before = self.newest
-        pending = Pending(Version(before.epoch, before.number + 1), pack_changes(changes), False)
+        pending = LogEntry(Version(before.epoch, before.number + 1), pack_changes(changes), False)
         self.newest = pending.version
         self._append_to_tail(before, pending)
         self._add_pending(pending)
@@ -317,14 +321,14 @@ class DefinitionLog:
         first = self.pending[0].version
         return Version(first.epoch, first.number - 1) if first.number > 0 else NONE
 
-    def spoil(self) -> None:
+    def mark_diverged(self) -> None:
         """Mark the local definitions as diverged, so that this node gets a snapshot."""
-        self.newest = SPOILED
-        self.applied = SPOILED
+        self.newest = DIVERGED
+        self.applied = DIVERGED
         self._needs_snapshot = True
         self._persist_version()
 
-    def since(self, version: Version) -> list[tuple[Version, Pending]]:
+    def since(self, version: Version) -> list[tuple[Version, LogEntry]]:
         """Return the changes after `version` as (preceding version, change) pairs.
 
         Return a snapshot instead if these changes are no longer in the log.
@@ -338,14 +342,14 @@ class DefinitionLog:
             if self.tail[index][0].is_same(version):
                 return [self.tail[at] for at in range(index, len(self.tail))]
             index -= 1
-        return [(NONE, Pending(self.newest, pack_changes(self._snapshot()), True))]
+        return [(NONE, LogEntry(self.newest, pack_changes(self._snapshot()), True))]
 
-    def first_unknown(self, release: int) -> str:
+    def first_unsupported(self, release: int) -> str:
         """Describe the first definition that `release` does not support, or return an empty
         string.
         """
         found = [(each.key, each.value) for each in self._snapshot() if each.value is not None]
-        return first_unknown(found, release)
+        return first_unsupported_definition(found, release)
 
     def _snapshot(self) -> list[Change]:
         """Return all definitions, with the pending changes to them applied."""
@@ -356,15 +360,15 @@ class DefinitionLog:
                     found[change.key] = change
         return list(found.values())
 
-    def _add(self, before: Version, version: Version, changes: bytes) -> Pending:
-        pending = Pending(version, changes, False)
+    def _add(self, before: Version, version: Version, changes: bytes) -> LogEntry:
+        pending = LogEntry(version, changes, False)
         self.newest = version
         self.applied = version
         self._append_to_tail(before, pending)
         self._persist_version()
         return pending
 
-    def _append_to_tail(self, before: Version, pending: Pending) -> None:
+    def _append_to_tail(self, before: Version, pending: LogEntry) -> None:
         self.tail.append((before, pending))
         if len(self.tail) > TAIL_MAX:
             self.tail.popleft()
@@ -372,17 +376,17 @@ class DefinitionLog:
     def _persist_version(self, *, can_wait: bool = False) -> None:
         packer = Packer()
         self.applied.pack(packer)
-        self._definitions.remember(VERSION, packer.take(), can_wait=can_wait)
+        self._definitions.write_local_record(VERSION_RECORD, packer.take(), can_wait=can_wait)
 
 
 # The names of the log's node-local records.
-VERSION: Final = "cluster.mark"
-PENDING: Final = "cluster.pending."
+VERSION_RECORD: Final = "cluster.mark"
+PENDING_RECORD_PREFIX: Final = "cluster.pending."
 
 
-def _version_key(pending: Pending) -> tuple[int, int]:
+def _version_key(pending: LogEntry) -> tuple[int, int]:
     return pending.version.epoch, pending.version.number
 
 
-def _record_name(pending: Pending) -> str:
-    return f"{PENDING}{pending.version}"
+def _record_name(pending: LogEntry) -> str:
+    return f"{PENDING_RECORD_PREFIX}{pending.version}"

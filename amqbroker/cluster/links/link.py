@@ -15,14 +15,14 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.cluster.links.packets import MESSAGE_BYTES, Packet, PacketReader, PacketWriter
+from amqbroker.cluster.links.packets import MESSAGE_HEADER_BYTES, Packet, PacketReader, PacketWriter
 
 # Publishers to a peer's queues are paused when this many bytes are in flight to it. A longer
 # backlog would delay later messages on the link, such as consumer credit.
-UNDER_WAY_BYTES_MAX: Final = 512 * 1024
+IN_FLIGHT_BYTES_MAX: Final = 512 * 1024
 # Acknowledge immediately after receiving this many bytes, because the peer limits its bytes in
 # flight.
-UNANSWERED_BYTES_MAX: Final = 32 * 1024
+UNACKED_BYTES_MAX: Final = 32 * 1024
 
 
 @final
@@ -31,30 +31,30 @@ class Link:
 
     def __init__(self, member_id: str, now: float) -> None:
         self.id = member_id
-        self.heard_at = now
+        self.last_received_at = now
         self.reader = PacketReader()
         self.writer = PacketWriter()
         # Whether the socket's send buffer is full.
-        self.is_clogged = False
+        self.is_socket_full = False
         # Whether the peer's HELLO has been accepted.
-        self.is_greeted = False
+        self.handshake_done = False
         self.sent_at = -1.0
         # (position, size) of each packet that the peer has not acknowledged, and their total size.
         self._in_flight: deque[tuple[int, int]] = deque()
         self._in_flight_bytes: i64 = 0
         # Our positions that the peer has acknowledged (see packets.py for the three levels).
-        self.their_seen: i64 = 0
-        self.their_stored: i64 = 0
-        self.their_done: i64 = 0
+        self.peer_seen: i64 = 0
+        self.peer_stored: i64 = 0
+        self.peer_done: i64 = 0
         # Our latest position with messages that the peer must store before they are confirmed.
-        self.must_store: i64 = 0
+        self.required_position: i64 = 0
         # The peer's positions that we have acknowledged. `answers` holds a (peer position, our
         # position) pair for each packet that is processed but not yet done.
         self.seen: i64 = 0
         self.stored: i64 = 0
         self.done: i64 = 0
-        self.answers: deque[tuple[int, int]] = deque()
-        self.wants_answer = False
+        self.pending_acks: deque[tuple[int, int]] = deque()
+        self.ack_due = False
         # The latest peer position that needs a prompt acknowledgement, and the bytes received since
         # we last sent a packet.
         self._awaited_position: i64 = 0
@@ -69,67 +69,67 @@ class Link:
     def send_later(self, kind: int, body: bytes) -> None:
         """Queue a non-urgent message, which does not trigger a packet by itself."""
         if self.writer.size() == self._deferred_bytes:
-            self._deferred_bytes += MESSAGE_BYTES + len(body)
+            self._deferred_bytes += MESSAGE_HEADER_BYTES + len(body)
         self.writer.add(kind, body)
 
-    def hurry(self) -> None:
+    def flush_deferred(self) -> None:
         """Send all deferred messages at the end of this turn."""
         self._deferred_bytes = 0
 
     def is_due(self) -> bool:
         """Return whether an urgent message or acknowledgement is waiting to be sent."""
-        return self.wants_answer or self.writer.size() > self._deferred_bytes
+        return self.ack_due or self.writer.size() > self._deferred_bytes
 
-    def heard(self, packet: Packet) -> None:
+    def record_acks(self, packet: Packet) -> None:
         """Record the acknowledgements in a packet's header."""
-        self.their_seen = max(self.their_seen, packet.seen)
-        self.their_stored = max(self.their_stored, packet.stored)
-        self.their_done = max(self.their_done, packet.done)
-        while self._in_flight and self._in_flight[0][0] <= self.their_seen:
+        self.peer_seen = max(self.peer_seen, packet.seen)
+        self.peer_stored = max(self.peer_stored, packet.stored)
+        self.peer_done = max(self.peer_done, packet.done)
+        while self._in_flight and self._in_flight[0][0] <= self.peer_seen:
             self._in_flight_bytes -= self._in_flight.popleft()[1]
 
-    def under_way(self) -> i64:
+    def bytes_in_flight(self) -> i64:
         """Return the number of bytes that are buffered or unacknowledged."""
         return self._in_flight_bytes + self.writer.size()
 
     def is_full(self) -> bool:
         """Return whether so many bytes are in flight that publishers must pause."""
-        return self.under_way() > UNDER_WAY_BYTES_MAX
+        return self.bytes_in_flight() > IN_FLIGHT_BYTES_MAX
 
-    def carried_out(self, packet: Packet, own_position: i64, *, is_awaited: bool) -> None:
+    def record_processed(self, packet: Packet, own_position: i64, *, is_awaited: bool) -> None:
         """Record that we processed a packet at `own_position`.
 
         If `is_awaited`, the packet is acknowledged as soon as that position is stored.
         """
         self.seen = packet.position
-        self.answers.append((int(packet.position), int(own_position)))
+        self.pending_acks.append((int(packet.position), int(own_position)))
         self._unacked_bytes += packet.size
         if is_awaited:
             self._awaited_position = packet.position
-        if self._unacked_bytes > UNANSWERED_BYTES_MAX:
-            self.wants_answer = True
+        if self._unacked_bytes > UNACKED_BYTES_MAX:
+            self.ack_due = True
 
-    def reached(self, stored: i64, done: i64) -> None:
+    def advance_acks(self, stored: i64, done: i64) -> None:
         """Advance our acknowledgements, given the positions up to which our own turns are stored
         locally and done.
         """
-        answers = self.answers
+        answers = self.pending_acks
         while answers and answers[0][1] <= done:
-            self.wants_answer = self.wants_answer or self.done < self._awaited_position
+            self.ack_due = self.ack_due or self.done < self._awaited_position
             self.done = answers.popleft()[0]
             self.stored = max(self.stored, self.done)
         for theirs, ours in answers:
             if ours > stored:
                 break
             if theirs > self.stored:
-                self.wants_answer = self.wants_answer or self.stored < self._awaited_position
+                self.ack_due = self.ack_due or self.stored < self._awaited_position
                 self.stored = theirs
 
-    def take(self, position: i64, now: float) -> bytes:
+    def take_packet(self, position: i64, now: float) -> bytes:
         """Build and return this turn's packet."""
         assert self.done <= self.stored <= self.seen, (self.done, self.stored, self.seen)
         self.sent_at = now
-        self.wants_answer = False
+        self.ack_due = False
         self._unacked_bytes = 0
         self._deferred_bytes = 0
         size = self.writer.size()

@@ -25,7 +25,7 @@ from amqbroker.cluster.links.packing import PacketError
 
 HEADER_BYTES: Final = 36
 # The size of a message's type and length prefix.
-MESSAGE_BYTES: Final = 5
+MESSAGE_HEADER_BYTES: Final = 5
 # A write buffer that has grown beyond this size is discarded instead of reused.
 BUFFER_BYTES_MAX: Final = 1024 * 1024
 # Large enough for the largest client message plus the rest of a turn's output.
@@ -158,9 +158,9 @@ def _decode_packet(data: bytes, start: i64, end: i64) -> Packet:
     packet.size = end - start
     offset = start + HEADER_BYTES
     while offset < end:
-        if offset + MESSAGE_BYTES > end:
+        if offset + MESSAGE_HEADER_BYTES > end:
             raise PacketError("truncated message header")
-        body = offset + MESSAGE_BYTES
+        body = offset + MESSAGE_HEADER_BYTES
         after = body + i64(read_i32_be(data, offset + 1))
         if after < body or after > end:
             raise PacketError("message is longer than its packet")

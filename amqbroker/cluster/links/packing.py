@@ -45,7 +45,7 @@ class Packer:
         return data
 
 
-def packed(*numbers: i64) -> bytes:
+def pack_integers(*numbers: i64) -> bytes:
     """Encode a message body that consists only of integers."""
     out = BytesWriter()
     for number in numbers:
@@ -53,7 +53,7 @@ def packed(*numbers: i64) -> bytes:
     return out.getvalue()
 
 
-def packed_ranges(queue_id: i64, priority: i64, ranges: list[tuple[int, int]]) -> bytes:
+def pack_ranges(queue_id: i64, priority: i64, ranges: list[tuple[int, int]]) -> bytes:
     """Encode a message body that lists index ranges of one line."""
     out = BytesWriter()
     write_i64_be(out, queue_id)

@@ -19,15 +19,15 @@ HELLO: Final = 1
 # reason why the receiver may not join the cluster
 REFUSED: Final = 2
 # no fields: the controller is unable to update the register
-STUCK: Final = 7
+CONTROLLER_STALLED: Final = 7
 # {member that the sender cannot reach}
-MISSES: Final = 11
+UNREACHABLE_MEMBERS: Final = 11
 # version, register: for nodes that cannot reach ZooKeeper
 REGISTER: Final = 12
 # member → controller: request number. Ignored by older nodes
-ASK_TIME: Final = 13
+TIME_REQUEST: Final = 13
 # request number, wall-clock time
-TIME: Final = 14
+TIME_REPLY: Final = 14
 
 # Definitions (definitions/commit.py).
 
@@ -40,7 +40,7 @@ COMMITTED: Final = 5
 # member → controller: version
 APPLIED: Final = 6
 # → controller: queue (definitions/deletions.py)
-ASK_DELETE: Final = 8
+DELETE_REQUEST: Final = 8
 
 # Node status, broadcast without involving the controller (membership/status.py).
 
@@ -48,7 +48,7 @@ ASK_DELETE: Final = 8
 STATUS: Final = 9
 
 # No fields. Requests an acknowledgement once everything sent so far is stored.
-ASK_STORED: Final = 10
+STORAGE_ACK_REQUEST: Final = 10
 
 # Sessions of clients whose commands run on another node (clients/remote_sessions.py).
 
@@ -57,7 +57,7 @@ SESSION: Final = 16
 # client, AMQP frames; sent in both directions
 SESSION_BYTES: Final = 17
 # client, number of bytes that it has consumed
-SESSION_ROOM: Final = 18
+SESSION_CREDIT: Final = 18
 # client
 SESSION_END: Final = 19
 # client, milliseconds that its next command has waited (since 0.4)
@@ -73,12 +73,12 @@ REPLY: Final = 34
 # number, queue, flags, message
 PUBLISH: Final = 32
 # number, queue: the queue refused this publish
-TURNED_AWAY: Final = 33
+PUBLISH_REFUSED: Final = 33
 # queue: the sender is not its leader, or needs a resend from the oldest
-NOT_TAKEN: Final = 35
+RESEND_REQUIRED: Final = 35
 # queue, whether it has too few in-sync replicas to confirm the receiver's publishes. Older nodes
 # ignore this and confirm them anyway
-FEW_COPIES: Final = 52
+TOO_FEW_REPLICAS: Final = 52
 
 # Checks that precede a transaction commit (clients/commit_checks.py), since 0.4.
 
@@ -94,40 +94,40 @@ CLAIM: Final = 36
 # queue, client, channel, outcome, line, index, whether it failed, term
 SETTLE: Final = 37
 # version: all claims have been sent for this version of the definitions
-CLAIMED: Final = 38
+CLAIMS_COMPLETE: Final = 38
 # queue, position, term: the sender ignores settlements after this position
-UNHEARD: Final = 51
+SETTLEMENTS_IGNORED: Final = 51
 
 # Updates to a queue's in-sync set, sent to the controller (replication/placement.py).
 
 # queue, placement version, {node}
 IN_SYNC: Final = 39
 # queue: the sender has lost its replica
-LACKS: Final = 40
+REPLICA_LOST: Final = 40
 
 # Replication between a queue's leader and its mirrors (replication/leader.py, mirror.py).
 
 # leader → mirror: queue, term. Requests the mirror's index ranges
 FOLLOW: Final = 41
 # mirror → leader: queue, term, {priority, range count, index ranges}
-HAVE: Final = 42
+MIRROR_RANGES: Final = 42
 # mirror → leader: queue. The sender is not following this leader
-LEFT: Final = 43
+NOT_FOLLOWING: Final = 43
 # queue, whether the mirror has caught up, {source, last publish number}
-NUMBERS: Final = 44
+PUBLISH_NUMBERS: Final = 44
 # a message (replication/append.py)
 APPEND: Final = 45
 # queue, priority, {index range}
 SETTLED: Final = 46
 # queue, priority, index, delivery count
-COUNT: Final = 47
+DELIVERY_COUNT: Final = 47
 # queue, deduplication records (queues/deduplication.py)
-IDS: Final = 53
+DEDUPLICATION_IDS: Final = 53
 # queue, priority, {index range}: drop these messages and their deduplication ids, which the leader
 # does not know. `SETTLED` follows. Ignored by older nodes
 WITHDRAWN: Final = 54
 # queue, priority, index: earlier messages will follow in order; 0 if none
-FED: Final = 48
+CATCH_UP_LIMIT: Final = 48
 
 # Leadership handover, between the controller and a leader (handover.py).
 
@@ -137,10 +137,10 @@ RESIGN: Final = 49
 RESIGNED: Final = 50
 
 # Control commands, handled by the I/O layer. The last is a local event, never sent.
-CALL: Final = 64
-ANSWER: Final = 65
-LOST: Final = 66
+CONTROL_REQUEST: Final = 64
+CONTROL_RESPONSE: Final = 65
+LINK_LOST: Final = 66
 
 # Message types whose senders wait for an acknowledgement. For all other types, the acknowledgement
 # can be deferred to the next packet (links/link.py).
-AWAITED: Final = frozenset((PUBLISH, APPEND, ASK_STORED, ASK_DELETE, SETTLE))
+NEEDS_PROMPT_ACK: Final = frozenset((PUBLISH, APPEND, STORAGE_ACK_REQUEST, DELETE_REQUEST, SETTLE))

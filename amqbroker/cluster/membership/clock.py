@@ -14,7 +14,7 @@ from typing import Final, final
 # Polling stops when a round trip this short needs no correction, or after the maximum number of
 # requests.
 GOOD_ROUND_TRIP_S: Final = 0.01
-QUESTIONS_MAX: Final = 50
+REQUESTS_MAX: Final = 50
 
 
 @final
@@ -27,16 +27,16 @@ class ClockComparison:
         self._number = 0
         self._asked_at: float | None = None
 
-    def begin(self) -> None:
+    def restart(self) -> None:
         """Restart the measurement for a new controller or a new link to it."""
-        self._requests_left = QUESTIONS_MAX
+        self._requests_left = REQUESTS_MAX
         self._asked_at = None
 
     def is_due(self) -> bool:
         """Return whether another time request should be sent now."""
         return self._requests_left > 0 and self._asked_at is None
 
-    def ask(self, own_s: float) -> int:
+    def start_request(self, own_s: float) -> int:
         """Record a request sent at local time `own_s`, and return its number."""
         self._requests_left -= 1
         self._number += 1

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 
-class Found(NamedTuple):
+class VersionedValue(NamedTuple):
     """A stored value and its version, which starts at 1 and increases with each write."""
 
     data: bytes
@@ -30,7 +30,7 @@ class Coordinator:
         """Start connecting, without waiting for the connection."""
         raise NotImplementedError
 
-    async def read(self) -> Found | None:
+    async def read(self) -> VersionedValue | None:
         """Return the latest value, or None if there is none. Raises CoordinatorError."""
         raise NotImplementedError
 

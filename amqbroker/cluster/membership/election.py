@@ -7,7 +7,8 @@ nodes are alive. A node is in one of these states:
     follower     is in contact with the controller and applies its decisions
     controller   distributes definitions, admits nodes and removes unresponsive members
     outsider     is not a member, and waits to be admitted
-    cut off      is a member without controller contact for `LAPSE_S`; it serves no clients
+    cut off      is a member without controller contact for `CONTACT_TIMEOUT_S`; it serves no
+    clients
 
 A failed member stays in sync until the register records its removal (in_sync.py). A member that
 loses contact with the controller takes over and removes the old controller in the same write.
@@ -21,27 +22,32 @@ from __future__ import annotations
 
 from typing import Final, final
 
-from amqbroker.cluster.membership.in_sync import InSync
-from amqbroker.cluster.membership.register import GIVEN_UP_EPOCHS, UNKNOWN_EPOCHS, Member, Register
+from amqbroker.cluster.membership.in_sync import InSyncSet
+from amqbroker.cluster.membership.register import (
+    RESTORE_EPOCH_SKIP,
+    TAKEOVER_EPOCH_SKIP,
+    Member,
+    Register,
+)
 
 # A member serves clients only if it has heard from the controller within this time.
-LAPSE_S: Final = 2.0
+CONTACT_TIMEOUT_S: Final = 2.0
 # A member or controller that is silent for this long is considered failed.
-SILENT_S: Final = 3.0
+FAILURE_TIMEOUT_S: Final = 3.0
 # A node that is cut off for this long closes its client connections. If the failed machine also ran
 # the ZooKeeper leader, ZooKeeper needs 11 s with its default settings to elect another.
 CUT_OFF_S: Final = 20.0
 # Polling intervals for the register: normally, and while a node is waiting to join.
-READ_S: Final = 1.0
-READ_SOON_S: Final = 0.1
+POLL_INTERVAL_S: Final = 1.0
+FAST_POLL_INTERVAL_S: Final = 0.1
 # Candidates are staggered by this delay per rank, so that their writes rarely conflict.
-RANK_S: Final = 0.1
+RANK_DELAY_S: Final = 0.1
 # Extra election delay for a newly started node, which favors nodes that have all definitions.
-BEHIND_S: Final = 1.0
+STARTUP_DELAY_S: Final = 1.0
 # Extra delay for a node that reaches only a minority of members, so that the majority acts first.
-MINORITY_S: Final = 1.5
+MINORITY_DELAY_S: Final = 1.5
 # The time to wait for a proposed register to be written before checking for a stall.
-WISH_S: Final = 0.5
+PROPOSAL_TIMEOUT_S: Final = 0.5
 
 
 @final
@@ -57,24 +63,24 @@ class Neighbour:
         self.disk_hangs = False
         # Whether it had all definitions when the link was established.
         self.has_definitions = False
-        self.heard_at = now
-        self.life = 0
+        self.last_received_at = now
+        self.incarnation = 0
         # The broker version that it last reported.
         self.version = ""
         # The ids of the nodes whose data it has inherited (replication/replacements.py).
         self.former_ids: list[str] = []
         # The members that it reports as unreachable.
-        self.misses: frozenset[str] = frozenset()
+        self.unreachable_members: frozenset[str] = frozenset()
 
-    def is_gone(self, now: float) -> bool:
+    def has_failed(self, now: float) -> bool:
         """Return whether the peer is considered dead, hung or disconnected."""
-        if not self.is_linked and self.is_refused and now >= self.heard_at:
+        if not self.is_linked and self.is_refused and now >= self.last_received_at:
             return True
         return self.is_silent(now)
 
     def is_silent(self, now: float) -> bool:
         """Return whether the peer has timed out or its disk hangs."""
-        return self.disk_hangs or now - self.heard_at > SILENT_S
+        return self.disk_hangs or now - self.last_received_at > FAILURE_TIMEOUT_S
 
 
 @final
@@ -88,17 +94,17 @@ class Election:
         in a cluster.
         """
         self.me = me
-        self.life = life
+        self.incarnation = life
         self.former_ids: list[str] = []
-        self.remembered = remembered
+        self.saved_register = remembered
         self.cluster_id = "" if remembered is None else remembered.cluster_id
         self.register: Register | None = None
         self.neighbours: dict[str, Neighbour] = {}
         # The in-sync members. Set only while this node is the controller.
-        self.in_sync: InSync | None = None
+        self.in_sync: InSyncSet | None = None
         # The register value that this node proposes. The I/O layer rereads the register, then
         # writes it.
-        self.wish: Register | None = None
+        self.proposal: Register | None = None
         # Whether this node is the controller and is unable to make a required register update.
         self.is_stuck = False
         self.controller_is_stuck = False
@@ -109,7 +115,7 @@ class Election:
         self.lacks_definitions = False
         # The nodes that are to be removed permanently and must not be readmitted.
         self.leaving: dict[str, bool] = {}
-        self._read_at = -READ_S
+        self._read_at = -POLL_INTERVAL_S
         self._verified_at = now
         # The maximum of `heard_at` so far. That value can decrease when this node is removed or
         # changes role.
@@ -138,7 +144,7 @@ class Election:
 
     def is_forgotten(self) -> bool:
         """Return whether this node has been permanently removed from the cluster."""
-        before, register = self.remembered, self.register
+        before, register = self.saved_register, self.register
         return (
             before is not None
             and register is not None
@@ -151,23 +157,23 @@ class Election:
         register = self.register
         if register is None or node == "" or node in register.members:
             return False
-        return node not in register.away or register.away[node].number == 0
+        return node not in register.absent or register.absent[node].number == 0
 
-    def former_of(self, node: str) -> list[str]:
+    def former_ids_of(self, node: str) -> list[str]:
         """Return the ids of the nodes whose data `node` has inherited."""
         if node == self.me.id:
             return self.former_ids
         found = self.neighbours.get(node)
         return [] if found is None else found.former_ids
 
-    def heard_at(self, now: float) -> float:
+    def last_controller_contact(self, now: float) -> float:
         """Return the last time at which this node was certain who the controller is."""
         register = self.register
         if register is None or not self.is_member():
             return self._verified_at
         if self.in_sync is None:
             found = self.neighbours.get(register.controller)
-            return self._verified_at if found is None else found.heard_at
+            return self._verified_at if found is None else found.last_received_at
         if all(not self._is_silent(member, now) for member in self.in_sync.all()):
             return now
         return self._verified_at
@@ -176,19 +182,21 @@ class Election:
         """Return whether clients must wait because the cluster may have continued without this
         node.
         """
-        return not self.is_member() or now - self.heard_at(now) > LAPSE_S
+        return not self.is_member() or now - self.last_controller_contact(now) > CONTACT_TIMEOUT_S
 
-    def must_close(self, now: float) -> bool:
+    def must_close_clients(self, now: float) -> bool:
         """Return whether this node has been cut off for long enough to close client connections."""
-        return now - max(self.heard_at(now), self._last_contact_at) > CUT_OFF_S
+        return now - max(self.last_controller_contact(now), self._last_contact_at) > CUT_OFF_S
 
     def wants_read(self, now: float) -> bool:
         """Return whether it is time to read the register."""
-        return now - self._read_at >= (READ_SOON_S if self._join_pending else READ_S)
+        return now - self._read_at >= (
+            FAST_POLL_INTERVAL_S if self._join_pending else POLL_INTERVAL_S
+        )
 
-    def doubt(self) -> None:
+    def request_read(self) -> None:
         """Request an immediate read of the register, because the local copy may be stale."""
-        self._read_at = -READ_S
+        self._read_at = -POLL_INTERVAL_S
 
     # Link events.
 
@@ -200,26 +208,26 @@ class Election:
             self.neighbours[member.id] = found
         return found
 
-    def heard(self, member_id: str, now: float) -> None:
+    def record_contact(self, member_id: str, now: float) -> None:
         """Record that a packet arrived from a peer."""
         found = self.neighbours.get(member_id)
         if found is not None:
-            found.heard_at = now
+            found.last_received_at = now
             found.is_refused = False
 
-    def unlinked(self, member_id: str) -> None:
+    def link_lost(self, member_id: str) -> None:
         """Record a lost connection. The I/O layer reconnects at once, to detect a closed port."""
         found = self.neighbours.get(member_id)
         if found is not None:
             found.is_linked = False
 
-    def note_disk(self, member_id: str, hangs: bool) -> None:
+    def set_disk_hangs(self, member_id: str, hangs: bool) -> None:
         """Record whether a peer's disk has stopped completing writes."""
         found = self.neighbours.get(member_id)
         if found is not None:
             found.disk_hangs = hangs
 
-    def refused(self, member_id: str, now: float) -> None:
+    def connection_refused(self, member_id: str, now: float) -> None:
         """Record a refused connection, which usually means that the peer's process has just died.
 
         A refusal after a long silence is ignored because it may come from a firewall.
@@ -228,7 +236,7 @@ class Election:
         if found is not None and not found.is_linked and not found.is_silent(now):
             found.is_refused = True
 
-    def missed(self, now: float) -> frozenset[str]:
+    def unreachable_members(self, now: float) -> frozenset[str]:
         """Return the members that have timed out as seen from this node."""
         register = self.register
         if register is None:
@@ -244,14 +252,14 @@ class Election:
 
     # Register updates.
 
-    def read(self, register: Register, now: float) -> None:
+    def on_register_read(self, register: Register, now: float) -> None:
         """Process a register that was just read from the coordinator."""
         self._read_at = now
-        self.learn(register, now)
+        self.update_register(register, now)
         if self.in_sync is not None and self.register is register:
             self._verified_at = now
 
-    def learn(self, register: Register, now: float) -> None:
+    def update_register(self, register: Register, now: float) -> None:
         """Process a register that may already be out of date."""
         before = self.register
         if before is not None and register.count < before.count:
@@ -263,52 +271,52 @@ class Election:
         self.cluster_id = register.cluster_id
         for member in register.members.values():
             self.neighbour(member, now)
-        if register.controller != self.me.id or register.life != self.life:
+        if register.controller != self.me.id or register.incarnation != self.incarnation:
             self.in_sync = None
             self.is_stuck = False
         elif self.in_sync is None:
-            self.in_sync = InSync(register.count, frozenset(register.members))
+            self.in_sync = InSyncSet(register.count, frozenset(register.members))
         else:
-            self.in_sync.learn(register.count, frozenset(register.members))
+            self.in_sync.update(register.count, frozenset(register.members))
         if self.is_member():
-            self.me = self.me.numbered(register.members[self.me.id].number)
-        wish = self.wish
+            self.me = self.me.with_number(register.members[self.me.id].number)
+        wish = self.proposal
         if wish is not None and (
             register.count >= wish.count or register.version != wish.version - 1
         ):
-            self.wish = None
+            self.proposal = None
             self.is_stuck = False
 
-    def found_nothing(self, now: float) -> None:
+    def on_register_missing(self, now: float) -> None:
         """Handle a read that found no register.
 
         A pending proposal based on the lost register is dropped, because it could overwrite the
         register of a newly created cluster.
         """
         self._read_at = now
-        if self.wish is not None and self.wish.version > 1:
-            self.wish = None
+        if self.proposal is not None and self.proposal.version > 1:
+            self.proposal = None
 
-    def make(self, cluster_id: str) -> None:
+    def propose_new_cluster(self, cluster_id: str) -> None:
         """Propose a new cluster with this node as its only member."""
-        me = self.me.numbered(1)
-        self.wish = Register(1, cluster_id, 1, me.id, self.life, {me.id: me}, 2)
+        me = self.me.with_number(1)
+        self.proposal = Register(1, cluster_id, 1, me.id, self.incarnation, {me.id: me}, 2)
 
     def restore(self, now: float) -> None:
         """Recreate a lost register from this node's copy, at an operator's request."""
-        register = self.register or self.remembered
+        register = self.register or self.saved_register
         assert register is not None
         members = dict(register.members)
         is_copy = not register.knows(self.me.id)
         if is_copy:
             # This node was restored from a backup, and all original disks are lost.
             members = {}
-        members.setdefault(self.me.id, self.me.numbered(register.next_number))
-        proposal = register.next(members, self.me.id, self.life)
-        proposal.leap(GIVEN_UP_EPOCHS if self.is_cut_off(now) else UNKNOWN_EPOCHS)
+        members.setdefault(self.me.id, self.me.with_number(register.next_number))
+        proposal = register.next(members, self.me.id, self.incarnation)
+        proposal.skip_epochs(TAKEOVER_EPOCH_SKIP if self.is_cut_off(now) else RESTORE_EPOCH_SKIP)
         proposal.version = 1
         if is_copy:
-            proposal.away = {each.id: each.numbered(0) for each in register.known()}
+            proposal.absent = {each.id: each.with_number(0) for each in register.known_nodes()}
         self._propose(proposal, now)
 
     def take_over(self, now: float) -> None:
@@ -318,9 +326,9 @@ class Election:
         """
         register = self.register
         assert register is not None
-        me = register.members.get(self.me.id) or self.me.numbered(register.next_number)
-        proposal = register.next({me.id: me}, me.id, self.life)
-        proposal.leap(GIVEN_UP_EPOCHS)
+        me = register.members.get(self.me.id) or self.me.with_number(register.next_number)
+        proposal = register.next({me.id: me}, me.id, self.incarnation)
+        proposal.skip_epochs(TAKEOVER_EPOCH_SKIP)
         self._propose(proposal, now)
 
     # Decisions.
@@ -330,7 +338,7 @@ class Election:
 
         `ready` holds the nodes that have all definitions and can be admitted.
         """
-        self._last_contact_at = max(self._last_contact_at, self.heard_at(now))
+        self._last_contact_at = max(self._last_contact_at, self.last_controller_contact(now))
         register = self.register
         if register is None or not self.is_member():
             self._join_pending = True
@@ -343,10 +351,10 @@ class Election:
             # Another node must take over, because this one cannot store changes.
             self.is_stuck = self.in_sync is not None
             return
-        self.is_stuck = self.is_stuck and self.wish is not None
-        if self.wish is not None:
-            if now - self._proposed_at > WISH_S:
-                self.is_stuck = self.is_stuck or now - self._proposed_at > LAPSE_S
+        self.is_stuck = self.is_stuck and self.proposal is not None
+        if self.proposal is not None:
+            if now - self._proposed_at > PROPOSAL_TIMEOUT_S:
+                self.is_stuck = self.is_stuck or now - self._proposed_at > CONTACT_TIMEOUT_S
             return
         if self.in_sync is not None:
             self._update_members(register, self.in_sync, now, ready)
@@ -354,15 +362,15 @@ class Election:
             self._become_controller(register, now)
 
     def _update_members(
-        self, register: Register, in_sync: InSync, now: float, ready: dict[str, Member]
+        self, register: Register, in_sync: InSyncSet, now: float, ready: dict[str, Member]
     ) -> None:
         members = dict(register.members)
         heard, silent = self._count_reachable(register, now)
         # If this node is the isolated one, give the majority time to remove it first.
-        since = now - MINORITY_S if silent > heard else now
+        since = now - MINORITY_DELAY_S if silent > heard else now
         for member_id in list(members):
             if member_id != self.me.id and (
-                self.neighbours[member_id].is_gone(since) or member_id in self.leaving
+                self.neighbours[member_id].has_failed(since) or member_id in self.leaving
             ):
                 del members[member_id]
         self._resolve_partitions(members, now)
@@ -378,9 +386,9 @@ class Election:
                 # Commits must wait for this node from now on, even if the register write fails.
                 members[member.id] = Member(member.id, member.name, member.address, number)
                 number += 1
-        is_forgotten = any(member_id in self.leaving for member_id in register.away)
+        is_forgotten = any(member_id in self.leaving for member_id in register.absent)
         if has_moved or is_forgotten or members.keys() != register.members.keys():
-            in_sync.ask(frozenset(members))
+            in_sync.propose(frozenset(members))
             self._propose(register.next(members, forgotten=self.leaving), now)
 
     def _resolve_partitions(self, members: dict[str, Member], now: float) -> None:
@@ -404,11 +412,11 @@ class Election:
         """
         if member_id == self.me.id or self._is_silent(member_id, now):
             return 0
-        misses = self.neighbours[member_id].misses
+        misses = self.neighbours[member_id].unreachable_members
         count = 0
         for other in members:
             if other not in (member_id, self.me.id) and not self._is_silent(other, now):
-                count += other in misses or member_id in self.neighbours[other].misses
+                count += other in misses or member_id in self.neighbours[other].unreachable_members
         return count
 
     def _update_addresses(self, members: dict[str, Member]) -> bool:
@@ -417,7 +425,7 @@ class Election:
         for known in list(members.values()):
             now = self.me if known.id == self.me.id else self.neighbours[known.id].member
             if (known.name, known.address) != (now.name, now.address):
-                members[known.id] = now.numbered(known.number)
+                members[known.id] = now.with_number(known.number)
                 has_moved = True
         return has_moved
 
@@ -429,8 +437,8 @@ class Election:
         is_vacant = (
             register.controller == self.me.id
             or controller is None
-            or controller.is_gone(now)
-            or controller.life not in (0, register.life)
+            or controller.has_failed(now)
+            or controller.incarnation not in (0, register.incarnation)
             or self.controller_is_stuck
         )
         if not is_vacant:
@@ -438,14 +446,14 @@ class Election:
             return False
         if self._vacant_since < 0:
             self._vacant_since = now
-        delay = sorted(register.members).index(self.me.id) * RANK_S
+        delay = sorted(register.members).index(self.me.id) * RANK_DELAY_S
         heard, silent = self._count_reachable(register, now)
         if silent >= heard:
-            delay += MINORITY_S
+            delay += MINORITY_DELAY_S
         if self.lacks_definitions and any(
             self._may_have_definitions(member_id, now) for member_id in register.members
         ):
-            delay += BEHIND_S
+            delay += STARTUP_DELAY_S
         return now - self._vacant_since >= delay
 
     def _may_have_definitions(self, member_id: str, now: float) -> bool:
@@ -453,7 +461,7 @@ class Election:
         if member_id == self.me.id:
             return False
         found = self.neighbours[member_id]
-        return found.has_definitions if found.is_linked else not found.is_gone(now)
+        return found.has_definitions if found.is_linked else not found.has_failed(now)
 
     def _count_reachable(self, register: Register, now: float) -> tuple[int, int]:
         """Return the numbers of reachable members (including this node) and of silent members.
@@ -479,18 +487,18 @@ class Election:
     def _become_controller(self, register: Register, now: float) -> None:
         members = dict(register.members)
         controller = self.neighbours.get(register.controller)
-        if register.controller != self.me.id and (controller is None or controller.is_gone(now)):
+        if register.controller != self.me.id and (controller is None or controller.has_failed(now)):
             members.pop(register.controller, None)
         self._vacant_since = -1.0
         self.controller_is_stuck = False
-        self._propose(register.next(members, self.me.id, self.life), now)
+        self._propose(register.next(members, self.me.id, self.incarnation), now)
 
     def _propose(self, register: Register, now: float) -> None:
-        self.wish = register
+        self.proposal = register
         self._proposed_at = now
 
     def _is_silent(self, member_id: str, now: float) -> bool:
         if member_id == self.me.id:
             return False
         found = self.neighbours.get(member_id)
-        return found is None or now - found.heard_at > LAPSE_S
+        return found is None or now - found.last_received_at > CONTACT_TIMEOUT_S

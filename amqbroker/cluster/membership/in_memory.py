@@ -4,45 +4,45 @@ from __future__ import annotations
 
 from threading import Lock
 
-from amqbroker.cluster.membership.coordinator import Coordinator, CoordinatorError, Found
+from amqbroker.cluster.membership.coordinator import Coordinator, CoordinatorError, VersionedValue
 
 
-class Shelf:
-    """The value shared by in-memory coordinators. Setting `is_away` simulates an outage."""
+class InMemoryStore:
+    """The value shared by in-memory coordinators. Setting `is_unavailable` simulates an outage."""
 
     def __init__(self) -> None:
-        self.found: Found | None = None
-        self.is_away = False
+        self.value: VersionedValue | None = None
+        self.is_unavailable = False
         # Nodes in the same process run in separate threads.
         self.lock = Lock()
 
-    def ask(self) -> None:
+    def check_available(self) -> None:
         """Raise CoordinatorError during a simulated outage."""
-        if self.is_away:
+        if self.is_unavailable:
             raise CoordinatorError("the coordinator does not answer")
 
 
-class CoordinatorInMemory(Coordinator):
+class InMemoryCoordinator(Coordinator):
     """One node's connection to the shared in-memory value."""
 
-    def __init__(self, store: Shelf) -> None:
+    def __init__(self, store: InMemoryStore) -> None:
         self._store = store
         self._is_open = False
 
     async def open(self) -> None:
         self._is_open = True
 
-    async def read(self) -> Found | None:
+    async def read(self) -> VersionedValue | None:
         self._check()
-        return self._store.found
+        return self._store.value
 
     async def write(self, data: bytes, version: int) -> bool:
         self._check()
         with self._store.lock:
-            found = self._store.found
+            found = self._store.value
             if version != (1 if found is None else found.version + 1):
                 return False
-            self._store.found = Found(data, version)
+            self._store.value = VersionedValue(data, version)
             return True
 
     async def close(self) -> None:
@@ -51,4 +51,4 @@ class CoordinatorInMemory(Coordinator):
     def _check(self) -> None:
         if not self._is_open:
             raise CoordinatorError("the connection is closed")
-        self._store.ask()
+        self._store.check_available()

@@ -12,29 +12,29 @@ from typing import final
 
 
 @final
-class InSync:
+class InSyncSet:
     """The nodes recorded as in sync, and the nodes proposed since."""
 
-    __slots__ = ("asked", "version", "written")
+    __slots__ = ("proposed", "recorded", "version")
 
     def __init__(self, version: int, written: frozenset[str]) -> None:
         self.version = version
-        self.written = written
-        self.asked: frozenset[str] = frozenset()
+        self.recorded = written
+        self.proposed: frozenset[str] = frozenset()
 
-    def ask(self, members: frozenset[str]) -> None:
+    def propose(self, members: frozenset[str]) -> None:
         """Add nodes that are about to be proposed to the authority."""
-        self.asked |= members
+        self.proposed |= members
 
-    def learn(self, version: int, written: frozenset[str]) -> bool:
+    def update(self, version: int, written: frozenset[str]) -> bool:
         """Adopt the authority's set if its version is newer, and return whether it was."""
         if version <= self.version:
             return False
         self.version = version
-        self.written = written
-        self.asked = frozenset()
+        self.recorded = written
+        self.proposed = frozenset()
         return True
 
     def all(self) -> frozenset[str]:
         """Return all nodes that must store a change before it is committed."""
-        return self.written | self.asked
+        return self.recorded | self.proposed

@@ -19,7 +19,7 @@ class Nodes:
         self.own_id = election.me.id
         self.links: dict[str, Link] = {}
         # The id and epoch of the controller that this node follows.
-        self.follows = ""
+        self.followed_controller = ""
         self.epoch = 0
         self.is_controller = False
         # Whether this node has applied all committed definitions and can serve clients.
@@ -40,14 +40,14 @@ class Nodes:
     def absent(self) -> list[str]:
         """Return the sorted ids of the former members that may rejoin."""
         register = self.election.register
-        away = [] if register is None else sorted(register.away)
-        return [node for node in away if self.is_known(node)]
+        away = [] if register is None else sorted(register.absent)
+        return [node for node in away if self.may_rejoin(node)]
 
-    def is_known(self, node: str) -> bool:
+    def may_rejoin(self, node: str) -> bool:
         """Return whether a node that is not a member may rejoin."""
         election = self.election
         return node not in election.leaving and (
-            election.register is None or node in election.register.away
+            election.register is None or node in election.register.absent
         )
 
     def forget(self, node: str) -> None:
@@ -62,12 +62,12 @@ class Nodes:
         if (
             register is None
             or not self.is_ready
-            or self.life_of(register.controller) != register.life
+            or self.incarnation_of(register.controller) != register.incarnation
         ):
             return ""
         return register.controller
 
-    def lacks_release(self, release: int) -> str:
+    def unsupported_reason(self, release: int) -> str:
         """Return why features of `release` cannot be used yet, or an empty string if all nodes
         support them.
         """
@@ -89,8 +89,8 @@ class Nodes:
         found = election.neighbours.get(node)
         if found is not None:
             return found.member.name
-        if election.register is not None and node in election.register.away:
-            return election.register.away[node].name
+        if election.register is not None and node in election.register.absent:
+            return election.register.absent[node].name
         return election.me.name if node == self.own_id else node
 
     def is_named(self, node: str, names: list[str]) -> bool:
@@ -106,7 +106,7 @@ class Nodes:
         After a disk replacement, two nodes share a name. `is_running` selects between them.
         """
         register = self.election.register
-        known = [] if register is None else register.known()
+        known = [] if register is None else register.known_nodes()
         found = [each.id for each in known if name in (each.name, each.id)]
         found.sort(key=self.is_up, reverse=is_running)
         return found[0] if found else ""
@@ -116,20 +116,20 @@ class Nodes:
     def link_to(self, node: str) -> Link | None:
         """Return the link to `node` if its handshake is complete."""
         link = self.links.get(node)
-        return link if link is not None and link.is_greeted else None
+        return link if link is not None and link.handshake_done else None
 
     def is_up(self, node: str) -> bool:
         """Return whether `node` is the local node or is currently reachable."""
         return node == self.own_id or self.link_to(node) is not None
 
-    def life_of(self, node: str) -> int:
+    def incarnation_of(self, node: str) -> int:
         """Return the incarnation number of `node`, or 0 if it is unreachable."""
         if node == self.own_id:
-            return self.election.life
+            return self.election.incarnation
         found = self.election.neighbours.get(node)
-        return found.life if found is not None and self.link_to(node) is not None else 0
+        return found.incarnation if found is not None and self.link_to(node) is not None else 0
 
-    def tell(self, node: str, kind: int, packer: Packer) -> None:
+    def send(self, node: str, kind: int, packer: Packer) -> None:
         """Send a message at the end of the turn. It is dropped if there is no link to `node`."""
         link = self.links.get(node)
         if link is not None:

@@ -18,8 +18,8 @@ FORMAT: Final = 1
 # How many epochs to skip when an operator forces a node to continue, so that no epoch is reused.
 # The first applies if the node may have missed register updates, the second if it may also have
 # missed definition changes.
-UNKNOWN_EPOCHS: Final = 1 << 10
-GIVEN_UP_EPOCHS: Final = 1 << 16
+RESTORE_EPOCH_SKIP: Final = 1 << 10
+TAKEOVER_EPOCH_SKIP: Final = 1 << 16
 
 
 class RegisterError(ValueError):
@@ -40,7 +40,7 @@ class Member:
         self.address = address
         self.number = number
 
-    def numbered(self, number: int) -> Member:
+    def with_number(self, number: int) -> Member:
         """Return a copy of this member with the given number."""
         return Member(self.id, self.name, self.address, number)
 
@@ -66,9 +66,9 @@ class Register:
         self.cluster_id = cluster_id
         self.epoch = epoch
         self.controller = controller
-        self.life = life
+        self.incarnation = life
         self.members = members
-        self.away = away or {}
+        self.absent = away or {}
         self.next_number = next_number
 
     def encode(self) -> bytes:
@@ -79,10 +79,10 @@ class Register:
             "count": self.count,
             "epoch": self.epoch,
             "controller": self.controller,
-            "life": self.life,
+            "life": self.incarnation,
             "next_number": self.next_number,
             "members": _encode_members(self.members),
-            "away": _encode_members(self.away),
+            "away": _encode_members(self.absent),
         }
         return json.dumps(value, indent=1).encode()
 
@@ -97,7 +97,7 @@ class Register:
         is_elected = controller is not None
         away = {
             member_id: member
-            for member_id, member in {**self.away, **self.members}.items()
+            for member_id, member in {**self.absent, **self.members}.items()
             if member_id not in members and member_id not in forgotten
         }
         return Register(
@@ -105,25 +105,25 @@ class Register:
             self.cluster_id,
             self.epoch + 1 if is_elected else self.epoch,
             controller if controller is not None else self.controller,
-            life if is_elected else self.life,
+            life if is_elected else self.incarnation,
             members,
             max([self.next_number, *(member.number + 1 for member in members.values())]),
             self.count + 1,
             away,
         )
 
-    def leap(self, epochs: int) -> None:
+    def skip_epochs(self, epochs: int) -> None:
         """Skip ahead, past any epochs and counts that other nodes may have used meanwhile."""
         self.epoch += epochs
         self.count += epochs
 
     def knows(self, member_id: str) -> bool:
         """Return whether a node is a member or may rejoin."""
-        return member_id in self.members or member_id in self.away
+        return member_id in self.members or member_id in self.absent
 
-    def known(self) -> list[Member]:
+    def known_nodes(self) -> list[Member]:
         """Return the current and absent members, sorted by name."""
-        return sorted([*self.members.values(), *self.away.values()], key=_name)
+        return sorted([*self.members.values(), *self.absent.values()], key=_name)
 
 
 def _name(member: Member) -> str:

@@ -12,13 +12,13 @@ from mypy_extensions import i64
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packing import Packer, Unpacker
-from amqbroker.cluster.membership.election import SILENT_S
+from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
 from amqbroker.queues.placement import ELSEWHERE
 
 # The interval for recounting queues, which takes about a microsecond per queue.
-COUNT_S: Final = 1.0
+RECOUNT_INTERVAL_S: Final = 1.0
 
 
 @final
@@ -27,13 +27,13 @@ class Status:
 
     def __init__(self) -> None:
         self.memory_is_low = False
-        self.disk_is_short = False
+        self.disk_is_low = False
         self.is_draining = False
         # Whether its disk has not completed a write for several seconds.
         self.disk_hangs = False
-        self.leads = 0
+        self.leader_count = 0
         # The number of queues that it leads and that are under-replicated.
-        self.lacking = 0
+        self.under_replicated_count = 0
         # Connection counts by virtual host, and (connection, channel) counts by user.
         self.vhosts: dict[str, int] = {}
         self.users: dict[str, tuple[int, int]] = {}
@@ -42,11 +42,11 @@ class Status:
         """Encode the status as the body of a STATUS message."""
         packer = Packer()
         packer.number(int(self.memory_is_low))
-        packer.number(int(self.disk_is_short))
+        packer.number(int(self.disk_is_low))
         packer.number(int(self.is_draining))
         packer.number(int(self.disk_hangs))
-        packer.number(self.leads)
-        packer.number(self.lacking)
+        packer.number(self.leader_count)
+        packer.number(self.under_replicated_count)
         packer.number(len(self.vhosts))
         for name, count in self.vhosts.items():
             packer.text(name)
@@ -63,11 +63,11 @@ def read_status(body: bytes) -> Status:
     unpacker = Unpacker(body)
     status = Status()
     status.memory_is_low = unpacker.number() != 0
-    status.disk_is_short = unpacker.number() != 0
+    status.disk_is_low = unpacker.number() != 0
     status.is_draining = unpacker.number() != 0
     status.disk_hangs = unpacker.number() != 0
-    status.leads = unpacker.number()
-    status.lacking = unpacker.number()
+    status.leader_count = unpacker.number()
+    status.under_replicated_count = unpacker.number()
     for _ in range(unpacker.number()):
         name = unpacker.text()
         status.vhosts[name] = unpacker.number()
@@ -78,11 +78,11 @@ def read_status(body: bytes) -> Status:
     return status
 
 
-def own_status(broker: Broker, is_draining: bool) -> Status:
+def local_status(broker: Broker, is_draining: bool) -> Status:
     """Return the local broker's status, without the queue counts."""
     status = Status()
     status.memory_is_low = broker.alarms.memory_is_low
-    status.disk_is_short = broker.alarms.disk_is_short()
+    status.disk_is_low = broker.alarms.is_disk_low_or_full()
     status.is_draining = is_draining
     for vhost in broker.vhosts.values():
         if vhost.connections:
@@ -101,23 +101,23 @@ def apply_statuses(broker: Broker, by_name: dict[str, Status], out: dict[str, St
     """
     alarms = broker.alarms
     alarms.nodes_low_on_memory = [name for name, status in by_name.items() if status.memory_is_low]
-    alarms.nodes_low_on_disk = [name for name, status in by_name.items() if status.disk_is_short]
-    nodes_out = [name for name, status in out.items() if status.disk_is_short]
-    if nodes_out != alarms.nodes_out_low_on_disk:
-        alarms.nodes_out_low_on_disk = nodes_out
-        alarms.are_new = True
+    alarms.nodes_low_on_disk = [name for name, status in by_name.items() if status.disk_is_low]
+    nodes_out = [name for name, status in out.items() if status.disk_is_low]
+    if nodes_out != alarms.excluded_nodes_low_on_disk:
+        alarms.excluded_nodes_low_on_disk = nodes_out
+        alarms.changed = True
     broker.alarms_changed()
     known = list(by_name.values())
     for vhost in broker.vhosts.values():
-        vhost.connections_elsewhere = sum(status.vhosts.get(vhost.name, 0) for status in known)
+        vhost.remote_connections = sum(status.vhosts.get(vhost.name, 0) for status in known)
     for user in broker.users.users.values():
         counts = [status.users.get(user.name, (0, 0)) for status in known]
-        user.connections_elsewhere = sum(connections for connections, _ in counts)
-        user.channels_elsewhere = sum(channels for _, channels in counts)
+        user.remote_connections = sum(connections for connections, _ in counts)
+        user.remote_channels = sum(channels for _, channels in counts)
 
 
 @final
-class Statuses:
+class StatusExchange:
     """Broadcasts the local status and tracks the statuses of other nodes."""
 
     def __init__(self, broker: Broker, nodes: Nodes) -> None:
@@ -137,19 +137,19 @@ class Statuses:
         """Return a node's last reported status, or an empty status if there is none."""
         return self._by_node.get(node) or Status()
 
-    def tell(self, *, is_draining: bool, lacking: int) -> None:
+    def broadcast(self, *, is_draining: bool, lacking: int) -> None:
         """Broadcast the local status if it has changed. `lacking` is the number of under-replicated
         queues.
         """
-        status = own_status(self._broker, is_draining)
+        status = local_status(self._broker, is_draining)
         status.disk_hangs = self._disk_hangs()
-        if self._broker.now - self._counted_at >= COUNT_S:
+        if self._broker.now - self._counted_at >= RECOUNT_INTERVAL_S:
             self._counted_at = self._broker.now
             queues = self._broker.queues_by_id.values()
             self._leader_count = sum(queue.role != ELSEWHERE for queue in queues)
             self._under_replicated_count = lacking
-        status.leads = self._leader_count
-        status.lacking = self._under_replicated_count
+        status.leader_count = self._leader_count
+        status.under_replicated_count = self._under_replicated_count
         self._by_node[self._nodes.own_id] = status
         encoded = status.pack()
         if encoded != self._last_sent:
@@ -157,7 +157,7 @@ class Statuses:
             for link in self._nodes.links.values():
                 link.send(protocol.STATUS, encoded)
 
-    def greet(self, link: Link) -> None:
+    def send_to(self, link: Link) -> None:
         """Send the local status to a newly connected peer."""
         if self._last_sent:
             link.send(protocol.STATUS, self._last_sent)
@@ -167,21 +167,21 @@ class Statuses:
         node.
         """
         journal, now = self._broker.journal, self._broker.now
-        is_idle = journal.is_idle() and not journal.is_full()
+        is_idle = journal.is_idle() and not journal.is_disk_full()
         if is_idle or journal.synced_position != self._synced_before:
             self._synced_before = journal.synced_position
             self._synced_at = now
-        hangs = now - self._synced_at > SILENT_S
+        hangs = now - self._synced_at > FAILURE_TIMEOUT_S
         self._nodes.election.disk_hangs = hangs
         return hangs
 
-    def hear(self, node: str, status: Status | None) -> None:
+    def update(self, node: str, status: Status | None) -> None:
         """Record a peer's status, or forget it if `status` is None."""
         if status is None:
             self._by_node.pop(node, None)
         else:
             self._by_node[node] = status
-        self._nodes.election.note_disk(node, status is not None and status.disk_hangs)
+        self._nodes.election.set_disk_hangs(node, status is not None and status.disk_hangs)
         self.apply()
 
     def apply(self) -> None:

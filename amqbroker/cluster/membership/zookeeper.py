@@ -32,8 +32,8 @@ from kazoo.exceptions import (
 )
 from kazoo.security import ACL, OPEN_ACL_UNSAFE, Permissions, make_acl, make_digest_acl
 
-from amqbroker.cluster.membership.coordinator import Coordinator, CoordinatorError, Found
-from amqbroker.cluster.membership.zookeeper_session import CONNECT_S, Session
+from amqbroker.cluster.membership.coordinator import Coordinator, CoordinatorError, VersionedValue
+from amqbroker.cluster.membership.zookeeper_session import CONNECT_TIMEOUT_S, Session
 from amqbroker.server.tls import TlsError
 
 logger = logging.getLogger("amqbroker.cluster")
@@ -41,7 +41,7 @@ logger = logging.getLogger("amqbroker.cluster")
 T = TypeVar("T")
 
 # The request timeout. It is shorter than the time after which a silent member is removed.
-ANSWER_S: Final = 2.0
+REQUEST_TIMEOUT_S: Final = 2.0
 # A server that timed out is skipped for this long, unless all servers have timed out.
 AVOID_S: Final = 5.0
 # The name of the child znode that protects the register from deletion.
@@ -61,7 +61,7 @@ _SESSION_ERRORS: Final = (
 _SHARED_ACL: Final = make_acl("world", "anyone", read=True, create=True, delete=True)
 
 
-class ZooKeeperAccess:
+class ZooKeeperSettings:
     """Connection settings for ZooKeeper.
 
     `hosts` has the form `host:port,host:port`. `tls` is called for each connection to create an SSL
@@ -95,7 +95,7 @@ class _Server(NamedTuple):
 class ZooKeeper(Coordinator):
     """A coordinator backed by ZooKeeper."""
 
-    def __init__(self, access: ZooKeeperAccess) -> None:
+    def __init__(self, access: ZooKeeperSettings) -> None:
         self._access = access
         self._path = access.path
         self._parent = access.path.rpartition("/")[0]
@@ -111,14 +111,14 @@ class ZooKeeper(Coordinator):
         """Allow requests. The first request opens the connection."""
         self._is_open = True
 
-    async def read(self) -> Found | None:
+    async def read(self) -> VersionedValue | None:
         """Read the latest value, after syncing the connected server with the ZooKeeper leader."""
 
-        async def sync_and_get(session: Session) -> Found:
+        async def sync_and_get(session: Session) -> VersionedValue:
             # This server may lag behind the leader, so sync before reading.
-            await session.answer(session.client.sync_async(self._path))
-            data, stat = await session.answer(session.client.get_async(self._path))
-            return Found(data, stat.version + 1)
+            await session.wait_for(session.client.sync_async(self._path))
+            data, stat = await session.wait_for(session.client.get_async(self._path))
+            return VersionedValue(data, stat.version + 1)
 
         try:
             found = await self._request(sync_and_get)
@@ -136,7 +136,7 @@ class ZooKeeper(Coordinator):
                 await self._create(session, data)
             else:
                 set_async = session.client.set_async(self._path, data, version - 2)
-                await session.answer(set_async)
+                await session.wait_for(set_async)
 
         try:
             await self._request(write)
@@ -152,7 +152,7 @@ class ZooKeeper(Coordinator):
         self._is_open = False
         session, self._session = self._session, None
         if session is not None:
-            await session.end()
+            await session.close()
 
     # Sessions.
 
@@ -162,18 +162,18 @@ class ZooKeeper(Coordinator):
         """
         session = self._session
         if session is not None and not session.client.connected:
-            session.drop()
+            session.abort()
             session = None
         if session is None:
             session = self._session = await self._connect()
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 return await operation(session)
         except _ZNODE_ERRORS:
             raise
         except BaseException as error:
             self._session = None
-            session.drop()
+            session.abort()
             if isinstance(error, _SESSION_ERRORS):
                 self._avoid(error)
                 raise self._unreachable_error() from None
@@ -192,10 +192,10 @@ class ZooKeeper(Coordinator):
             self._server = server
             session = Session(server.host, server.address, server.port, self._access.tls)
             try:
-                async with asyncio.timeout(ANSWER_S):
-                    await session.begin(self._access.login)
+                async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                    await session.connect(self._access.login)
             except BaseException as error:
-                session.drop()
+                session.abort()
                 self._avoid(error)
                 if isinstance(error, TlsError):
                     reasons.append(f"cluster.zookeeper.{error}")
@@ -220,7 +220,7 @@ class ZooKeeper(Coordinator):
             host, _, port = each.rpartition(":")
             host = host.strip("[]")
             with suppress(OSError, ValueError):
-                async with asyncio.timeout(CONNECT_S):
+                async with asyncio.timeout(CONNECT_TIMEOUT_S):
                     addresses = await loop.getaddrinfo(host, int(port), type=SOCK_STREAM)
                 found.update(_Server(host, str(entry[4][0]), int(port)) for entry in addresses)
         servers = sorted(found)
@@ -264,11 +264,11 @@ class ZooKeeper(Coordinator):
         """Create the register's znode, and its parent if this is the first cluster."""
         client, own = session.client, self._access.acl
         with suppress(NoNodeError):
-            await session.answer(client.create_async(self._path, data, own))
+            await session.wait_for(client.create_async(self._path, data, own))
             return
         with suppress(NodeExistsError):
-            await session.answer(client.create_async(self._parent, b"", self._parent_acl()))
-        await session.answer(client.create_async(self._path, data, own))
+            await session.wait_for(client.create_async(self._parent, b"", self._parent_acl()))
+        await session.wait_for(client.create_async(self._path, data, own))
 
     def _parent_acl(self) -> list[ACL]:
         return [_SHARED_ACL, *self._access.acl] if self._access.login else OPEN_ACL_UNSAFE
@@ -295,12 +295,12 @@ class ZooKeeper(Coordinator):
 
     async def _restrict_acl(self, session: Session) -> None:
         client, own = session.client, self._access.acl
-        found, _ = await session.answer(client.get_acls_async(self._path))
+        found, _ = await session.wait_for(client.get_acls_async(self._path))
         if any(each.id.scheme == "world" and each.perms != Permissions.READ for each in found):
-            await session.answer(client.set_acls_async(self._path, own))
+            await session.wait_for(client.set_acls_async(self._path, own))
         with suppress(NodeExistsError):
-            await session.answer(client.create_async(f"{self._path}/{GUARD}", b"", own))
-        found, _ = await session.answer(client.get_acls_async(self._parent))
+            await session.wait_for(client.create_async(f"{self._path}/{GUARD}", b"", own))
+        found, _ = await session.wait_for(client.get_acls_async(self._parent))
         if found == own:
             # Early releases made the parent private, which locked out the clusters of other users.
-            await session.answer(client.set_acls_async(self._parent, self._parent_acl()))
+            await session.wait_for(client.set_acls_async(self._parent, self._parent_acl()))

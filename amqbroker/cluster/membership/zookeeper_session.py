@@ -21,9 +21,9 @@ from kazoo.handlers.threading import SequentialThreadingHandler
 from kazoo.interfaces import IAsyncResult
 from kazoo.retry import KazooRetry
 
-CONNECT_S: Final = 1.0
+CONNECT_TIMEOUT_S: Final = 1.0
 # The session timeout. The register is polled more often than this, which keeps the session alive.
-SESSION_S: Final = 6.0
+SESSION_TIMEOUT_S: Final = 6.0
 
 
 @final
@@ -65,7 +65,7 @@ class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
 
     def create_connection(self, address: tuple[str, int], **_: object) -> socket.socket:
         """Connect to the server, with TLS if it is configured."""
-        sock = socket.create_connection(address, CONNECT_S)
+        sock = socket.create_connection(address, CONNECT_TIMEOUT_S)
         try:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if self._tls is not None:
@@ -115,14 +115,14 @@ class Session:
         logger.addHandler(self._errors)
         self.client = KazooClient(
             hosts=f"[{address}]:{port}" if ":" in address else f"{address}:{port}",
-            timeout=SESSION_S,
+            timeout=SESSION_TIMEOUT_S,
             handler=self._handler,
             connection_retry=KazooRetry(max_tries=-1, sleep_func=_abort_retry),
             logger=logger,
         )
         self.client.add_listener(notify)
 
-    async def begin(self, login: str) -> None:
+    async def connect(self, login: str) -> None:
         """Connect, and authenticate if `login` (`user:password`) is set. Raises the cause of a
         failure.
         """
@@ -131,9 +131,9 @@ class Session:
         if not self.client.connected:
             raise self._errors.last
         if login:
-            await self.answer(self.client.add_auth_async("digest", login))
+            await self.wait_for(self.client.add_auth_async("digest", login))
 
-    async def answer(self, result: IAsyncResult) -> Any:
+    async def wait_for(self, result: IAsyncResult) -> Any:
         """Await a kazoo result. Raises KazooException, or ConnectionError for a malformed
         response.
         """
@@ -148,17 +148,17 @@ class Session:
             # kazoo's decoder raises arbitrary exceptions on malformed data.
             raise ConnectionError(f"malformed response: {error}") from None
 
-    async def end(self) -> None:
+    async def close(self) -> None:
         """Close the session gracefully, but do not wait long for the server."""
         try:
-            async with asyncio.timeout(CONNECT_S):
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 await asyncio.to_thread(self._stop)
         except TimeoutError:
             pass
         finally:
             self._handler.cut()
 
-    def drop(self) -> None:
+    def abort(self) -> None:
         """Abort the session without notifying the server. Its threads exit in the background."""
         self._handler.cut()
         self._loop.run_in_executor(None, self._stop)

@@ -21,7 +21,7 @@ from amqbroker.message import Message
 PERSISTENT: Final = 1
 FIXED_BYTES: Final = 57
 # The message is part of a catch-up, not a new publish.
-FED: Final = 2
+CATCH_UP: Final = 2
 
 
 @final
@@ -32,7 +32,7 @@ class Append:
         "deliveries",
         "expires_at",
         "index",
-        "is_fed",
+        "is_catch_up",
         "message",
         "number",
         "priority",
@@ -51,7 +51,7 @@ class Append:
         self.deliveries: i64 = read_i64_be(body, 32)
         self.source: i64 = read_i64_be(body, 40)
         self.number: i64 = read_i64_be(body, 48)
-        self.is_fed = body[56] & FED != 0
+        self.is_catch_up = body[56] & CATCH_UP != 0
         self.message = read_message(body, FIXED_BYTES, body[56] & PERSISTENT != 0)
 
 

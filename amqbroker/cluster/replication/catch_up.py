@@ -17,17 +17,17 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import Packer, packed, packed_ranges
-from amqbroker.cluster.replication.append import FED, begin_append, end_append
+from amqbroker.cluster.links.packing import Packer, pack_integers, pack_ranges
+from amqbroker.cluster.replication.append import CATCH_UP, begin_append, end_append
 from amqbroker.message import TERM_BITS, Message
 from amqbroker.queues.line import Line
-from amqbroker.queues.memory import READ_BYTES, Reader, ReadRequest
+from amqbroker.queues.memory import READ_BYTES, ReadHandler, ReadRequest
 from amqbroker.queues.replica import Replica, attach
-from amqbroker.store.backlog import Backlog, SegmentPiece
+from amqbroker.store.backlog import Backlog, SegmentSlice
 from amqbroker.store.delivery_counts import DeliveryCounts
 from amqbroker.store.ranges import Ranges, difference, split
 from amqbroker.store.records import FILE_HEADER_BYTES
-from amqbroker.store.segments import KEPT, SegmentReader
+from amqbroker.store.segments import FLAG_DURABLE, SegmentReader
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
@@ -35,13 +35,13 @@ if TYPE_CHECKING:
     from amqbroker.store.segment import Segment
 
 # The limit on catch-up bytes that a node has been sent but has not stored yet.
-UNDER_WAY_BYTES: Final = 4 * 1024 * 1024
+IN_FLIGHT_BYTES_MAX: Final = 4 * 1024 * 1024
 # Limits on the bytes sent and the indexes examined by one catch-up in one turn.
 STEP_BYTES: Final = 256 * 1024
 STEP_INDEXES: Final = 4096
 
 
-class Receiver:
+class CatchUpTarget:
     """The leader's handle on a mirror that is catching up."""
 
     __slots__ = ("link", "node", "queue_id")
@@ -51,7 +51,7 @@ class Receiver:
         self.link = link
         self.queue_id: i64 = queue_id
 
-    def is_wanted(self) -> bool:
+    def is_following(self) -> bool:
         """Return whether the mirror is still following this leader."""
         raise NotImplementedError
 
@@ -59,7 +59,7 @@ class Receiver:
         """Return a message's (source, publish number), or zeros if its publish cannot be resent."""
         raise NotImplementedError
 
-    def tell_missing(self, line: Line, missing_until: i64) -> None:
+    def send_catch_up_limit(self, line: Line, missing_until: i64) -> None:
         """Tell the mirror that messages before `missing_until` will follow, or that none will if it
         is 0.
         """
@@ -70,7 +70,9 @@ class Receiver:
         raise NotImplementedError
 
 
-def tell_withdrawn(mirror: Receiver, queue: Queue, has: dict[int, list[tuple[int, int]]]) -> None:
+def send_withdrawn(
+    mirror: CatchUpTarget, queue: Queue, has: dict[int, list[tuple[int, int]]]
+) -> None:
     """Tell a mirror to withdraw messages of earlier terms that the leader has no record of.
 
     `has` holds the mirror's index ranges by line. If the leader has neither a message nor its
@@ -78,26 +80,26 @@ def tell_withdrawn(mirror: Receiver, queue: Queue, has: dict[int, list[tuple[int
     if it has become the leader by then. All other ids are kept, because their messages were
     consumed.
     """
-    seen, placement = queue.seen, queue.placement
+    seen, placement = queue.deduplication, queue.placement
     if seen is None or placement is None:
         return
-    own = {int(line.id): attach(line, queue.copier).indexes() for line in queue.lines()}
+    own = {int(line.id): attach(line, queue.replicator).indexes() for line in queue.lines()}
     for line_id, ranges in has.items():
         priority = line_id - queue.id
         # A leader has seen every message of its own term.
         earlier = split(ranges, placement.term << TERM_BITS)[0]
         gone = difference(earlier, own.get(line_id, []))
-        unknown = seen.unknown_among(priority, gone) if gone else gone
+        unknown = seen.ranges_without_ids(priority, gone) if gone else gone
         if unknown:
-            mirror.link.send(protocol.WITHDRAWN, packed_ranges(queue.id, priority, unknown))
+            mirror.link.send(protocol.WITHDRAWN, pack_ranges(queue.id, priority, unknown))
 
 
-class Feed(Reader):
+class Transfer(ReadHandler):
     """An incremental transfer of missing data to one mirror."""
 
     __slots__ = ("mirror",)
 
-    def __init__(self, mirror: Receiver) -> None:
+    def __init__(self, mirror: CatchUpTarget) -> None:
         self.mirror = mirror
 
     def is_done(self) -> bool:
@@ -113,7 +115,7 @@ class Feed(Reader):
 
 
 @final
-class IdFeed(Feed):
+class IdTransfer(Transfer):
     """Sends a queue's deduplication ids (queues/deduplication.py).
 
     This runs after all messages are sent, because an id without its message would cause a resent
@@ -122,7 +124,7 @@ class IdFeed(Feed):
 
     __slots__ = ("_records",)
 
-    def __init__(self, mirror: Receiver, records: list[bytes]) -> None:
+    def __init__(self, mirror: CatchUpTarget, records: list[bytes]) -> None:
         super().__init__(mirror)
         self._records = deque(records)
 
@@ -136,34 +138,34 @@ class IdFeed(Feed):
             packer.number(self.mirror.queue_id)
             packer.blob(self._records.popleft())
             data = packer.take()
-            self.mirror.link.send(protocol.IDS, data)
+            self.mirror.link.send(protocol.DEDUPLICATION_IDS, data)
             sent += len(data)
         return sent
 
 
 @final
-class Missing:
+class MissingMessages:
     """What a mirror is missing from one line.
 
     `ranges` holds the missing indexes. `returned` lists messages that the mirror has, but that may
     have been requeued while it was disconnected.
     """
 
-    __slots__ = ("copy", "ranges", "returned")
+    __slots__ = ("ranges", "replica", "requeued")
 
     def __init__(self, copy: Replica, ranges: list[tuple[int, int]], returned: list[int]) -> None:
-        self.copy = copy
+        self.replica = copy
         self.ranges = ranges
-        self.returned = returned
+        self.requeued = returned
 
 
 @final
-class CountFeed(Feed):
+class DeliveryCountTransfer(Transfer):
     """Sends the delivery counts of requeued messages that the mirror already has."""
 
     __slots__ = ("_indexes", "_replica")
 
-    def __init__(self, mirror: Receiver, copy: Replica, indexes: list[int]) -> None:
+    def __init__(self, mirror: CatchUpTarget, copy: Replica, indexes: list[int]) -> None:
         super().__init__(mirror)
         self._replica = copy
         self._indexes = deque(indexes)
@@ -176,14 +178,14 @@ class CountFeed(Feed):
         sent: i64 = 0
         while self._indexes and sent < STEP_BYTES:
             index = self._indexes.popleft()
-            data = packed(queue_id, priority, index, self._replica.deliveries_of(index))
-            self.mirror.link.send(protocol.COUNT, data)
+            data = pack_integers(queue_id, priority, index, self._replica.deliveries_of(index))
+            self.mirror.link.send(protocol.DELIVERY_COUNT, data)
             sent += len(data)
         return sent
 
 
 @final
-class CatchUp(Feed):
+class CatchUp(Transfer):
     """Sends a mirror the missing messages of one line."""
 
     __slots__ = (
@@ -195,7 +197,9 @@ class CatchUp(Feed):
         "_sent",
     )
 
-    def __init__(self, mirror: Receiver, copy: Replica, missing: list[tuple[int, int]]) -> None:
+    def __init__(
+        self, mirror: CatchUpTarget, copy: Replica, missing: list[tuple[int, int]]
+    ) -> None:
         super().__init__(mirror)
         self._replica = copy
         self._missing = Ranges()
@@ -214,7 +218,7 @@ class CatchUp(Feed):
     def step(self) -> i64:
         log = self._replica.line.log
         if not self._is_reading and log is not None:
-            log.look_ahead()
+            log.apply_pending_settlements()
             self._advance(log.backlog)
         sent, self._sent = self._sent, 0
         return sent
@@ -232,7 +236,7 @@ class CatchUp(Feed):
                     return
             else:
                 self._send(entry.message, index, entry.expires_at, entry.deliveries)
-            self._missing.take_until(index)
+            self._missing.remove_through(index)
 
     def _send(self, message: Message, index: i64, expires_at: i64, deliveries: i64) -> None:
         queue_id = self.mirror.queue_id
@@ -240,11 +244,11 @@ class CatchUp(Feed):
         for number in (queue_id, self._replica.line.id - queue_id, index, expires_at, deliveries):
             write_i64_be(out, number)
         source, number = self.mirror.origin_of(self._replica.line, index)
-        end_append(out, message, source, number, FED)
+        end_append(out, message, source, number, CATCH_UP)
         self._sent += message.cost
 
     def end(self) -> None:
-        self.mirror.tell_missing(self._replica.line, 0)
+        self.mirror.send_catch_up_limit(self._replica.line, 0)
 
     # Reading from segments.
 
@@ -261,16 +265,16 @@ class CatchUp(Feed):
 
     def _request_read(self, segment: Segment, length: i64) -> None:
         request = ReadRequest(
-            self._replica.line, SegmentPiece(segment.name, self._offset, length, 0)
+            self._replica.line, SegmentSlice(segment.name, self._offset, length, 0)
         )
         request.reader = self
         self._replica.line.memory.reads.append(request)
         self._is_reading = True
 
-    def wants(self, request: ReadRequest) -> bool:
+    def should_retry(self, request: ReadRequest) -> bool:
         """Return whether a failed read is still worth retrying."""
         log, segment = self._replica.line.log, self._segment
-        if not self.mirror.is_wanted() or log is None or segment is None:
+        if not self.mirror.is_following() or log is None or segment is None:
             return False
         return log.backlog.segment_of(segment.first) is segment
 
@@ -280,7 +284,7 @@ class CatchUp(Feed):
         """
         self._is_reading = False
         segment = self._segment
-        if not self.mirror.is_wanted() or segment is None:
+        if not self.mirror.is_following() or segment is None:
             return
         if data is None:
             # Unreadable messages are lost on the leader, so the mirror skips them too.
@@ -289,20 +293,20 @@ class CatchUp(Feed):
         log = self._replica.line.log
         if log is None:
             return
-        log.look_ahead()
+        log.apply_pending_settlements()
         if log.backlog.segment_of(segment.first) is not segment:
             # The segment was dropped because all its messages were settled meanwhile.
             return
         reader = SegmentReader(data, request.offset, segment.readable, segment.crc)
         while reader.next_block():
-            if self._missing.touches(reader.first, reader.last):
+            if self._missing.overlaps(reader.first, reader.last):
                 self._send_block(segment, reader, log.counts)
-        is_stuck = reader.offset == self._offset and reader.wanted <= len(data)
+        is_stuck = reader.offset == self._offset and reader.needed_bytes <= len(data)
         self._offset = reader.offset
         if is_stuck or self._offset >= segment.size:
             self._send_journal(segment.last + 1)
-        elif reader.wanted > len(data) and reader.offset == request.offset:
-            self._request_read(segment, min(reader.wanted, segment.readable - self._offset))
+        elif reader.needed_bytes > len(data) and reader.offset == request.offset:
+            self._request_read(segment, min(reader.needed_bytes, segment.readable - self._offset))
 
     def _send_block(self, segment: Segment, reader: SegmentReader, counts: DeliveryCounts) -> None:
         """Send a block's missing messages in index order, merged with those from the journal."""
@@ -313,9 +317,9 @@ class CatchUp(Feed):
             self._send_journal(index + 1 if index in self._replica.entries else index)
             if self._missing.total == 0 or self._missing.first() != index:
                 continue
-            self._missing.take_until(index)
-            if reader.flags & KEPT != 0 and not segment.settled.contains(index):
-                deliveries = counts.of(index, reader.deliveries)
+            self._missing.remove_through(index)
+            if reader.flags & FLAG_DURABLE != 0 and not segment.settled.contains(index):
+                deliveries = counts.current_count(index, reader.deliveries)
                 self._send(message, index, reader.expires_at, deliveries)
 
     def _send_journal(self, until: i64) -> None:
@@ -327,7 +331,7 @@ class CatchUp(Feed):
             entry = self._replica.entries.get(index)
             if entry is not None:
                 self._send(entry.message, index, entry.expires_at, entry.deliveries)
-            self._missing.take_until(index)
+            self._missing.remove_through(index)
 
 
 @final
@@ -335,35 +339,35 @@ class CatchUps:
     """Schedules all catch-up transfers from this node."""
 
     def __init__(self) -> None:
-        self._transfers: list[Feed] = []
+        self._transfers: list[Transfer] = []
         # For each peer, (position, size) of the catch-up data that it has not stored yet.
         self._in_flight: dict[str, deque[tuple[int, int]]] = {}
 
-    def begin(self, mirror: Receiver, missing: list[Missing]) -> None:
+    def begin(self, mirror: CatchUpTarget, missing: list[MissingMessages]) -> None:
         """Start sending a mirror its missing messages and delivery counts."""
         for each in missing:
-            if each.returned:
-                self._transfers.append(CountFeed(mirror, each.copy, each.returned))
+            if each.requeued:
+                self._transfers.append(DeliveryCountTransfer(mirror, each.replica, each.requeued))
             if each.ranges:
-                self._transfers.append(CatchUp(mirror, each.copy, each.ranges))
+                self._transfers.append(CatchUp(mirror, each.replica, each.ranges))
 
-    def tell_ids(self, mirror: Receiver, records: list[bytes]) -> None:
+    def send_ids(self, mirror: CatchUpTarget, records: list[bytes]) -> None:
         """Start sending deduplication ids. The mirror's `caught_up` is called again afterwards."""
-        self._transfers.append(IdFeed(mirror, records))
+        self._transfers.append(IdTransfer(mirror, records))
 
     def link_lost(self, node: str) -> None:
         """Forget the data in flight to `node`."""
         self._in_flight.pop(node, None)
 
-    def work(self, position: i64) -> None:
+    def advance(self, position: i64) -> None:
         """Advance each transfer whose link has capacity, in round-robin order."""
         if not self._transfers:
             return
-        left: list[Feed] = []
-        busy: list[Feed] = []
-        ended: list[Feed] = []
+        left: list[Transfer] = []
+        busy: list[Transfer] = []
+        ended: list[Transfer] = []
         for each in self._transfers:
-            if not each.mirror.is_wanted():
+            if not each.mirror.is_following():
                 continue
             size: i64 = 0
             if self._has_capacity(each.mirror):
@@ -383,13 +387,13 @@ class CatchUps:
             if all(other.mirror is not each.mirror for other in self._transfers):
                 each.mirror.caught_up()
 
-    def _has_capacity(self, mirror: Receiver) -> bool:
+    def _has_capacity(self, mirror: CatchUpTarget) -> bool:
         link = mirror.link
         in_flight = self._in_flight.get(mirror.node)
-        if link.is_clogged:
+        if link.is_socket_full:
             return False
         if in_flight is None:
             return True
-        while in_flight and in_flight[0][0] <= link.their_stored:
+        while in_flight and in_flight[0][0] <= link.peer_stored:
             in_flight.popleft()
-        return sum([size for _, size in in_flight]) < UNDER_WAY_BYTES
+        return sum([size for _, size in in_flight]) < IN_FLIGHT_BYTES_MAX

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from amqbroker.cluster.membership.nodes import Nodes
-from amqbroker.cluster.replication.policies import needed_in_sync
+from amqbroker.cluster.replication.policies import required_in_sync
 from amqbroker.core.broker import Broker
 from amqbroker.queues.queue import Queue
 
 
-def has_one_copy(queue: Queue) -> bool:
+def is_unreplicated(queue: Queue) -> bool:
     """Return whether a queue is durable, non-exclusive and not replicated."""
     placement = queue.placement
-    return queue.durable and queue.owner == 0 and (placement is None or len(placement.copies) < 2)
+    return queue.durable and queue.owner == 0 and (placement is None or len(placement.replicas) < 2)
 
 
 def endangered_queues(broker: Broker, nodes: Nodes, *, can_change: bool) -> list[Queue]:
@@ -26,18 +26,18 @@ def endangered_queues(broker: Broker, nodes: Nodes, *, can_change: bool) -> list
         if queue.deleted:
             continue
         if placement is None:
-            if queue.leader == nodes.own_id and has_one_copy(queue):
+            if queue.leader == nodes.own_id and is_unreplicated(queue):
                 found.append(queue)
         elif nodes.own_id in placement.in_sync:
             left = [
                 each for each in placement.in_sync if each != nodes.own_id and nodes.is_up(each)
             ]
-            if not can_change or len(left) < needed_in_sync(queue):
+            if not can_change or len(left) < required_in_sync(queue):
                 found.append(queue)
     return found
 
 
-def refusing_alone(broker: Broker, node: str) -> list[Queue]:
+def queues_needing_peers(broker: Broker, node: str) -> list[Queue]:
     """Return the queues with a replica on `node` that refuse publishes while no other node is
     running.
     """
@@ -45,6 +45,6 @@ def refusing_alone(broker: Broker, node: str) -> list[Queue]:
         queue
         for queue in broker.queues_by_id.values()
         if queue.placement is not None
-        and node in queue.placement.copies
-        and needed_in_sync(queue) > 1
+        and node in queue.placement.replicas
+        and required_in_sync(queue) > 1
     ]

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from amqbroker.cluster.membership.nodes import Nodes
-from amqbroker.cluster.replication.policies import copies_of
+from amqbroker.cluster.replication.policies import configured_replicas
 from amqbroker.core.broker import Broker
 from amqbroker.queues.queue import Queue
 
 
-def queues_behind(broker: Broker, nodes: Nodes) -> list[Queue]:
+def lagging_queues(broker: Broker, nodes: Nodes) -> list[Queue]:
     """Return the queues whose local replica is not in sync or is about to be created.
 
     Queues without a running in-sync replica are omitted, because there is nothing to catch up from.
@@ -20,16 +20,16 @@ def queues_behind(broker: Broker, nodes: Nodes) -> list[Queue]:
             continue
         if not any(nodes.is_up(node) for node in placement.in_sync):
             continue
-        if nodes.own_id in placement.copies or _needs_replica(broker, nodes, queue):
+        if nodes.own_id in placement.replicas or _needs_replica(broker, nodes, queue):
             found.append(queue)
     return found
 
 
 def _needs_replica(broker: Broker, nodes: Nodes, queue: Queue) -> bool:
     """Return whether the controller has yet to assign a replica that this node could get."""
-    wanted, placement = copies_of(broker, queue), queue.placement
+    wanted, placement = configured_replicas(broker, queue), queue.placement
     if wanted is None or placement is None:
         return False
     if wanted.names:
         return nodes.is_named(nodes.own_id, wanted.names)
-    return wanted.count == 0 or len(placement.copies) < wanted.count
+    return wanted.count == 0 or len(placement.replicas) < wanted.count

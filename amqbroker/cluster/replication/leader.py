@@ -21,13 +21,18 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import Packer, Unpacker, packed, packed_ranges
-from amqbroker.cluster.membership.in_sync import InSync
+from amqbroker.cluster.links.packing import Packer, Unpacker, pack_integers, pack_ranges
+from amqbroker.cluster.membership.in_sync import InSyncSet
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.append import begin_append, end_append
-from amqbroker.cluster.replication.catch_up import CatchUps, Missing, Receiver, tell_withdrawn
+from amqbroker.cluster.replication.catch_up import (
+    CatchUps,
+    CatchUpTarget,
+    MissingMessages,
+    send_withdrawn,
+)
 from amqbroker.cluster.replication.placement import Placements
-from amqbroker.cluster.replication.policies import is_async, needed_in_sync
+from amqbroker.cluster.replication.policies import is_async, required_in_sync
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.core.broker import Broker
 from amqbroker.message import Message
@@ -43,13 +48,13 @@ from amqbroker.queues.watermark import update_watermark
 from amqbroker.store.ranges import difference
 
 # The retry interval for unanswered requests.
-ASK_S: Final = 0.5
+RETRY_INTERVAL_S: Final = 0.5
 
 
-class Publishers:
+class ReplicaCountListener:
     """The interface through which a leader notifies the nodes that publish to its queues."""
 
-    def copies_changed(self, queue: Queue, *, has_few: bool) -> None:
+    def replica_count_changed(self, queue: Queue, *, has_few: bool) -> None:
         """Report that a queue now has too few replicas to confirm publishes, or has enough
         again.
         """
@@ -57,34 +62,35 @@ class Publishers:
 
 
 @final
-class Mirror(Receiver):
+class Mirror(CatchUpTarget):
     """The leader's state for one mirror of a queue."""
 
-    __slots__ = ("_queue", "asked_at", "complete_at", "has_ids", "is_complete", "surplus")
+    __slots__ = ("_queue", "complete_at", "has_ids", "is_complete", "surplus", "sync_position")
 
-    def __init__(self, node: str, link: Link, queue: LedQueue) -> None:
+    def __init__(self, node: str, link: Link, queue: QueueLeader) -> None:
         super().__init__(node, link, queue.queue.id)
         self._queue = queue
         # Whether it has been sent all messages.
         self.is_complete = False
         # Whether it has the queue's deduplication ids, or their transfer has started.
-        self.has_ids = queue.queue.seen is None
+        self.has_ids = queue.queue.deduplication is None
         # The position that it must store before it can be proposed as in sync, or 0 if not yet set.
-        self.asked_at: i64 = 0
+        self.sync_position: i64 = 0
         # Index ranges, by line, of messages that a length limit may have dropped. The mirror keeps
         # them until it has stored everything up to `complete_at`.
         self.surplus: dict[int, list[tuple[int, int]]] = {}
         self.complete_at: i64 = 0
 
-    def is_wanted(self) -> bool:
+    def is_following(self) -> bool:
         return self._queue.mirrors.get(self.node) is self
 
     def origin_of(self, line: Line, index: i64) -> tuple[int, int]:
         return self._queue.origins.get((int(line.id), int(index)), (0, 0))
 
-    def tell_missing(self, line: Line, missing_until: i64) -> None:
+    def send_catch_up_limit(self, line: Line, missing_until: i64) -> None:
         self.link.send_later(
-            protocol.FED, packed(self.queue_id, line.id - self.queue_id, missing_until)
+            protocol.CATCH_UP_LIMIT,
+            pack_integers(self.queue_id, line.id - self.queue_id, missing_until),
         )
 
     def caught_up(self) -> None:
@@ -92,7 +98,7 @@ class Mirror(Receiver):
 
 
 @final
-class LedQueue(Replicator):
+class QueueLeader(Replicator):
     """Replicates the changes of one locally led queue to its mirrors."""
 
     __slots__ = (
@@ -103,37 +109,37 @@ class LedQueue(Replicator):
         "_overflow_drops",
         "_requested_at",
         "_settled",
+        "handover_position",
+        "has_lagging_replica",
         "in_sync",
         "is_async",
-        "is_short",
+        "is_below_min_in_sync",
         "is_starting",
-        "left_at",
         "mirrors",
-        "misses_some",
         "missing_since",
         "origins",
         "placement",
         "queue",
     )
 
-    def __init__(self, led_queues: LedQueues, queue: Queue, placement: Placement) -> None:
+    def __init__(self, led_queues: QueueLeaders, queue: Queue, placement: Placement) -> None:
         self._led_queues = led_queues
         self.queue = queue
         self.placement = placement
-        self.in_sync = InSync(int(placement.version), frozenset(placement.in_sync))
+        self.in_sync = InSyncSet(int(placement.version), frozenset(placement.in_sync))
         # Whether this new leader is still waiting for claims. It accepts publishes but delivers
         # nothing (new_leader.py).
         self.is_starting = False
         # Derived from the queue's policies: whether confirms ignore the mirrors, and whether
         # publishes are refused because too few replicas are in sync.
         self.is_async = False
-        self.is_short = False
+        self.is_below_min_in_sync = False
         # During a handover, the position of the last change sent to the mirrors. Otherwise 0.
-        self.left_at: i64 = 0
+        self.handover_position: i64 = 0
         self.mirrors: dict[str, Mirror] = {}
         # Whether an in-sync replica is missing messages, and the first position that cannot be
         # confirmed because of that (0 if none).
-        self.misses_some = False
+        self.has_lagging_replica = False
         self.missing_since: i64 = 0
         # The (source, publish number) of each message appended while a replica was lagging, by
         # (line, index).
@@ -154,7 +160,7 @@ class LedQueue(Replicator):
 
     # Queue events.
 
-    def line_made(self, line: Line) -> None:
+    def line_created(self, line: Line) -> None:
         """Start replicating the line of a new priority, which an earlier leader may have used
         already.
         """
@@ -164,9 +170,9 @@ class LedQueue(Replicator):
         """Send a new message to all mirrors, at the end of the turn."""
         led = self._led_queues
         position = led.position()
-        if self.misses_some:
+        if self.has_lagging_replica:
             self.origins[(int(line.id), int(entry.index))] = (led.source, led.number)
-            self.must_be_with_all()
+            self.hold_confirms()
         for link in self._links:
             out = begin_append(link, entry.message)
             write_i64_be(out, self.queue.id)
@@ -176,14 +182,14 @@ class LedQueue(Replicator):
             write_i64_be(out, entry.deliveries)
             end_append(out, entry.message, led.source, led.number, 0)
         for link in self._in_sync_links:
-            link.must_store = position
+            link.required_position = position
 
-    def must_be_with_all(self) -> None:
+    def hold_confirms(self) -> None:
         """Hold back confirms from this turn onward while an in-sync replica is missing messages."""
-        if self.misses_some and self.missing_since == 0:
+        if self.has_lagging_replica and self.missing_since == 0:
             # The FOLLOW requests of a new queue may still be deferred.
             for link in self._led_queues.nodes.links.values():
-                link.hurry()
+                link.flush_deferred()
             self.missing_since = self._led_queues.position()
             self._led_queues.incomplete[self.queue.id] = self
 
@@ -191,12 +197,12 @@ class LedQueue(Replicator):
         """Make this turn's replies wait until all in-sync replicas have stored everything sent for
         this queue, even if the turn itself changes nothing.
         """
-        self.must_be_with_all()
+        self.hold_confirms()
         position = self._led_queues.position()
         for link in self._in_sync_links:
-            if link.must_store < position:
+            if link.required_position < position:
                 self._request_storage_ack(link)
-        if self.misses_some or self._in_sync_links:
+        if self.has_lagging_replica or self._in_sync_links:
             self._led_queues.await_turn()
 
     def settled(self, line: Line, first: i64, last: i64) -> None:
@@ -206,7 +212,7 @@ class LedQueue(Replicator):
         if not self._settled and not self._overflow_drops:
             self._led_queues.settling[self.queue.id] = self
         log = line.log
-        if log is not None and log.journal.replaces:
+        if log is not None and log.journal.is_replacing:
             position = int(self._led_queues.position())
             self._overflow_drops.append((position, int(line.id), int(first), int(last)))
             return
@@ -221,11 +227,11 @@ class LedQueue(Replicator):
     def returned(self, line: Line, entry: QueueEntry) -> None:
         """Send the mirrors the delivery count of a requeued message."""
         queue_id = self.queue.id
-        data = packed(queue_id, line.id - queue_id, entry.index, entry.deliveries)
+        data = pack_integers(queue_id, line.id - queue_id, entry.index, entry.deliveries)
         for link in self._links:
-            link.send(protocol.COUNT, data)
+            link.send(protocol.DELIVERY_COUNT, data)
 
-    def tell_settled(self) -> None:
+    def send_settlements(self) -> None:
         """Send the mirrors this turn's settlements, and any delayed ones that are now due."""
         settled, self._settled = self._settled, {}
         for line_id, ranges in settled.items():
@@ -237,7 +243,7 @@ class LedQueue(Replicator):
                 self._send_surplus(mirror)
 
     def _send_surplus(self, mirror: Mirror) -> None:
-        if mirror.link.their_stored < mirror.complete_at:
+        if mirror.link.peer_stored < mirror.complete_at:
             self._led_queues.settling[self.queue.id] = self
             return
         surplus, mirror.surplus = mirror.surplus, {}
@@ -255,45 +261,47 @@ class LedQueue(Replicator):
         del self._overflow_drops[:stored]
 
     def _send_settled(self, links: list[Link], line_id: i64, ranges: list[tuple[int, int]]) -> None:
-        data = packed_ranges(self.queue.id, line_id - self.queue.id, ranges)
+        data = pack_ranges(self.queue.id, line_id - self.queue.id, ranges)
         for link in links:
             link.send(protocol.SETTLED, data)
-        if self.left_at != 0:
-            self.leave()
+        if self.handover_position != 0:
+            self.flush_for_handover()
 
     # Handover.
 
-    def leave(self) -> None:
+    def flush_for_handover(self) -> None:
         """Start flushing all messages and settlements to the in-sync replicas, even if replication
         is asynchronous.
 
         The queue must already be closed to clients.
         """
-        self.left_at = self._led_queues.position()
-        self.look()
+        self.handover_position = self._led_queues.position()
+        self.refresh()
         self.await_mirrors()
 
     # The in-sync set.
 
-    def learn(self, placement: Placement) -> None:
+    def update_placement(self, placement: Placement) -> None:
         """Adopt a new version of the placement from the controller."""
         self.placement = placement
-        if self.in_sync.learn(int(placement.version), frozenset(placement.in_sync)):
+        if self.in_sync.update(int(placement.version), frozenset(placement.in_sync)):
             for mirror in self.mirrors.values():
                 # Mirrors that are not in the new in-sync set must be proposed again.
-                mirror.asked_at = 0
+                mirror.sync_position = 0
         for node in list(self.mirrors):
-            if node not in placement.copies:
+            if node not in placement.replicas:
                 del self.mirrors[node]
-        self.look()
+        self.refresh()
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Recompute which mirrors confirms wait for, after a change of mirrors or policies."""
-        had_few_copies = self.has_few_copies()
-        self.is_async = is_async(self.queue) and self.left_at == 0
-        self.is_short = len(self.in_sync.written) < needed_in_sync(self.queue)
-        if self.has_few_copies() != had_few_copies:
-            self._led_queues.publishers.copies_changed(self.queue, has_few=self.has_few_copies())
+        had_few_copies = self.has_too_few_replicas()
+        self.is_async = is_async(self.queue) and self.handover_position == 0
+        self.is_below_min_in_sync = len(self.in_sync.recorded) < required_in_sync(self.queue)
+        if self.has_too_few_replicas() != had_few_copies:
+            self._led_queues.publishers.replica_count_changed(
+                self.queue, has_few=self.has_too_few_replicas()
+            )
         in_sync = self.in_sync.all() if not self.is_async else frozenset()
         self._links = [mirror.link for mirror in self.mirrors.values()]
         self._in_sync_links = [
@@ -301,36 +309,36 @@ class LedQueue(Replicator):
             for mirror in self.mirrors.values()
             if mirror.is_complete and mirror.node in in_sync
         ]
-        self.misses_some = False
+        self.has_lagging_replica = False
         for node in in_sync:
             if node != self._led_queues.own_id and not self._is_complete(node):
-                self.misses_some = True
+                self.has_lagging_replica = True
         self._complete_at = 0
-        if self.missing_since != 0 and not self.misses_some:
+        if self.missing_since != 0 and not self.has_lagging_replica:
             # The replicas are complete once they have stored this turn's output.
             self._complete_at = self._led_queues.position()
             for link in self._in_sync_links:
                 self._request_storage_ack(link)
-        if self.is_settled():
-            self._led_queues.lacking.pop(self.queue.id, None)
+        if self.is_fully_replicated():
+            self._led_queues.under_replicated.pop(self.queue.id, None)
         else:
-            self._led_queues.lacking[self.queue.id] = self
+            self._led_queues.under_replicated[self.queue.id] = self
         self._led_queues.has_changed = True
 
-    def has_few_copies(self) -> bool:
+    def has_too_few_replicas(self) -> bool:
         """Return whether too few replicas are in sync to confirm publishes that were already
         accepted.
         """
-        return self.is_short and not self.is_async
+        return self.is_below_min_in_sync and not self.is_async
 
-    def look_at_disks(self) -> None:
+    def check_stored(self) -> None:
         """Release held-back confirms once the lagging replicas have stored their missing
         messages.
         """
         if self._complete_at != 0 and all(
-            link.their_stored >= self._complete_at for link in self._in_sync_links
+            link.peer_stored >= self._complete_at for link in self._in_sync_links
         ):
-            assert not self.misses_some, "an in-sync replica is missing messages"
+            assert not self.has_lagging_replica, "an in-sync replica is missing messages"
             self.missing_since = 0
             self.origins = {}
             self._complete_at = 0
@@ -338,18 +346,18 @@ class LedQueue(Replicator):
 
     def _request_storage_ack(self, link: Link) -> None:
         """Make confirms wait until the peer has stored everything sent on this link so far."""
-        link.send(protocol.ASK_STORED, b"")
-        link.must_store = self._led_queues.position()
+        link.send(protocol.STORAGE_ACK_REQUEST, b"")
+        link.required_position = self._led_queues.position()
 
     def _is_complete(self, node: str) -> bool:
         mirror = self.mirrors.get(node)
         return mirror is not None and mirror.is_complete
 
-    def counts(self, node: str) -> bool:
+    def waits_for(self, node: str) -> bool:
         """Return whether confirms wait for `node`."""
         return not self.is_async and node in self.in_sync.all()
 
-    def lost(self, node: str) -> None:
+    def remove_mirror(self, node: str) -> None:
         """Remove a mirror that has stopped following.
 
         It may be missing everything that it has not reported as stored, including this turn's
@@ -358,25 +366,25 @@ class LedQueue(Replicator):
         mirror = self.mirrors.pop(node, None)
         if mirror is None:
             return
-        since = mirror.link.their_stored + 1
-        if self.counts(node) and mirror.link.must_store >= since:
+        since = mirror.link.peer_stored + 1
+        if self.waits_for(node) and mirror.link.required_position >= since:
             # Another mirror may already be lagging from a later position.
             if self.missing_since == 0 or since < self.missing_since:
                 self.missing_since = since
             self._led_queues.incomplete[self.queue.id] = self
         self._requested_at.pop(node, None)
-        self.look()
+        self.refresh()
 
     def has_stored(self, position: i64) -> bool:
         """Return whether all in-sync replicas have stored all messages up to `position`."""
         if 0 < self.missing_since <= position:
             return False
         for link in self._in_sync_links:
-            if link.their_stored < min(link.must_store, position):
+            if link.peer_stored < min(link.required_position, position):
                 return False
         return True
 
-    def give_up(self) -> None:
+    def stop(self) -> None:
         """Stop replicating, because this node no longer leads the queue."""
         self.mirrors = {}
         self._links = []
@@ -389,11 +397,11 @@ class LedQueue(Replicator):
 
     # Bringing mirrors into sync.
 
-    def is_settled(self) -> bool:
+    def is_fully_replicated(self) -> bool:
         """Return whether all assigned replicas are complete and recorded as in sync."""
-        return len(self.in_sync.written) == len(self.placement.copies) and all(
+        return len(self.in_sync.recorded) == len(self.placement.replicas) and all(
             node == self._led_queues.own_id or self._is_complete(node)
-            for node in self.placement.copies
+            for node in self.placement.replicas
         )
 
     def tick(self, now: float) -> None:
@@ -401,26 +409,28 @@ class LedQueue(Replicator):
         sync.
         """
         nodes = self._led_queues.nodes
-        if not all(nodes.is_member(node) for node in self.in_sync.asked):
+        if not all(nodes.is_member(node) for node in self.in_sync.proposed):
             # A proposed node has left. Only a new placement version rules out that the proposal
             # still succeeds.
             self._propose_in_sync(now, self.placement.in_sync)
-        for node in self.placement.copies:
+        for node in self.placement.replicas:
             if node == nodes.own_id:
                 continue
             mirror = self.mirrors.get(node)
             if mirror is None:
-                if now - self._requested_at.get(node, -ASK_S) >= ASK_S and self._send_follow(node):
+                if now - self._requested_at.get(
+                    node, -RETRY_INTERVAL_S
+                ) >= RETRY_INTERVAL_S and self._send_follow(node):
                     self._requested_at[node] = now
-            elif mirror.is_complete and node not in self.in_sync.written:
+            elif mirror.is_complete and node not in self.in_sync.recorded:
                 if not nodes.is_member(node):
                     continue
-                if mirror.asked_at == 0:
-                    self.in_sync.ask(frozenset([node]))
+                if mirror.sync_position == 0:
+                    self.in_sync.propose(frozenset([node]))
                     self._request_storage_ack(mirror.link)
-                    mirror.asked_at = mirror.link.must_store
-                    self.look()
-                elif mirror.link.their_stored >= mirror.asked_at:
+                    mirror.sync_position = mirror.link.required_position
+                    self.refresh()
+                elif mirror.link.peer_stored >= mirror.sync_position:
                     self._propose_in_sync(now, [*self.placement.in_sync, node])
 
     def _send_follow(self, node: str) -> bool:
@@ -428,7 +438,7 @@ class LedQueue(Replicator):
         link = self._led_queues.nodes.link_to(node)
         if link is None or not self._led_queues.nodes.is_member(node):
             return False
-        request = packed(self.queue.id, self.placement.term)
+        request = pack_integers(self.queue.id, self.placement.term)
         if self.placement.term == 0 and self.missing_since == 0:
             # The replicas of a new queue are not needed before its first publish.
             link.send_later(protocol.FOLLOW, request)
@@ -438,11 +448,11 @@ class LedQueue(Replicator):
 
     def _propose_in_sync(self, now: float, in_sync: list[str]) -> None:
         """Ask the controller to record these nodes as in sync."""
-        if now - self._requested_at.get("", -ASK_S) >= ASK_S:
+        if now - self._requested_at.get("", -RETRY_INTERVAL_S) >= RETRY_INTERVAL_S:
             self._requested_at[""] = now
-            self._led_queues.placements.ask_in_sync(self.queue, self.placement.version, in_sync)
+            self._led_queues.placements.propose_in_sync(self.queue, self.placement.version, in_sync)
 
-    def answered(self, node: str, link: Link, has: dict[int, list[tuple[int, int]]]) -> None:
+    def add_mirror(self, node: str, link: Link, has: dict[int, list[tuple[int, int]]]) -> None:
         """Start synchronizing a mirror, given its index ranges by line.
 
         The mirror receives its missing messages and drops those that are no longer in the queue. If
@@ -452,20 +462,22 @@ class LedQueue(Replicator):
             return
         mirror = Mirror(node, link, self)
         self.mirrors[node] = mirror
-        tell_withdrawn(mirror, self.queue, has)
+        send_withdrawn(mirror, self.queue, has)
         missing = self._compare(mirror, has)
         if missing:
             self._led_queues.catch_ups.begin(mirror, missing)
-            self.look()
+            self.refresh()
         else:
             self.caught_up(mirror)
 
-    def _compare(self, mirror: Mirror, has: dict[int, list[tuple[int, int]]]) -> list[Missing]:
+    def _compare(
+        self, mirror: Mirror, has: dict[int, list[tuple[int, int]]]
+    ) -> list[MissingMessages]:
         """Return what a mirror is missing, and tell it to drop messages that the leader does not
         have.
         """
         link = mirror.link
-        missing: list[Missing] = []
+        missing: list[MissingMessages] = []
         has_more = False
         for line in self.queue.lines():
             replica = attach(line, self)
@@ -476,12 +488,12 @@ class LedQueue(Replicator):
                 self._drop(mirror, line.id, gone)
                 newest = theirs[-1][1]
                 is_stray = gone[-1][1] == newest and replica.may_have_missed(newest)
-                has_more = has_more or is_stray or bool(replica.never_had(gone))
+                has_more = has_more or is_stray or bool(replica.missed_ranges(gone))
             lacks = difference(own, theirs)
-            returned = replica.returned_among(difference(own, lacks))
+            returned = replica.requeued_in(difference(own, lacks))
             if lacks or returned:
-                missing.append(Missing(replica, lacks, returned))
-            mirror.tell_missing(line, line.next_index if lacks else 0)
+                missing.append(MissingMessages(replica, lacks, returned))
+            mirror.send_catch_up_limit(line, line.next_index if lacks else 0)
         for line_id, ranges in has.items():
             if ranges:
                 self._drop(mirror, line_id, ranges)
@@ -489,7 +501,7 @@ class LedQueue(Replicator):
         if has_more:
             # The mirror has publishes that reached no other node. Reset its publish numbers, since
             # they will be resent.
-            link.send(protocol.NUMBERS, packed(self.queue.id, 0))
+            link.send(protocol.PUBLISH_NUMBERS, pack_integers(self.queue.id, 0))
         return missing
 
     def _drop(self, mirror: Mirror, line_id: i64, ranges: list[tuple[int, int]]) -> None:
@@ -510,16 +522,16 @@ class LedQueue(Replicator):
         """
         if not mirror.has_ids:
             mirror.has_ids = True
-            seen = self.queue.seen
+            seen = self.queue.deduplication
             records = [] if seen is None else seen.records()
             if records:
-                self._led_queues.catch_ups.tell_ids(mirror, records)
-                self.look()
+                self._led_queues.catch_ups.send_ids(mirror, records)
+                self.refresh()
                 return
         mirror.is_complete = True
         if mirror.surplus:
             mirror.complete_at = self._led_queues.position()
-            mirror.link.send(protocol.ASK_STORED, b"")
+            mirror.link.send(protocol.STORAGE_ACK_REQUEST, b"")
             self._led_queues.settling[self.queue.id] = self
         packer = Packer()
         packer.number(self.queue.id)
@@ -527,8 +539,8 @@ class LedQueue(Replicator):
         for source, number in self._led_queues.numbers.of(self.queue.id).items():
             packer.number(source)
             packer.number(number)
-        mirror.link.send_later(protocol.NUMBERS, packer.take())
-        self.look()
+        mirror.link.send_later(protocol.PUBLISH_NUMBERS, packer.take())
+        self.refresh()
 
     # Takeover by a new leader.
 
@@ -540,24 +552,24 @@ class LedQueue(Replicator):
         watermark = self.queue.watermark
         if watermark is not None and self.queue.ready_count() > 0:
             self.await_mirrors()
-            watermark.hold_all(self._led_queues.covered())
+            watermark.hold_all(self._led_queues.covering_position())
 
     def store(self, message: Message) -> i64:
         """Store a publish before the queue is being served, and return the position to wait for."""
         queue = self.queue
         line = queue.line_for(message)
         replica = attach(line, self)
-        if queue.seen is not None:
-            queue.seen.note(message, line.id - queue.id, line.next_index)
+        if queue.deduplication is not None:
+            queue.deduplication.record(message, line.id - queue.id, line.next_index)
         return replica.put(message, line.next_index, deadline_of(queue, message), 0)
 
 
 @final
-class LedQueues:
+class QueueLeaders:
     """All replicated queues that this node leads."""
 
     # Set by `ClusterGateway`, which creates it after this object.
-    publishers: Publishers
+    publishers: ReplicaCountListener
 
     def __init__(
         self, broker: Broker, nodes: Nodes, placements: Placements, numbers: PublishNumbers
@@ -568,13 +580,13 @@ class LedQueues:
         self.placements = placements
         self.numbers = numbers
         self.catch_ups = CatchUps()
-        self.queues: dict[int, LedQueue] = {}
+        self.queues: dict[int, QueueLeader] = {}
         # The under-replicated queues, which are the only ones that need periodic work.
-        self.lacking: dict[int, LedQueue] = {}
+        self.under_replicated: dict[int, QueueLeader] = {}
         # The queues with an in-sync replica that is missing messages.
-        self.incomplete: dict[int, LedQueue] = {}
+        self.incomplete: dict[int, QueueLeader] = {}
         # The queues with settlements to send at the end of the turn.
-        self.settling: dict[int, LedQueue] = {}
+        self.settling: dict[int, QueueLeader] = {}
         # Whether the set of nodes that confirms wait for may have changed.
         self.has_changed = False
         # The source and number of the publish that is currently being added to a queue.
@@ -599,39 +611,41 @@ class LedQueues:
                 limit = queue.missing_since - 1
         for link in self.nodes.links.values():
             # All other mirrors receive messages immediately, so their stored position is the limit.
-            if link.their_stored < link.must_store and (limit < 0 or link.their_stored < limit):
-                limit = link.their_stored
+            if link.peer_stored < link.required_position and (
+                limit < 0 or link.peer_stored < limit
+            ):
+                limit = link.peer_stored
         return limit
 
     def position(self) -> i64:
         """Return this turn's journal position."""
         return self._broker.journal.position
 
-    def covered(self) -> i64:
+    def covering_position(self) -> i64:
         """Return the position that covers all writes so far."""
-        return self._broker.journal.covers()
+        return self._broker.journal.barrier_position()
 
     def await_turn(self) -> None:
         """Make this turn's replies wait for the data that it sends to mirrors."""
         self._broker.journal.await_turn()
 
-    def look_at_disks(self) -> None:
+    def check_stored(self) -> None:
         """Check whether lagging replicas have now stored their missing messages."""
         for queue in list(self.incomplete.values()):
-            queue.look_at_disks()
+            queue.check_stored()
 
-    def has_few_copies(self, queue: Queue) -> bool:
+    def has_too_few_replicas(self, queue: Queue) -> bool:
         """Return whether a queue has too few in-sync replicas to confirm its accepted publishes."""
         led = self.queues.get(queue.id)
-        return led is not None and led.has_few_copies()
+        return led is not None and led.has_too_few_replicas()
 
-    def could_be_led_by_others(self) -> bool:
+    def has_in_sync_mirrors(self) -> bool:
         """Return whether any locally led queue has an in-sync replica on another node."""
-        return any(len(led.in_sync.written) > 1 for led in self.queues.values())
+        return any(len(led.in_sync.recorded) > 1 for led in self.queues.values())
 
     def tick(self, now: float) -> None:
         """Work on bringing under-replicated queues into sync."""
-        for led in list(self.lacking.values()):
+        for led in list(self.under_replicated.values()):
             led.tick(now)
 
     def end_turn(self) -> None:
@@ -639,8 +653,8 @@ class LedQueues:
         # A queue adds itself again if it has settlements that must wait for its mirrors' disks.
         settling, self.settling = self.settling, {}
         for led in settling.values():
-            led.tell_settled()
-        self.catch_ups.work(self.position())
+            led.send_settlements()
+        self.catch_ups.advance(self.position())
         if self.has_changed:
             self.has_changed = False
             self._stop_waiting()
@@ -648,35 +662,35 @@ class LedQueues:
     def _stop_waiting(self) -> None:
         """Stop waiting for peers that are no longer in sync for any queue."""
         for link in self.nodes.links.values():
-            if link.must_store > link.their_stored and not any(
-                led.counts(link.id) for led in self.queues.values()
+            if link.required_position > link.peer_stored and not any(
+                led.waits_for(link.id) for led in self.queues.values()
             ):
-                link.must_store = 0
+                link.required_position = 0
 
     def lead(self, queue: Queue, placement: Placement) -> None:
         """Start replicating a queue as its leader."""
         assert placement.leader == self.own_id, placement.leader
         assert queue.id not in self.queues, "the previous term has not ended"
-        led = LedQueue(self, queue, placement)
+        led = QueueLeader(self, queue, placement)
         self.queues[queue.id] = led
-        queue.copier = led
+        queue.replicator = led
         update_watermark(queue)
         for line in queue.lines():
             attach(line, led)
-        led.look()
+        led.refresh()
         led.tick(self._broker.now)
 
-    def give_up(self, queue_id: i64) -> None:
+    def stop_leading(self, queue_id: i64) -> None:
         """Stop leading a queue that has a new leader or was deleted."""
         led = self.queues.pop(queue_id, None)
-        self.lacking.pop(queue_id, None)
+        self.under_replicated.pop(queue_id, None)
         if led is not None:
-            led.give_up()
+            led.stop()
             self.has_changed = True
 
     # Messages from mirrors.
 
-    def on_have(self, node: str, unpacker: Unpacker) -> None:
+    def on_mirror_ranges(self, node: str, unpacker: Unpacker) -> None:
         """Process a mirror's list of index ranges."""
         queue_id, term = unpacker.number(), unpacker.number()
         has: dict[int, list[tuple[int, int]]] = {}
@@ -689,16 +703,16 @@ class LedQueues:
             has[queue_id + priority] = ranges
         led, link = self.queues.get(queue_id), self.nodes.link_to(node)
         if led is not None and led.placement.term == term and link is not None:
-            led.answered(node, link, has)
+            led.add_mirror(node, link, has)
 
-    def on_left(self, node: str, unpacker: Unpacker) -> None:
+    def on_not_following(self, node: str, unpacker: Unpacker) -> None:
         """Remove a mirror that has stopped following."""
         led = self.queues.get(unpacker.number())
         if led is not None:
-            led.lost(node)
+            led.remove_mirror(node)
 
     def link_lost(self, node: str) -> None:
         """Remove a disconnected node from the mirrors of all queues."""
         self.catch_ups.link_lost(node)
         for led in self.queues.values():
-            led.lost(node)
+            led.remove_mirror(node)

@@ -1,8 +1,8 @@
 """The mirror's side of queue replication.
 
 A mirror follows the leader named in its newest definitions, including pending ones. It stops
-following as soon as another leader is named, and replies with `LEFT` to any change that it ignores.
-The leader then asks again which messages it has.
+following as soon as another leader is named, and replies with `NOT_FOLLOWING` to any change that it
+ignores. The leader then asks again which messages it has.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.append import Append
-from amqbroker.cluster.replication.leader import LedQueues
+from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.core.broker import Broker
-from amqbroker.queues.deduplication import SeenIds
+from amqbroker.queues.deduplication import DeduplicationCache
 from amqbroker.queues.holes import HoleReader
 from amqbroker.queues.line import Line
 from amqbroker.queues.placement import ELSEWHERE, Placement
@@ -27,7 +27,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.replica import NO_INDEX, Replica, attach
 
 # How long to keep a FOLLOW request that cannot be answered yet. Leaders retry sooner than this.
-EARLY_S: Final = 10.0
+DEFERRED_FOLLOW_TIMEOUT_S: Final = 10.0
 
 
 @final
@@ -40,7 +40,7 @@ class MirroredQueues:
         nodes: Nodes,
         placements: Placements,
         numbers: PublishNumbers,
-        led: LedQueues,
+        led: QueueLeaders,
     ) -> None:
         self._broker = broker
         self._nodes = nodes
@@ -63,12 +63,12 @@ class MirroredQueues:
         deferred, self._deferred_follows = self._deferred_follows, {}
         for queue_id, (node, term, since) in deferred.items():
             # Drop old requests, since the queue may have been deleted.
-            if self._broker.now - since < EARLY_S:
+            if self._broker.now - since < DEFERRED_FOLLOW_TIMEOUT_S:
                 self._follow(node, queue_id, term, since)
 
     # Following a leader.
 
-    def will_have_leader(self, queue_id: i64, term: i64) -> None:
+    def note_pending_term(self, queue_id: i64, term: i64) -> None:
         """Stop following if a pending definition starts a newer term, even though it may never be
         committed.
         """
@@ -91,9 +91,9 @@ class MirroredQueues:
     def _send_left(self, node: str, queue_id: i64) -> None:
         packer = Packer()
         packer.number(queue_id)
-        self._nodes.tell(node, protocol.LEFT, packer)
+        self._nodes.send(node, protocol.NOT_FOLLOWING, packer)
 
-    def placed(self, queue: Queue, *, is_new_term: bool) -> None:
+    def placement_changed(self, queue: Queue, *, is_new_term: bool) -> None:
         """Adopt a queue's new placement, and answer its leader's FOLLOW if that has already
         arrived.
         """
@@ -126,9 +126,9 @@ class MirroredQueues:
         # The leader uses only one reply, so drop any earlier request.
         self._deferred_follows.pop(queue_id, None)
         self._follows[queue_id] = node
-        self._numbers.begin_copy(queue_id)
-        if queue.seen is not None:
-            queue.seen.begin_anew()
+        self._numbers.begin_catch_up(queue_id)
+        if queue.deduplication is not None:
+            queue.deduplication.begin_sync()
         packer = Packer()
         packer.number(queue_id)
         packer.number(term)
@@ -139,7 +139,7 @@ class MirroredQueues:
             for first, last in ranges:
                 packer.number(first)
                 packer.number(last)
-        self._nodes.tell(node, protocol.HAVE, packer)
+        self._nodes.send(node, protocol.MIRROR_RANGES, packer)
 
     def _must_scan_segments(self, queue: Queue) -> bool:
         """Return whether segments must still be scanned to find out which messages this node
@@ -159,7 +159,7 @@ class MirroredQueues:
             placement.leader == node
             and placement.term == term
             and queue_id not in self._pending_terms
-            and self._nodes.own_id in placement.copies
+            and self._nodes.own_id in placement.replicas
             and queue_id not in self._led.queues
         )
 
@@ -199,26 +199,28 @@ class MirroredQueues:
         replica = self._replica(node, append.queue_id, append.priority)
         if replica is None:
             return
-        if append.is_fed:
-            replica.fed_until = append.index
-        self._numbers.copied(append.queue_id, append.source, append.number, is_old=append.is_fed)
+        if append.is_catch_up:
+            replica.caught_up_to = append.index
+        self._numbers.record_replicated(
+            append.queue_id, append.source, append.number, is_old=append.is_catch_up
+        )
         replica.put(append.message, append.index, append.expires_at, append.deliveries)
-        seen = replica.line.queue.seen
+        seen = replica.line.queue.deduplication
         if seen is not None:
-            seen.note(append.message, append.priority, append.index)
+            seen.record(append.message, append.priority, append.index)
 
     def on_ids(self, node: str, unpacker: Unpacker) -> None:
         """Store deduplication ids from the leader."""
         seen = self._seen_ids(node, unpacker.number())
         if seen is not None:
-            seen.learn(unpacker.blob())
+            seen.add_records(unpacker.blob())
 
-    def _seen_ids(self, node: str, queue_id: i64) -> SeenIds | None:
+    def _seen_ids(self, node: str, queue_id: i64) -> DeduplicationCache | None:
         """Return a queue's deduplication ids, or None if it has none or `node` is not the leader
         being followed.
         """
         queue = self._broker.queues_by_id.get(queue_id)
-        return None if queue is None or self._follows.get(queue_id) != node else queue.seen
+        return None if queue is None or self._follows.get(queue_id) != node else queue.deduplication
 
     def on_withdrawn(self, node: str, unpacker: Unpacker) -> None:
         """Drop messages that the leader may never have had, together with their ids."""
@@ -232,9 +234,9 @@ class MirroredQueues:
             first = unpacker.number()
             ranges.append((first, unpacker.number()))
         # The leader has not sent its ids yet.
-        seen.keep_old()
+        seen.abort_sync()
         replica.withdraw(ranges)
-        seen.begin_anew()
+        seen.begin_sync()
 
     def on_settled(self, node: str, unpacker: Unpacker) -> None:
         """Drop settled messages."""
@@ -245,15 +247,15 @@ class MirroredQueues:
                 first = unpacker.number()
                 replica.drop(first, unpacker.number())
 
-    def on_count(self, node: str, unpacker: Unpacker) -> None:
+    def on_delivery_count(self, node: str, unpacker: Unpacker) -> None:
         """Update a message's delivery count."""
         queue_id = unpacker.number()
         replica = self._replica(node, queue_id, unpacker.number())
         if replica is not None:
             index = unpacker.number()
-            replica.count(index, unpacker.number())
+            replica.set_delivery_count(index, unpacker.number())
 
-    def on_fed(self, node: str, unpacker: Unpacker) -> None:
+    def on_catch_up_limit(self, node: str, unpacker: Unpacker) -> None:
         """Record the index below which catch-up messages will follow, or that the catch-up is
         complete.
         """
@@ -261,17 +263,17 @@ class MirroredQueues:
         replica = self._replica(node, queue_id, unpacker.number())
         if replica is not None:
             replica.missing_until = unpacker.number()
-            replica.fed_until = -1
+            replica.caught_up_to = -1
             replica.gap_at = NO_INDEX
 
-    def on_numbers(self, node: str, unpacker: Unpacker) -> None:
+    def on_publish_numbers(self, node: str, unpacker: Unpacker) -> None:
         """Adopt the leader's publish numbers for a queue."""
         queue_id = unpacker.number()
         if self._follows.get(queue_id) == node:
             is_complete = unpacker.number() != 0
             seen = self._seen_ids(node, queue_id)
             if is_complete and seen is not None:
-                seen.drop_old()
+                seen.finish_sync()
             numbers: dict[int, int] = {}
             while unpacker.has_more():
                 source = unpacker.number()
@@ -280,11 +282,11 @@ class MirroredQueues:
 
     # Lost replicas.
 
-    def note_lost(self, queue: Queue) -> None:
+    def mark_replica_lost(self, queue: Queue) -> None:
         """Record that this node is listed as in sync for a queue but has none of its messages."""
         self._lost[queue.id] = queue
 
-    def has_lost(self, queue: Queue) -> bool:
+    def has_lost_replica(self, queue: Queue) -> bool:
         """Return whether this node must not lead a queue because it has lost its replica.
 
         If no other replica is in sync, the queue was about to be deleted, and it restarts empty.
@@ -292,7 +294,7 @@ class MirroredQueues:
         placement = queue.placement
         return queue.id in self._lost and placement is not None and len(placement.in_sync) > 1
 
-    def tell_lost(self) -> None:
+    def report_lost_replicas(self) -> None:
         """Keep reporting lost replicas until the controller removes this node from their in-sync
         sets.
         """
@@ -305,12 +307,12 @@ class MirroredQueues:
             ):
                 del self._lost[queue.id]
             else:
-                self._placements.tell_lost(queue)
+                self._placements.report_lost_replica(queue)
 
 
 def _line(queue: Queue, priority: i64) -> Line:
     """Return the queue's line for a priority."""
-    return queue.line if priority == 0 else queue.level(priority)
+    return queue.line if priority == 0 else queue.line_for_priority(priority)
 
 
 def _is_settling(queue: Queue) -> bool:
@@ -319,7 +321,7 @@ def _is_settling(queue: Queue) -> bool:
     """
     is_settling = False
     for line in queue.lines():
-        attach(line, None).close_gap()
+        attach(line, None).truncate_at_gap()
         log = line.log
         if log is not None and not is_settling:
             is_withdrawing = any(entry.queue_id == line.id for entry in log.journal.replaced)

@@ -18,25 +18,25 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.cluster.definitions.commit import Commits
+from amqbroker.cluster.definitions.commit import CommitProtocol
 from amqbroker.cluster.definitions.log import Change
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
-from amqbroker.cluster.membership.register import GIVEN_UP_EPOCHS
-from amqbroker.cluster.membership.status import Statuses
-from amqbroker.cluster.replication.loads import Loads
-from amqbroker.cluster.replication.policies import Copies, copies_of, first_leader
-from amqbroker.cluster.replication.replacements import Replacements, only_on
+from amqbroker.cluster.membership.register import TAKEOVER_EPOCH_SKIP
+from amqbroker.cluster.membership.status import StatusExchange
+from amqbroker.cluster.replication.leader_counts import LeaderCounts
+from amqbroker.cluster.replication.policies import ReplicaSpec, configured_replicas, first_leader
+from amqbroker.cluster.replication.replacements import Replacements, single_replica_placement
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
-from amqbroker.core.delay_queues import make_shared
+from amqbroker.core.delay_queues import create_shared
 from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.settings import Settings
 
 # A replica on an absent node is moved to another node after this time, if one is available.
-REPLACE_S: Final = 60.0
+REPLACE_AFTER_S: Final = 60.0
 NEVER: Final = float("inf")
 
 
@@ -45,7 +45,12 @@ class Placements:
     """Decides the placements of all queues while this node is the controller."""
 
     def __init__(
-        self, broker: Broker, nodes: Nodes, commits: Commits, statuses: Statuses, loads: Loads
+        self,
+        broker: Broker,
+        nodes: Nodes,
+        commits: CommitProtocol,
+        statuses: StatusExchange,
+        loads: LeaderCounts,
     ) -> None:
         self._broker = broker
         self._nodes = nodes
@@ -82,19 +87,19 @@ class Placements:
         self._check_all = True
         uncommitted, self._uncommitted = self._uncommitted, {}
         changes: list[Change] = []
-        has_given_up = self._commits.log.has_given_up
-        era = self._nodes.election.epoch() // GIVEN_UP_EPOCHS
+        has_given_up = self._commits.log.was_forced
+        era = self._nodes.election.epoch() // TAKEOVER_EPOCH_SKIP
         for queue in self._broker.queues_by_id.values():
             placement = uncommitted.get(queue.id)
             if has_given_up:
                 known = placement or queue.placement
-                placement = None if known is None else known.leap(era)
+                placement = None if known is None else known.after_forced_recovery(era)
             if placement is not None:
                 changes.append(self._decide(queue, placement))
         if changes:
-            self._commits.plan(changes)
+            self._commits.propose(changes)
 
-    def decide_again(self, queue: Queue, placement: Placement) -> None:
+    def propose_again(self, queue: Queue, placement: Placement) -> None:
         """Remember a possibly uncommitted placement from the previous controller, to propose it
         again.
         """
@@ -106,7 +111,7 @@ class Placements:
         self._settings.pop(queue.id, None)
         self._changed.pop(queue.id, None)
 
-    def decided(self, queue: Queue) -> Placement | None:
+    def latest(self, queue: Queue) -> Placement | None:
         """Return a queue's newest placement, even if it is not applied yet."""
         found = self._decided.get(queue.id)
         held = queue.placement
@@ -133,7 +138,7 @@ class Placements:
         replacements = Replacements(self._nodes)
         if self._check_all:
             # The loop below replaces the lost nodes in every queue.
-            replacements.begin(self._broker)
+            replacements.retire_lost_nodes(self._broker)
         self._changed = {}
         self._check_all = False
         loads = self._loads.of(members)
@@ -141,14 +146,14 @@ class Placements:
         for queue in queues:
             if queue.deleted or not queue.durable:
                 continue
-            replaced = replacements.place(queue, self.decided(queue))
+            replaced = replacements.updated_placement(queue, self.latest(queue))
             if replaced is not None:
                 changes.append(self._decide(queue, replaced))
             placement = self._next_placement(queue, members, loads, now)
             if placement is not None:
                 changes.append(self._decide(queue, placement))
         if changes:
-            self._commits.plan(changes)
+            self._commits.propose(changes)
 
     def first_leader(self, queue: Queue, home: str) -> str:
         """Choose the leader of a new queue declared by a client of `home`, avoiding draining
@@ -156,7 +161,7 @@ class Placements:
         """
         members = self._nodes.members()
         eligible = [node for node in members if self.may_lead(node)]
-        copies = copies_of(self._broker, queue)
+        copies = configured_replicas(self._broker, queue)
         if copies is not None and copies.names:
             eligible = [
                 node for node in eligible if self._nodes.is_named(node, copies.names)
@@ -171,23 +176,25 @@ class Placements:
         """Create the delay queues of exchanges that predate the cluster."""
         for vhost in self._broker.vhosts.values():
             for exchange in vhost.exchanges.values():
-                make_shared(self._broker, vhost, exchange)
+                create_shared(self._broker, vhost, exchange)
 
-    def first(self, queue: Queue, leader: str) -> Placement | None:
+    def initial_placement(self, queue: Queue, leader: str) -> Placement | None:
         """Return the placement of a new queue, or None if it is not replicated."""
-        copies = copies_of(self._broker, queue)
-        if not queue.durable or copies is None or self._nodes.life_of(leader) == 0:
+        copies = configured_replicas(self._broker, queue)
+        if not queue.durable or copies is None or self._nodes.incarnation_of(leader) == 0:
             return None
         members = self._nodes.members()
         nodes = self._choose_replicas(copies, leader, [leader], members, self._loads.of(members))
         nodes = self._fill_with_absent(copies, nodes, [])
         # The queue is empty, so all reachable replicas are in sync.
-        in_sync = [node for node in nodes if self._nodes.life_of(node) != 0]
-        return Placement(1, 0, leader, self._nodes.life_of(leader), in_sync, nodes, len(nodes))
+        in_sync = [node for node in nodes if self._nodes.incarnation_of(node) != 0]
+        return Placement(
+            1, 0, leader, self._nodes.incarnation_of(leader), in_sync, nodes, len(nodes)
+        )
 
     # Requests from leaders and mirrors.
 
-    def ask_in_sync(self, queue: Queue, version: i64, in_sync: list[str]) -> None:
+    def propose_in_sync(self, queue: Queue, version: i64, in_sync: list[str]) -> None:
         """Ask the controller to record these nodes as in sync. Called on the queue's leader."""
         if self._nodes.is_controller:
             self._decide_in_sync(self._nodes.own_id, queue.id, version, in_sync)
@@ -197,7 +204,7 @@ class Placements:
         packer.number(version)
         for node in in_sync:
             packer.text(node)
-        self._nodes.tell(self._nodes.controller(), protocol.IN_SYNC, packer)
+        self._nodes.send(self._nodes.controller(), protocol.IN_SYNC, packer)
 
     def on_in_sync(self, node: str, unpacker: Unpacker) -> None:
         """Handle a leader's proposal for a queue's in-sync set."""
@@ -213,112 +220,113 @@ class Placements:
         proposal is resolved.
         """
         queue = self._broker.queues_by_id.get(queue_id)
-        placement = None if queue is None else self.decided(queue)
+        placement = None if queue is None else self.latest(queue)
         if queue is None or placement is None or placement.version != version:
             return
         members = self._nodes.members()
         agreed = [
             each
-            for each in placement.copies
+            for each in placement.replicas
             if each == placement.leader or (each in in_sync and each in members)
         ]
         if node == placement.leader:
-            self.plan(queue, placement.next(agreed, placement.copies))
+            self.propose(queue, placement.next(agreed, placement.replicas))
             # A surplus replica may have been kept only until the others were in sync.
             self.rules_changed(queue)
 
-    def tell_lost(self, queue: Queue) -> None:
+    def report_lost_replica(self, queue: Queue) -> None:
         """Report to the controller that this node has lost its replica of a queue."""
         if self._nodes.is_controller:
             self._decide_lost(self._nodes.own_id, queue.id)
             return
         packer = Packer()
         packer.number(queue.id)
-        self._nodes.tell(self._nodes.controller(), protocol.LACKS, packer)
+        self._nodes.send(self._nodes.controller(), protocol.REPLICA_LOST, packer)
 
-    def on_lacks(self, node: str, unpacker: Unpacker) -> None:
+    def on_replica_lost(self, node: str, unpacker: Unpacker) -> None:
         """Remove a node that has lost its replica from the queue's in-sync set."""
         if self._nodes.is_controller:
             self._decide_lost(node, unpacker.number())
 
     def _decide_lost(self, node: str, queue_id: i64) -> None:
         queue = self._broker.queues_by_id.get(queue_id)
-        placement = None if queue is None else self.decided(queue)
+        placement = None if queue is None else self.latest(queue)
         if queue is None or placement is None or node not in placement.in_sync:
             return
         left = [each for each in placement.in_sync if each != node]
-        life = self._nodes.life_of(node)
+        life = self._nodes.incarnation_of(node)
         if left:
-            self.plan(queue, placement.next(left, placement.copies))
+            self.propose(queue, placement.next(left, placement.replicas))
             self.rules_changed(queue)
         elif placement is queue.placement and life != 0:
             # No other replica is in sync, so the node leads with whatever it has.
-            self.plan(queue, placement.next([node], placement.copies, node, life))
+            self.propose(queue, placement.next([node], placement.replicas, node, life))
 
     # Operator commands.
 
-    def without_leader(self, node: str) -> list[Queue]:
+    def leaderless_queues(self, node: str) -> list[Queue]:
         """Return the queues that have a replica on `node` but no reachable in-sync replica."""
         members = self._nodes.members()
-        nodes = [node, *self._nodes.election.former_of(node)]
+        nodes = [node, *self._nodes.election.former_ids_of(node)]
         found: list[Queue] = []
         for queue in self._broker.queues_by_id.values():
-            placement = self.decided(queue)
-            copies = [queue.leader] if placement is None else placement.copies
+            placement = self.latest(queue)
+            copies = [queue.leader] if placement is None else placement.replicas
             in_sync = [queue.leader] if placement is None else placement.in_sync
             if queue.durable and any(each in copies for each in nodes):
                 present = [each for each in in_sync if each in members]
-                if not any(self._nodes.life_of(each) != 0 for each in present):
+                if not any(self._nodes.incarnation_of(each) != 0 for each in present):
                     found.append(queue)
         return found
 
-    def lead_alone(self, node: str) -> int:
+    def force_lead_all(self, node: str) -> int:
         """Force `node` to lead the leaderless queues that it has replicas of, and return their
         number.
 
         These queues may lose messages.
         """
-        waiting = self.without_leader(node)
+        waiting = self.leaderless_queues(node)
         for queue in waiting:
-            self.force(queue, node)
+            self.force_leader(queue, node)
         return len(waiting)
 
-    def lost_with(self, node: str) -> list[Queue]:
+    def queues_lost_with(self, node: str) -> list[Queue]:
         """Return the queues whose only in-sync replica that is or may become available is on
         `node`.
         """
         nodes = self._nodes
         found: list[Queue] = []
         for queue in self._broker.queues_by_id.values():
-            placement = self.decided(queue)
+            placement = self.latest(queue)
             in_sync = [queue.leader] if placement is None else placement.in_sync
             if node in in_sync and not any(
-                each != node and (nodes.is_member(each) or nodes.is_known(each)) for each in in_sync
+                each != node and (nodes.is_member(each) or nodes.may_rejoin(each))
+                for each in in_sync
             ):
                 found.append(queue)
         return found
 
-    def force(self, queue: Queue, leader: str) -> bool:
+    def force_leader(self, queue: Queue, leader: str) -> bool:
         """Force a node to lead a queue even if it lacks messages. Return False if it is
         unreachable.
         """
-        placement = self.decided(queue)
-        life = self._nodes.life_of(leader)
+        placement = self.latest(queue)
+        life = self._nodes.incarnation_of(leader)
         if life == 0:
             return False
         if placement is None:
-            placement = only_on(leader, life)
+            placement = single_replica_placement(leader, life)
         else:
-            copies = [leader, *[node for node in placement.copies if node != leader]]
+            copies = [leader, *[node for node in placement.replicas if node != leader]]
             placement = placement.next([leader], copies, leader, life)
-        self.plan(queue, placement)
+        self.propose(queue, placement)
         return True
 
     # Decisions.
 
-    def plan(self, queue: Queue, placement: Placement) -> None:
+    def propose(self, queue: Queue, placement: Placement) -> None:
         """Replicate a new placement to all nodes."""
-        self._commits.plan([self._decide(queue, placement)])
+        self._commits.propose([self._decide(queue, placement)])
 
     def decided_settings(self, queue: Queue) -> Settings:
         """Return a queue's newest settings, even if they are not applied yet."""
@@ -327,13 +335,13 @@ class Placements:
     def change_settings(self, queue: Queue, settings: Settings) -> None:
         """Replicate new settings for a queue, without changing its placement."""
         self._settings[queue.id] = settings
-        self._commits.plan([self._change(queue, self.decided(queue))])
+        self._commits.propose([self._change(queue, self.latest(queue))])
 
     def _decide(self, queue: Queue, placement: Placement) -> Change:
         # Only in-sync replicas may lead, so there must always be at least one.
         assert placement.in_sync, "no node is in sync"
-        assert placement.leader in placement.copies, placement.leader
-        assert all(node in placement.copies for node in placement.in_sync), placement.in_sync
+        assert placement.leader in placement.replicas, placement.leader
+        assert all(node in placement.replicas for node in placement.in_sync), placement.in_sync
         self._decided[queue.id] = placement
         return self._change(queue, placement)
 
@@ -345,15 +353,15 @@ class Placements:
 
     def may_lead(self, node: str) -> bool:
         """Return whether a node is reachable and not being drained."""
-        return self._nodes.life_of(node) != 0 and not self._statuses.of(node).is_draining
+        return self._nodes.incarnation_of(node) != 0 and not self._statuses.of(node).is_draining
 
     def _next_placement(
         self, queue: Queue, members: list[str], loads: dict[str, int], now: float
     ) -> Placement | None:
         """Return a queue's next placement, or None if no change is needed or possible."""
-        copies = copies_of(self._broker, queue)
-        placement = self.decided(queue)
-        life_of = self._nodes.life_of
+        copies = configured_replicas(self._broker, queue)
+        placement = self.latest(queue)
+        life_of = self._nodes.incarnation_of
         if placement is None:
             if copies is None or life_of(queue.leader) == 0:
                 return None
@@ -366,27 +374,27 @@ class Placements:
         names = [] if copies is None else copies.names
         present = [
             node
-            for node in placement.copies
+            for node in placement.replicas
             if self._is_present(node, members, now) or self._is_awaited(node, names)
         ]
         in_sync = [node for node in placement.in_sync if node in members]
         leader = placement.leader
         # A leader that has restarted or lost its replica must be replaced.
-        has_leader = leader in in_sync and life_of(leader) in (0, placement.life)
+        has_leader = leader in in_sync and life_of(leader) in (0, placement.incarnation)
         if not has_leader:
             eligible = [node for node in in_sync if life_of(node) != 0]
             if not eligible:
                 return None
             leader = self.next_leader(eligible, leader, loads)
-        nodes = self._choose_replicas(copies or Copies(1), leader, present, members, loads)
-        nodes = self._fill_with_absent(copies or Copies(1), nodes, placement.copies)
+        nodes = self._choose_replicas(copies or ReplicaSpec(1), leader, present, members, loads)
+        nodes = self._fill_with_absent(copies or ReplicaSpec(1), nodes, placement.replicas)
         if not all(node in placement.in_sync for node in nodes):
             # Keep the old in-sync replicas until the new ones have caught up.
             nodes += [each for each in placement.in_sync if each in present and each not in nodes]
         in_sync = [node for node in in_sync if node in nodes]
         if not has_leader:
             return placement.next(in_sync, nodes, leader, life_of(leader))
-        if in_sync == placement.in_sync and nodes == placement.copies:
+        if in_sync == placement.in_sync and nodes == placement.replicas:
             return None
         return placement.next(in_sync, nodes)
 
@@ -404,8 +412,8 @@ class Placements:
         """Return whether a node is a member, or left so recently that it keeps its replicas."""
         if node in members:
             return True
-        replace_at = self._absent_since.setdefault(node, now) + REPLACE_S
-        if now >= replace_at or not self._nodes.is_known(node):
+        replace_at = self._absent_since.setdefault(node, now) + REPLACE_AFTER_S
+        if now >= replace_at or not self._nodes.may_rejoin(node):
             return False
         self._replace_at = min(self._replace_at, replace_at)
         return True
@@ -417,11 +425,11 @@ class Placements:
         nodes = self._nodes
         # A controller that has never seen the node does not know its name, and assumes a match.
         is_named = nodes.name_of(node) == node or nodes.is_named(node, names)
-        return bool(names) and is_named and nodes.is_known(node)
+        return bool(names) and is_named and nodes.may_rejoin(node)
 
     def _choose_replicas(
         self,
-        copies: Copies,
+        copies: ReplicaSpec,
         leader: str,
         present: list[str],
         members: list[str],
@@ -443,7 +451,9 @@ class Placements:
         nodes = [*kept, *free]
         return nodes[: copies.count] if copies.count > 0 else nodes
 
-    def _fill_with_absent(self, copies: Copies, chosen: list[str], before: list[str]) -> list[str]:
+    def _fill_with_absent(
+        self, copies: ReplicaSpec, chosen: list[str], before: list[str]
+    ) -> list[str]:
         """Add absent nodes to `chosen` until the replica count is reached, preferring those in
         `before`.
         """

@@ -28,7 +28,7 @@ from amqbroker.store.checksum import crc32
 
 
 @final
-class Copies:
+class ReplicaSpec:
     """The replicas configured for a queue: either a count (0 means every node) or a list of node
     names.
     """
@@ -38,34 +38,34 @@ class Copies:
         self.names = names or []
 
 
-def definition_of(queue: Queue) -> Table:
+def effective_policy(queue: Queue) -> Table:
     """Return the queue's effective policy definition."""
     return effective_definition(queue.rules.policy, queue.rules.operator_policy)
 
 
-def copies_of(broker: Broker, queue: Queue) -> Copies | None:
+def configured_replicas(broker: Broker, queue: Queue) -> ReplicaSpec | None:
     """Return the replicas configured for a queue, or None if it is not replicated."""
     if not queue.durable or queue.owner != 0:
         return None
-    if queue.delays:
+    if queue.is_delay_queue:
         # A delay queue holds messages for queues of every type, so it is as safe as a quorum queue.
-        return Copies(QUORUM_REPLICAS)
+        return ReplicaSpec(QUORUM_REPLICAS)
     count = queue.type.replica_count(queue.arguments)
     if count is not None:
-        return Copies(count)
-    definition = definition_of(queue)
+        return ReplicaSpec(count)
+    definition = effective_policy(queue)
     mode, wanted = definition.get("ha-mode"), definition.get("ha-params")
     if mode == "all":
-        return Copies(0)
+        return ReplicaSpec(0)
     if mode == "exactly" and isinstance(wanted, int):
-        return Copies(max(wanted, 1))
+        return ReplicaSpec(max(wanted, 1))
     if mode == "nodes" and isinstance(wanted, list):
-        return Copies(0, [str(name) for name in wanted])
+        return ReplicaSpec(0, [str(name) for name in wanted])
     default = broker.config.cluster.copies
-    return Copies(default) if default > 1 else None
+    return ReplicaSpec(default) if default > 1 else None
 
 
-def needed_in_sync(queue: Queue) -> int:
+def required_in_sync(queue: Queue) -> int:
     """Return the number of in-sync replicas that a queue needs to accept publishes.
 
     The result is capped at the most that the queue has ever had, so that adding mirrors does not
@@ -74,15 +74,15 @@ def needed_in_sync(queue: Queue) -> int:
     placement = queue.placement
     if placement is None:
         return 1
-    wanted = definition_of(queue).get(MIN_IN_SYNC)
+    wanted = effective_policy(queue).get(MIN_IN_SYNC)
     if not isinstance(wanted, int) or wanted < 1:
-        wanted = 2 if len(placement.copies) >= QUORUM_REPLICAS else 1
-    return min(wanted, int(placement.most_in_sync))
+        wanted = 2 if len(placement.replicas) >= QUORUM_REPLICAS else 1
+    return min(wanted, int(placement.peak_in_sync))
 
 
 def is_async(queue: Queue) -> bool:
     """Return whether confirms are sent without waiting for mirrors."""
-    return definition_of(queue).get(REPLICATION) == ASYNC
+    return effective_policy(queue).get(REPLICATION) == ASYNC
 
 
 def first_leader(
@@ -99,7 +99,7 @@ def first_leader(
         return eligible[(_hash(exchange) + number) % len(eligible)]
     strategy = CLIENT_LOCAL
     if queue.owner == 0:
-        strategy = queue.type.leader_strategy(queue.arguments, definition_of(queue))
+        strategy = queue.type.leader_strategy(queue.arguments, effective_policy(queue))
     if strategy == CLIENT_LOCAL and home in eligible:
         return home
     if strategy == RANDOM:

@@ -15,13 +15,13 @@ from amqbroker.store.checksum import crc32
 from amqbroker.store.journal import Journal
 
 # A source id is a hash of the node id, with the incarnation number in this many low bits.
-LIFE_BITS: Final = 31
-LIFE_MASK: Final = (1 << LIFE_BITS) - 1
+INCARNATION_BITS: Final = 31
+INCARNATION_MASK: Final = (1 << INCARNATION_BITS) - 1
 
 
-def source_of(node: str, life: int) -> int:
+def source_id(node: str, life: int) -> int:
     """Return the source id for one incarnation of a node."""
-    return crc32(node.encode()) << LIFE_BITS | (life & LIFE_MASK)
+    return crc32(node.encode()) << INCARNATION_BITS | (life & INCARNATION_MASK)
 
 
 @final
@@ -53,16 +53,16 @@ class PublishNumbers:
         partial = self._partial.get(queue_id)
         return partial is not None and (int(source), int(number)) in partial
 
-    def note(self, queue_id: i64, source: i64, number: i64) -> None:
+    def record(self, queue_id: i64, source: i64, number: i64) -> None:
         """Record that a queue has received all publishes from `source` up to `number`."""
         if queue_id != self._last_queue or source != self._last_source:
-            self.write_down()
+            self.flush()
             self._last_queue = queue_id
             self._last_source = source
         self._last_number = number
         self._is_dirty = True
 
-    def write_down(self) -> None:
+    def flush(self) -> None:
         """Flush the cached number to the journal. Called before each batch, so that it is stored
         with its messages.
         """
@@ -75,27 +75,27 @@ class PublishNumbers:
 
     def of(self, queue_id: i64) -> dict[int, int]:
         """Return a queue's last publish number from each source."""
-        self.write_down()
+        self.flush()
         return self._numbers.get(queue_id, {})
 
     # Mirror side.
 
-    def begin_copy(self, queue_id: i64) -> None:
+    def begin_catch_up(self, queue_id: i64) -> None:
         """Start tracking individual publishes, because this mirror may have gaps."""
         self._partial.setdefault(int(queue_id), {})
 
-    def copied(self, queue_id: i64, source: i64, number: i64, *, is_old: bool) -> None:
+    def record_replicated(self, queue_id: i64, source: i64, number: i64, *, is_old: bool) -> None:
         """Record a replicated publish. `is_old` means that it arrived through catch-up."""
         partial = self._partial.get(queue_id)
         if partial is None:
             if number != 0:
-                self.note(queue_id, source, number)
+                self.record(queue_id, source, number)
         elif is_old:
             partial[(int(source), int(number))] = True
 
     def replace(self, queue_id: int, numbers: dict[int, int], *, is_complete: bool) -> None:
         """Adopt the leader's publish numbers. `is_complete` means that the mirror has caught up."""
-        self.write_down()
+        self.flush()
         self._last_queue = 0
         self._partial.pop(queue_id, None)
         if not is_complete:
@@ -105,7 +105,7 @@ class PublishNumbers:
 
     def forget(self, queue_id: i64) -> None:
         """Forget a deleted queue."""
-        self.write_down()
+        self.flush()
         self._last_queue = 0
         self._numbers.pop(queue_id, None)
         self._partial.pop(queue_id, None)

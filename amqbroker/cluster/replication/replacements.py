@@ -21,7 +21,7 @@ from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
 
 # The name of the node-local record that lists the ids this data directory has had.
-IDS: Final = "cluster.ids"
+IDS_RECORD: Final = "cluster.ids"
 
 
 def former_ids(
@@ -31,19 +31,19 @@ def former_ids(
     on disk.
     """
     ids: list[str] = []
-    if IDS in records:
-        unpacker = Unpacker(records[IDS])
+    if IDS_RECORD in records:
+        unpacker = Unpacker(records[IDS_RECORD])
         while unpacker.has_more():
             ids.append(unpacker.text())
     elif remembered is not None and not remembered.knows(me.id):
         # Older releases did not record ids, so match by node name.
-        ids = [member.id for member in remembered.known() if member.name == me.name]
+        ids = [member.id for member in remembered.known_nodes() if member.name == me.name]
     former = [each for each in ids if each != me.id]
     if ids != [me.id, *former]:
         packer = Packer()
         for each in (me.id, *former):
             packer.text(each)
-        definitions.remember(IDS, packer.take())
+        definitions.write_local_record(IDS_RECORD, packer.take())
     return former
 
 
@@ -56,48 +56,48 @@ class Replacements:
         self.by_lost_node: dict[str, str] = {}
         election = nodes.election
         for node in nodes.members():
-            if nodes.life_of(node) != 0:
-                for former in election.former_of(node):
+            if nodes.incarnation_of(node) != 0:
+                for former in election.former_ids_of(node):
                     if election.is_lost(former):
                         self.by_lost_node.setdefault(former, node)
 
-    def begin(self, broker: Broker) -> None:
+    def retire_lost_nodes(self, broker: Broker) -> None:
         """Remove the lost nodes permanently, and log their replacements."""
         name_of = self._nodes.name_of
         for lost, new in self.by_lost_node.items():
-            if self._nodes.is_known(lost):
+            if self._nodes.may_rejoin(lost):
                 what = f"node '{name_of(new)}' has a backup of the lost node '{name_of(lost)}'"
                 broker.log(log.INFO, f"{what} and replaces it")
                 self._nodes.forget(lost)
 
-    def place(self, queue: Queue, placement: Placement | None) -> Placement | None:
+    def updated_placement(self, queue: Queue, placement: Placement | None) -> Placement | None:
         """Return a queue's placement with lost nodes replaced, or None if it has no lost nodes."""
         by_lost_node = self.by_lost_node
         if not by_lost_node:
             return None
         if placement is None:
             new = by_lost_node.get(queue.leader, "")
-            return only_on(new, self._nodes.life_of(new)) if new else None
-        if not any(node in by_lost_node for node in (*placement.copies, *placement.in_sync)):
+            return single_replica_placement(new, self._nodes.incarnation_of(new)) if new else None
+        if not any(node in by_lost_node for node in (*placement.replicas, *placement.in_sync)):
             return None
         in_sync = [node for node in placement.in_sync if self._nodes.is_member(node)]
         # If an in-sync replica survives, the replacement catches up like any other mirror.
         in_sync = in_sync or _unique([by_lost_node.get(node, node) for node in placement.in_sync])
-        copies = _unique([by_lost_node.get(node, node) for node in placement.copies])
+        copies = _unique([by_lost_node.get(node, node) for node in placement.replicas])
         leader = by_lost_node.get(placement.leader, placement.leader)
         return Placement(
             placement.version + 1,
             placement.term,
             leader,
             # A replacement has not started leading yet.
-            placement.life if leader == placement.leader else 0,
+            placement.incarnation if leader == placement.leader else 0,
             in_sync,
             copies,
-            placement.most_in_sync,
+            placement.peak_in_sync,
         )
 
 
-def only_on(node: str, life: int) -> Placement:
+def single_replica_placement(node: str, life: int) -> Placement:
     """Return the first placement for a queue whose only replica is on `node`."""
     return Placement(1, 1, node, life, [node], [node])
 

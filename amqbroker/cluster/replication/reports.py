@@ -10,19 +10,19 @@ from typing import Final, final
 
 from amqbroker import log
 from amqbroker.cluster.membership.nodes import Nodes
-from amqbroker.cluster.replication.leader import LedQueues
+from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.core.broker import Broker
 
-LOOK_S: Final = 1.0
+CHECK_INTERVAL_S: Final = 1.0
 # A replica that is out of sync for this long is reported.
-LATE_S: Final = 10.0
+LAG_WARNING_S: Final = 10.0
 
 
 @final
-class Reports:
+class ReplicationReports:
     """Logs changes in the replication health of locally led queues."""
 
-    def __init__(self, broker: Broker, nodes: Nodes, led: LedQueues) -> None:
+    def __init__(self, broker: Broker, nodes: Nodes, led: QueueLeaders) -> None:
         self._broker = broker
         self._nodes = nodes
         self._led = led
@@ -34,16 +34,16 @@ class Reports:
 
     def tick(self, now: float) -> None:
         """Check all locally led queues, at most once a second."""
-        if now - self._checked_at < LOOK_S:
+        if now - self._checked_at < CHECK_INTERVAL_S:
             return
         self._checked_at = now
         refusing = 0
         lacking: dict[str, int] = {}
         for led in self._led.queues.values():
-            if led.is_short:
+            if led.is_below_min_in_sync:
                 refusing += 1
-            for node in led.placement.copies:
-                if node not in led.in_sync.written:
+            for node in led.placement.replicas:
+                if node not in led.in_sync.recorded:
                     lacking[node] = lacking.get(node, 0) + 1
         self._report_refusing(refusing)
         self._report_lagging(lacking, now)
@@ -68,12 +68,12 @@ class Reports:
     def _report_lagging(self, lacking: dict[str, int], now: float) -> None:
         for node, count in lacking.items():
             since = self._out_of_sync_since.setdefault(node, now)
-            if now - since >= LATE_S and node not in self._lagging:
+            if now - since >= LAG_WARNING_S and node not in self._lagging:
                 self._lagging[node] = True
                 self._broker.log(
                     log.WARNING,
                     f"{_format_count(count)} led by this node have had no in-sync replica on node "
-                    f"{self._nodes.name_of(node)} for {LATE_S:.0f} s: that node may be down "
+                    f"{self._nodes.name_of(node)} for {LAG_WARNING_S:.0f} s: that node may be down "
                     "or have a slow disk",
                 )
         for node in list(self._out_of_sync_since):

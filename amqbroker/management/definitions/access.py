@@ -18,14 +18,14 @@ from amqbroker.config.hashes import check_hash, is_argon2
 from amqbroker.core import policy_changes
 from amqbroker.core.broker import Broker
 from amqbroker.core.names import queue_resource
-from amqbroker.core.older_nodes import first_refused
+from amqbroker.core.older_nodes import first_unsupported_feature
 from amqbroker.management import parameters, users, vhosts
-from amqbroker.management.definitions.export import OPERATOR_POLICY, OWN_HASH, VHOST_LIMITS
-from amqbroker.management.definitions.losses import DECIDING
+from amqbroker.management.definitions.export import NATIVE_HASH_FIELD, OPERATOR_POLICY, VHOST_LIMITS
+from amqbroker.management.definitions.losses import RETENTION_OPTIONS
 from amqbroker.management.definitions.plan import Plan
 from amqbroker.management.definitions.reader import Item, Reader
 from amqbroker.management.errors import ManagementError
-from amqbroker.management.limits import check_nodes, checked_limits
+from amqbroker.management.limits import check_limits_supported, checked_limits
 from amqbroker.management.lookup import check_tags, find_vhost
 from amqbroker.management.policy_settings import (
     INTEGER_MAX,
@@ -44,7 +44,7 @@ SALT_SIZE: Final = 4
 
 
 @final
-class Rules:
+class AccessChecker:
     """Validates and plans the import of virtual hosts, users, permissions, parameters, policies."""
 
     def __init__(self, plan: Plan) -> None:
@@ -63,7 +63,7 @@ class Rules:
         for key in ("description", "tags", "default_queue_type"):
             if key not in reader.item and key in metadata:
                 reader.item[key] = metadata[key]
-        description, tags = reader.text("description", ""), reader.words("tags")
+        description, tags = reader.text("description", ""), reader.string_list("tags")
         kind = reader.text("default_queue_type", NO_QUEUE_TYPE)
         if kind not in (*QUEUE_TYPES, NO_QUEUE_TYPE):
             plan.note(reader, f"default queue type '{kind}' is not supported; using classic")
@@ -72,20 +72,20 @@ class Rules:
         _check(reader, "description", vhosts.check_description, description)
         _check(reader, "tags", check_tags, tags)
         _check(reader, "limits", checked_limits, "limits", limits, vhosts.LIMITS)
-        _check(reader, "limits", check_nodes, self._broker, limits)
-        note = vhosts.note(self._broker, name)
+        _check(reader, "limits", check_limits_supported, self._broker, limits)
+        note = vhosts.config_warning(self._broker, name)
         if note:
             plan.note(reader, note)
         planned = plan.vhost(name) or plan.add_vhost(name)
         # An existing virtual host keeps its default queue type unless the document sets one.
         requested = None if kind == NO_QUEUE_TYPE else kind
         planned.default_queue_type = requested or planned.default_queue_type
-        plan.will(
+        plan.add_step(
             reader, partial(vhosts.add_vhost, self._broker, name, description, tags, requested)
         )
         if limits:
             self.limited[name] = True
-            plan.will(reader, partial(vhosts.set_vhost_limits, self._broker, name, limits))
+            plan.add_step(reader, partial(vhosts.set_vhost_limits, self._broker, name, limits))
 
     # Users.
 
@@ -93,28 +93,28 @@ class Rules:
         """Validate a user and plan its import."""
         name = reader.text("name")
         stored = self._password_hash(reader, name)
-        tags = reader.words("tags")
+        tags = reader.string_list("tags")
         limits = reader.pairs("limits")
         _check(reader, "tags", check_tags, tags)
         _check(reader, "limits", checked_limits, "limits", limits, users.LIMITS)
-        _check(reader, "limits", check_nodes, self._broker, limits)
+        _check(reader, "limits", check_limits_supported, self._broker, limits)
         self._plan.users[name] = True
-        note = users.note(self._broker, name)
+        note = users.config_warning(self._broker, name)
         if note:
             self._plan.note(reader, note)
-        self._plan.will(reader, partial(_put_user, self._broker, name, stored, tags, limits))
+        self._plan.add_step(reader, partial(_put_user, self._broker, name, stored, tags, limits))
 
     def _password_hash(self, reader: Reader, name: str) -> str | None:
         """Return the password hash to store, or None if the user has no password."""
-        if OWN_HASH in reader.item:
-            stored = reader.text(OWN_HASH)
+        if NATIVE_HASH_FIELD in reader.item:
+            stored = reader.text(NATIVE_HASH_FIELD)
             if not is_argon2(stored):
-                reader.wrong(OWN_HASH, "must start with $argon2id$")
+                reader.add_error(NATIVE_HASH_FIELD, "must start with $argon2id$")
                 return None
-            return self._checked_hash(reader, OWN_HASH, stored)
+            return self._checked_hash(reader, NATIVE_HASH_FIELD, stored)
         password = reader.text("password", "")
         if password and reader.item.get("password_hash"):
-            reader.wrong("password", "cannot be combined with password_hash")
+            reader.add_error("password", "cannot be combined with password_hash")
         if password:
             # Reuse a matching hash, since a new salt would look like a password change. Argon2 is
             # too slow to verify here.
@@ -132,14 +132,14 @@ class Rules:
         try:
             check_hash(stored)
         except ValueError as error:
-            reader.wrong(key, str(error))
+            reader.add_error(key, str(error))
             return None
         algorithm = reader.text("hashing_algorithm", "")
         found = hashing_algorithm(stored)
-        if key != OWN_HASH and algorithm and algorithm != found:
+        if key != NATIVE_HASH_FIELD and algorithm and algorithm != found:
             known = algorithm.startswith(RABBIT_PREFIX)
             what = f"the hash uses {found}" if known else "unknown hashing algorithm"
-            reader.wrong("hashing_algorithm", f"{what}, not {algorithm}" if known else what)
+            reader.add_error("hashing_algorithm", f"{what}, not {algorithm}" if known else what)
         return stored
 
     def check_permissions(self, reader: Reader) -> None:
@@ -148,7 +148,7 @@ class Rules:
         patterns = [
             self._pattern(reader, key, user, vhost) for key in ("configure", "write", "read")
         ]
-        self._plan.will(
+        self._plan.add_step(
             reader, partial(users.set_permissions, self._broker, vhost, user, *patterns)
         )
 
@@ -157,7 +157,7 @@ class Rules:
         user, vhost = self._user(reader), self._plan.vhost_of(reader)
         exchange = reader.text("exchange")
         patterns = [self._pattern(reader, key, user, vhost) for key in ("write", "read")]
-        self._plan.will(
+        self._plan.add_step(
             reader,
             partial(users.set_topic_permissions, self._broker, vhost, user, exchange, *patterns),
         )
@@ -165,7 +165,7 @@ class Rules:
     def _user(self, reader: Reader) -> str:
         name = reader.text("user")
         if name not in self._plan.users and (name or reader.item.get("user") == ""):
-            reader.wrong("user", f"there is no user '{name}'")
+            reader.add_error("user", f"there is no user '{name}'")
         return name
 
     def _pattern(self, reader: Reader, key: str, user: str, vhost: str) -> str:
@@ -199,23 +199,23 @@ class Rules:
             limits = reader.pairs("value")
             self.limited[vhost] = True
             _check(reader, "value", checked_limits, "value", limits, vhosts.LIMITS)
-            _check(reader, "value", check_nodes, self._broker, limits)
-            plan.will(reader, partial(vhosts.set_vhost_limits, self._broker, vhost, limits))
+            _check(reader, "value", check_limits_supported, self._broker, limits)
+            plan.add_step(reader, partial(vhosts.set_vhost_limits, self._broker, vhost, limits))
         elif component in parameters.COMPONENTS:
             value = reader.value("value")
-            _check(reader, "value", parameters.encoded, value)
+            _check(reader, "value", parameters.encode_value, value)
             plan.note(reader, f"{component} '{name}' is kept but has no effect")
             setter = parameters.set_parameter
-            plan.will(reader, partial(setter, self._broker, vhost, component, name, value))
+            plan.add_step(reader, partial(setter, self._broker, vhost, component, name, value))
         else:
             plan.note(reader, f"component '{component}' is unknown; '{name}' is skipped")
 
     def check_global_parameter(self, reader: Reader) -> None:
         """Validate a global parameter and plan its import."""
         name, value = reader.text("name"), reader.value("value")
-        _check(reader, "value", parameters.encoded, value)
+        _check(reader, "value", parameters.encode_value, value)
         setter = parameters.set_global_parameter
-        self._plan.will(reader, partial(setter, self._broker, name, value))
+        self._plan.add_step(reader, partial(setter, self._broker, name, value))
 
     def check_policy(self, reader: Reader) -> None:
         """Validate a policy and plan its import."""
@@ -226,17 +226,17 @@ class Rules:
         definition = dict(reader.pairs("definition"))
         priority = reader.number("priority", 0)
         if abs(priority) > INTEGER_MAX:
-            reader.wrong("priority", "must be a 64-bit integer")
+            reader.add_error("priority", "must be a 64-bit integer")
         apply_to = reader.text("apply-to", ALL)
         if apply_to not in APPLY_TO:
-            reader.wrong("apply-to", f"must be one of {', '.join(APPLY_TO)}")
+            reader.add_error("apply-to", f"must be one of {', '.join(APPLY_TO)}")
         unsupported = self._check_definition(reader, name, definition, operator)
         try:
             Pattern(pattern)
         except PatternError as error:
             what = f"policy '{name}' is left out: not a regular expression: {error}"
             self._plan.note(reader, what)
-            unsupported = [key for key in definition if key in DECIDING]
+            unsupported = [key for key in definition if key in RETENTION_OPTIONS]
             if unsupported:
                 resource = f"policy '{name}' in vhost '{vhost}'"
                 self._plan.losses.add(resource, f"it is left out, with {', '.join(unsupported)}")
@@ -246,7 +246,7 @@ class Rules:
         if planned is not None:
             (planned.operator_policies if operator else planned.policies).put(policy)
         self._unsupported.setdefault((vhost, operator), {})[name] = ", ".join(unsupported)
-        self._plan.will(entry, partial(_put_policy, self._broker, vhost, policy, operator))
+        self._plan.add_step(entry, partial(_put_policy, self._broker, vhost, policy, operator))
 
     def _check_definition(
         self, reader: Reader, name: str, definition: Item, operator: bool
@@ -272,14 +272,14 @@ class Rules:
                 what = f"{key} of policy '{name}' is unknown and has no effect{hint}"
                 self._plan.note(reader, what)
             # x-message-deduplication is the key that RabbitMQ's deduplication plugin uses.
-            if key in DECIDING or key == "x-message-deduplication":
+            if key in RETENTION_OPTIONS or key == "x-message-deduplication":
                 unsupported.append(key)
         error = definition_error(known, operator) if known or not definition else None
         if error is not None:
-            reader.wrong("definition", error.plain)
-        refused, reason = first_refused(self._broker.others, known)
+            reader.add_error("definition", error.plain)
+        refused, reason = first_unsupported_feature(self._broker.cluster, known)
         if reason:
-            reader.wrong(f"definition.{refused}", reason)
+            reader.add_error(f"definition.{refused}", reason)
         return unsupported
 
     def find_losses(self) -> Iterator[None]:
@@ -308,7 +308,7 @@ def _check(reader: Reader, key: str, check: Callable[..., object], *values: obje
     try:
         check(*values)
     except ManagementError as error:
-        reader.wrong(key, error.plain)
+        reader.add_error(key, error.plain)
 
 
 def _put_policy(broker: Broker, vhost: str, policy: Policy, operator: bool) -> int:

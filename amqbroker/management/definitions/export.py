@@ -18,7 +18,7 @@ from typing import Final
 
 from amqbroker.auth.passwords import ARGON2ID, hashing_algorithm
 from amqbroker.auth.users import User
-from amqbroker.config import text_of
+from amqbroker.config import decode_text
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import QUEUE
@@ -54,7 +54,7 @@ PRODUCT: Final = "amqbroker"
 EARLIER_ARGUMENTS: Final = "amqbroker_earlier_arguments"
 
 # The field for a hash that RabbitMQ does not support, and the algorithm that is reported instead.
-OWN_HASH: Final = "amqbroker_password_hash"
+NATIVE_HASH_FIELD: Final = "amqbroker_password_hash"
 DEFAULT_ALGORITHM: Final = "rabbit_password_hashing_sha256"
 
 PREDECLARED_NAMES: Final = (*(name for name, _ in PREDECLARED), EVENT_EXCHANGE)
@@ -64,7 +64,7 @@ Item = dict[str, object]
 
 def read_document(data: bytes) -> Item:
     """Parse a definitions file. Raise `ValueError` unless it is a valid JSON object."""
-    text = text_of(data)
+    text = decode_text(data)
     if not text.strip():
         raise ValueError("the file is empty")
     try:
@@ -85,7 +85,7 @@ def _table(pairs: list[tuple[str, object]]) -> Item:
     return table
 
 
-def counted(counts: Mapping[str, int]) -> str:
+def format_counts(counts: Mapping[str, int]) -> str:
     """Summarize the entry counts per section, as in `2 users, 1 policy`."""
     return ", ".join(
         f"{count} {SINGULAR.get(name, name.removesuffix('s')) if count == 1 else name}"
@@ -94,7 +94,7 @@ def counted(counts: Mapping[str, int]) -> str:
     )
 
 
-def head(broker: Broker, version: str) -> Item:
+def version_fields(broker: Broker, version: str) -> Item:
     """Return the top-level version fields, from which RabbitMQ infers the file's format."""
     rabbit_version = broker.config.server_properties.version
     return {
@@ -132,7 +132,7 @@ def user_item(user: User) -> Item:
     if item["hashing_algorithm"] == ARGON2ID:
         item["password_hash"] = ""
         item["hashing_algorithm"] = DEFAULT_ALGORITHM
-        item[OWN_HASH] = stored
+        item[NATIVE_HASH_FIELD] = stored
     item["tags"] = list(user.tags)
     item["limits"] = users.limits_of(user)
     return item
@@ -227,7 +227,7 @@ def _queue(vhost: VirtualHost, queue: Queue) -> Item:
         "auto_delete": queue.auto_delete,
         "arguments": table_to_json(queue.arguments),
     }
-    earlier = queue.settings().earlier()
+    earlier = queue.settings().previous_arguments()
     if earlier:
         item[EARLIER_ARGUMENTS] = [table_to_json(arguments) for arguments in earlier]
     return item

@@ -21,14 +21,19 @@ from typing import Final, final
 
 from amqbroker.core.broker import Broker
 from amqbroker.errors import AmqpError
-from amqbroker.management.definitions.access import Rules
-from amqbroker.management.definitions.export import EARLIER_ARGUMENTS, OWN_HASH, PRODUCT, SECTIONS
+from amqbroker.management.definitions.access import AccessChecker
+from amqbroker.management.definitions.export import (
+    EARLIER_ARGUMENTS,
+    NATIVE_HASH_FIELD,
+    PRODUCT,
+    SECTIONS,
+)
 from amqbroker.management.definitions.plan import Plan
 from amqbroker.management.definitions.reader import Item, Reader
-from amqbroker.management.definitions.topology import Topology
+from amqbroker.management.definitions.topology import TopologyChecker
 from amqbroker.management.errors import ManagementError
 
-PASSED_OVER: Final = (
+IGNORED_FIELDS: Final = (
     "rabbit_version",
     "rabbitmq_version",
     "product_name",
@@ -40,7 +45,7 @@ PASSED_OVER: Final = (
     "metadata",
 )
 # The keys that identify an entry of each section, followed by its other allowed keys.
-NAMED_BY: Final[dict[str, tuple[str, ...]]] = {
+IDENTITY_KEYS: Final[dict[str, tuple[str, ...]]] = {
     "vhosts": ("name",),
     "users": ("name",),
     "permissions": ("user", "vhost"),
@@ -52,9 +57,16 @@ NAMED_BY: Final[dict[str, tuple[str, ...]]] = {
     "queues": ("vhost", "name"),
     "bindings": ("vhost", "source", "destination", "destination_type", "routing_key", "arguments"),
 }
-MORE_KEYS: Final[dict[str, tuple[str, ...]]] = {
+OTHER_KEYS: Final[dict[str, tuple[str, ...]]] = {
     "vhosts": ("description", "tags", "default_queue_type", "limits", "metadata"),
-    "users": ("password", "password_hash", "hashing_algorithm", "tags", "limits", OWN_HASH),
+    "users": (
+        "password",
+        "password_hash",
+        "hashing_algorithm",
+        "tags",
+        "limits",
+        NATIVE_HASH_FIELD,
+    ),
     "permissions": ("configure", "write", "read"),
     "topic_permissions": ("write", "read"),
     "parameters": ("value",),
@@ -65,7 +77,7 @@ MORE_KEYS: Final[dict[str, tuple[str, ...]]] = {
     "bindings": (),
 }
 # Sections in which an existing object, or the first of several duplicates, is never overwritten.
-STAY: Final = ("exchanges", "queues", "bindings")
+FIRST_WINS_SECTIONS: Final = ("exchanges", "queues", "bindings")
 
 
 @final
@@ -87,8 +99,8 @@ class DefinitionsImport:
         self._document = document
         # The path and content of each entry seen so far, by section and identifying keys.
         self._entries: dict[tuple[str, ...], tuple[str, Item]] = {}
-        self._rules = rules = Rules(plan)
-        self._topology = topology = Topology(plan)
+        self._rules = rules = AccessChecker(plan)
+        self._topology = topology = TopologyChecker(plan)
         self._checks: dict[str, Callable[[Reader], None]] = {
             "vhosts": rules.check_vhost,
             "users": rules.check_user,
@@ -111,7 +123,7 @@ class DefinitionsImport:
         has_version = "rabbit_version" in document or "rabbitmq_version" in document
         self._plan.is_from_rabbitmq = has_version and document.get("product_name") != PRODUCT
         for name in document:
-            if name not in SECTIONS and name not in PASSED_OVER:
+            if name not in SECTIONS and name not in IGNORED_FIELDS:
                 self.notes.append(f"{name}: unknown section; skipped")
         for section in SECTIONS:
             entries = document.get(section, [])
@@ -126,26 +138,26 @@ class DefinitionsImport:
                         self._checks[section](reader)
                 yield None
         self._topology.add_partitions()
-        self._topology.check_room(self._rules.limited)
+        self._topology.check_queue_limits(self._rules.limited)
         yield from self._rules.find_losses()
         self.losses = self._plan.losses.lines()
 
     def _note_unknown(self, section: str, reader: Reader) -> None:
         """Add a note for each unknown key, since it may be a misspelling."""
-        known = NAMED_BY[section] + MORE_KEYS[section]
+        known = IDENTITY_KEYS[section] + OTHER_KEYS[section]
         for key in reader.item:
             if key not in known:
                 self._plan.note(reader, f"{key} is unknown; skipped")
 
     def _skips_duplicate(self, section: str, reader: Reader) -> bool:
         """Return whether to skip this entry because an earlier duplicate takes precedence."""
-        values = [reader.item.get(key, self._plan.default_vhost) for key in NAMED_BY[section]]
+        values = [reader.item.get(key, self._plan.default_vhost) for key in IDENTITY_KEYS[section]]
         path, first = self._entries.setdefault(
             (section, *map(repr, values)), (reader.path, reader.item)
         )
         if path == reader.path:
             return False
-        first_wins = section in STAY
+        first_wins = section in FIRST_WINS_SECTIONS
         if first != reader.item:
             which = "the first" if first_wins else "the last"
             self._plan.note(reader, f"conflicts with {path}; {which} is used")

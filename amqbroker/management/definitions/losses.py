@@ -13,7 +13,7 @@ from amqbroker.queue_options import DEFAULT_CACHE_TTL_MS, OPTIONS
 from amqbroker.queues.arguments import format_value
 
 # The options that determine which messages a queue keeps, without the `x-` prefix.
-DECIDING: Final = tuple(
+RETENTION_OPTIONS: Final = tuple(
     sorted(name for name, option in OPTIONS.items() if option.affects_retention)
 )
 # Durability counts too, because a transient object is lost at a restart.
@@ -21,7 +21,7 @@ _RETENTION_KEYS: Final = (
     "type",
     "durable",
     "alternate-exchange",
-    *(f"x-{key}" for key in DECIDING),
+    *(f"x-{key}" for key in RETENTION_OPTIONS),
 )
 
 
@@ -56,7 +56,7 @@ def differences(existing: Mapping[str, object], wanted: Mapping[str, object]) ->
     ]
 
 
-def ids_stay_longer(arguments: Mapping[str, object]) -> str:
+def deduplication_warning(arguments: Mapping[str, object]) -> str:
     """Explain how deduplication here differs from that of RabbitMQ's plugin."""
     ttl_ms = arguments.get("x-cache-ttl", DEFAULT_CACHE_TTL_MS)
     return (

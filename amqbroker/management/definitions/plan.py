@@ -38,10 +38,10 @@ class Plan:
         # The types of the document's queues, by virtual host and name.
         self.queues: dict[tuple[str, str], str] = {}
         # Skipped exchanges and queues, whose bindings must be skipped too.
-        self.left_out: dict[tuple[int, str, str], bool] = {}
+        self.skipped: dict[tuple[int, str, str], bool] = {}
         self._vhosts: dict[str, VirtualHost] = {}
 
-    def will(self, reader: Reader, step: Step) -> None:
+    def add_step(self, reader: Reader, step: Step) -> None:
         """Add a step for the entry that `reader` reads."""
         self.steps.append((reader.path, step))
 
@@ -53,7 +53,7 @@ class Plan:
         """Return the name of an entry's virtual host, recording an error if it will not exist."""
         name = reader.text("vhost", self.default_vhost or None)
         if self.vhost(name) is None and (name or reader.item.get("vhost") == ""):
-            reader.wrong("vhost", f"there is no virtual host '{name}': add it to vhosts")
+            reader.add_error("vhost", f"there is no virtual host '{name}': add it to vhosts")
         return name
 
     def vhost(self, name: str) -> VirtualHost | None:

@@ -9,12 +9,21 @@ from typing import Final, final
 
 from amqbroker.exchanges.base import Table
 from amqbroker.management.lookup import NAME_BYTES_MAX, is_text
-from amqbroker.management.values import problem_of
+from amqbroker.management.values import field_value_error
 
 Item = dict[str, object]
 
 # Fields that must fit in an AMQP short string.
-SHORT: Final = ("name", "vhost", "user", "source", "destination", "routing_key", "exchange", "type")
+SHORT_STRING_FIELDS: Final = (
+    "name",
+    "vhost",
+    "user",
+    "source",
+    "destination",
+    "routing_key",
+    "exchange",
+    "type",
+)
 
 
 @final
@@ -29,7 +38,7 @@ class Reader:
         if not self.is_table:
             problems.append(f"{path}: must be an object")
 
-    def wrong(self, key: str, what: str) -> None:
+    def add_error(self, key: str, what: str) -> None:
         """Record an error for this key, or for the whole entry if `key` is empty."""
         self.problems.append(f"{self.path}.{key}: {what}" if key else f"{self.path}: {what}")
 
@@ -39,23 +48,23 @@ class Reader:
         if value is None and default is not None:
             return default
         if value is None and key not in self.item:
-            self.wrong(key, "is missing")
+            self.add_error(key, "is missing")
             return ""
         if not isinstance(value, str) or not is_text(value):
-            self.wrong(key, "must be a string")
+            self.add_error(key, "must be a string")
             return ""
-        if key in SHORT and len(value.encode()) > NAME_BYTES_MAX:
-            self.wrong(key, f"longer than {NAME_BYTES_MAX} bytes")
+        if key in SHORT_STRING_FIELDS and len(value.encode()) > NAME_BYTES_MAX:
+            self.add_error(key, f"longer than {NAME_BYTES_MAX} bytes")
             return ""
         if key == "name" and not value and default is None:
-            self.wrong(key, "is empty")
+            self.add_error(key, "is empty")
         return value
 
     def flag(self, key: str, default: bool) -> bool:
         """Read a boolean."""
         value = self.item.get(key, default)
         if not isinstance(value, bool):
-            self.wrong(key, "must be true or false")
+            self.add_error(key, "must be true or false")
             return default
         return value
 
@@ -63,21 +72,21 @@ class Reader:
         """Read an integer."""
         value = self.item.get(key, default)
         if not isinstance(value, int) or isinstance(value, bool):
-            self.wrong(key, "must be an integer")
+            self.add_error(key, "must be an integer")
             return default
         return value
 
     def value(self, key: str) -> object:
         """Read a required value of any type."""
         if key not in self.item:
-            self.wrong(key, "is missing")
+            self.add_error(key, "is missing")
         return self.item.get(key)
 
     def table(self, key: str, default: Item) -> Item:
         """Read a JSON object."""
         value = self.item.get(key, default)
         if not isinstance(value, dict):
-            self.wrong(key, "must be an object")
+            self.add_error(key, "must be an object")
             return default
         return value
 
@@ -90,7 +99,7 @@ class Reader:
             return {pair[0]: pair[1] for pair in value}
         return self.table(key, {})
 
-    def words(self, key: str) -> list[str]:
+    def string_list(self, key: str) -> list[str]:
         """Read a list of strings, or a comma-separated string as in old files. Null means empty.
 
         Empty strings are dropped. RabbitMQ exports one after `set_user_tags ann ""`.
@@ -103,7 +112,7 @@ class Reader:
         if not isinstance(value, list) or not all(
             isinstance(word, str) and is_text(word) for word in value
         ):
-            self.wrong(key, "must be a list of strings")
+            self.add_error(key, "must be a list of strings")
             return []
         return [word for word in value if word]
 
@@ -111,7 +120,7 @@ class Reader:
         """Read an optional list of argument tables."""
         value = self.item.get(key, [])
         if not isinstance(value, list):
-            self.wrong(key, "must be a list of objects")
+            self.add_error(key, "must be a list of objects")
             return []
         items = {f"{key}[{index}]": each for index, each in enumerate(value)}
         reader = Reader(items, self.path, self.problems)
@@ -123,7 +132,7 @@ class Reader:
         As in RabbitMQ, `[]` is accepted, because some languages serialize an empty map that way.
         """
         value = {} if self.item.get(key) == [] else self.table(key, {})
-        problem = problem_of(value, f"{self.path}.{key}")
+        problem = field_value_error(value, f"{self.path}.{key}")
         if problem is not None:
             self.problems.append(f"{problem[0]}: {problem[1]}")
             return {}

@@ -20,7 +20,11 @@ from amqbroker.errors import AmqpError
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE, EXCHANGE_TYPES, make_exchange
 from amqbroker.management.definitions.export import EARLIER_ARGUMENTS, PREDECLARED_NAMES
-from amqbroker.management.definitions.losses import DECIDING, differences, ids_stay_longer
+from amqbroker.management.definitions.losses import (
+    RETENTION_OPTIONS,
+    deduplication_warning,
+    differences,
+)
 from amqbroker.management.definitions.plan import RESERVED, Plan
 from amqbroker.management.definitions.reader import Reader
 from amqbroker.queue_options import ARGUMENTS, CLASSIC
@@ -40,7 +44,7 @@ LEADER_LOCATOR: Final = "x-queue-leader-locator"
 
 
 @final
-class Topology:
+class TopologyChecker:
     """Validates and plans the import of exchanges, queues and bindings."""
 
     def __init__(self, plan: Plan) -> None:
@@ -60,25 +64,25 @@ class Topology:
         if name in PREDECLARED_NAMES or self._is_reserved(reader, EXCHANGE, vhost, name):
             return
         if kind not in EXCHANGE_TYPES:
-            plan.left_out[(EXCHANGE, vhost, name)] = True
+            plan.skipped[(EXCHANGE, vhost, name)] = True
             what = f"{resource} has the type '{kind}', which is unknown"
             plan.note(reader, f"{what}; skipped with its bindings")
             return
         if not isinstance(arguments.get("alternate-exchange", ""), str):
-            reader.wrong("arguments.alternate-exchange", "must be a string")
+            reader.add_error("arguments.alternate-exchange", "must be a string")
         try:
             made = make_exchange(name, kind, durable, auto_delete, internal, arguments)
             check_queue_arguments(resource, made.partition_arguments)
-            check_arguments(self._broker.others, resource, made.partition_arguments)
+            check_arguments(self._broker.cluster, resource, made.partition_arguments)
         except AmqpError as error:
-            reader.wrong("arguments", error.plain)
+            reader.add_error("arguments", error.plain)
             return
         planned = plan.vhost(vhost)
         if planned is None:
             return
         existing = planned.exchanges.setdefault(name, made)
         if existing is made:
-            plan.will(reader, partial(_add_exchange, self._broker, vhost, made))
+            plan.add_step(reader, partial(_add_exchange, self._broker, vhost, made))
             if made.partitions:
                 self._partitioned.append((vhost, made))
         elif _properties(existing) != _properties(made):
@@ -90,7 +94,7 @@ class Topology:
         """Return whether the name is reserved for the broker, and if so, skip the entry."""
         if not name.startswith(RESERVED):
             return False
-        self._plan.left_out[(kind, vhost, name)] = True
+        self._plan.skipped[(kind, vhost, name)] = True
         self._plan.note(reader, f"names that begin with {RESERVED} are reserved; skipped")
         return True
 
@@ -111,7 +115,7 @@ class Topology:
             return
         kind = queue_type(arguments)
         if not is_registered(kind):
-            plan.left_out[(QUEUE, vhost, name)] = True
+            plan.skipped[(QUEUE, vhost, name)] = True
             what = f"{resource} has the type '{kind}', which is unknown"
             plan.note(reader, f"{what}; skipped with its bindings")
             plan.losses.add(resource, f"it is left out, as the type '{kind}' is not known")
@@ -119,7 +123,7 @@ class Topology:
         self._check_arguments(reader, resource, durable, auto_delete, arguments)
         earlier = self._earlier_arguments(reader)
         if plan.is_from_rabbitmq and arguments.get("x-message-deduplication") is True:
-            plan.losses.add(resource, ids_stay_longer(arguments))
+            plan.losses.add(resource, deduplication_warning(arguments))
         plan.queues[(vhost, name)] = kind
         found = self._broker.vhosts.get(vhost)
         existing = None if found is None else found.queues.get(name)
@@ -127,7 +131,7 @@ class Topology:
             self._added[vhost] = self._added.get(vhost, 0) + 1
             settings = Settings(arguments, history=tuple(earlier))
             made = partial(_add_queue, self._broker, vhost, name, durable, auto_delete, settings)
-            plan.will(reader, made)
+            plan.add_step(reader, made)
         elif (existing.durable, existing.auto_delete) != (durable, auto_delete) or not same_value(
             existing.arguments, arguments
         ):
@@ -142,7 +146,7 @@ class Topology:
         for index, arguments in enumerate(earlier):
             kind = arguments.get("x-queue-type", CLASSIC)
             if not is_registered(kind):
-                reader.wrong(
+                reader.add_error(
                     f"{EARLIER_ARGUMENTS}[{index}]", describe_invalid("x-queue-type", kind)
                 )
         return earlier
@@ -155,26 +159,26 @@ class Topology:
         for key in arguments:
             invalid = argument_error(key, arguments)
             if invalid is not None:
-                reader.wrong("arguments", invalid[1])
+                reader.add_error("arguments", invalid[1])
             elif key == LEADER_LOCATOR and key not in accepted:
                 # RabbitMQ 4 also accepts this argument for classic queues.
                 self._plan.note(reader, f"argument {key} of {resource} is kept but has no effect")
             elif key in ARGUMENTS and key not in accepted:
-                reader.wrong(f"arguments.{key}", f"not for queues of type {kind.name}")
+                reader.add_error(f"arguments.{key}", f"not for queues of type {kind.name}")
             elif key.startswith("x-") and key not in (PARTITION_OF, *ARGUMENTS):
                 hint = did_you_mean(key, ARGUMENTS, MISSPELLING_SIMILARITY)
                 what = f"argument {key} of {resource} is kept but has no effect{hint}"
                 self._plan.note(reader, what)
-                if key.removeprefix("x-") in DECIDING:
+                if key.removeprefix("x-") in RETENTION_OPTIONS:
                     self._plan.losses.add(resource, f"{key} has no effect")
         try:
-            check_arguments(self._broker.others, resource, arguments)
+            check_arguments(self._broker.cluster, resource, arguments)
         except AmqpError as error:
-            reader.wrong("arguments", error.plain)
+            reader.add_error("arguments", error.plain)
         if not isinstance(arguments.get("x-dead-letter-exchange", ""), str):
-            reader.wrong("arguments.x-dead-letter-exchange", "must be a string")
+            reader.add_error("arguments.x-dead-letter-exchange", "must be a string")
         if kind.invalid_property(durable, False, auto_delete):
-            reader.wrong("", f"a {kind.name} queue must be durable and not auto_delete")
+            reader.add_error("", f"a {kind.name} queue must be durable and not auto_delete")
 
     def check_binding(self, reader: Reader) -> None:
         """Validate a binding and plan its import."""
@@ -185,7 +189,7 @@ class Topology:
         arguments = reader.field_table("arguments")
         planned = plan.vhost(vhost)
         if kind is None:
-            reader.wrong("destination_type", "must be queue or exchange")
+            reader.add_error("destination_type", "must be queue or exchange")
             return
         if source == DEFAULT_EXCHANGE or planned is None:
             return
@@ -195,7 +199,7 @@ class Topology:
         if exchange is None and exists and kind == QUEUE:
             # RabbitMQ exports the bindings of internal exchanges, but not the exchanges themselves.
             plan.losses.add(resource, f"there is no exchange '{source}' to send to it")
-        if (EXCHANGE, vhost, source) in plan.left_out or (kind, vhost, name) in plan.left_out:
+        if (EXCHANGE, vhost, source) in plan.skipped or (kind, vhost, name) in plan.skipped:
             return
         if exchange is None or not exists:
             missing = exchange_resource(source, vhost) if exchange is None else resource
@@ -204,9 +208,9 @@ class Topology:
         try:
             exchange.check_binding(key, arguments)
         except AmqpError as error:
-            reader.wrong("arguments", error.plain)
+            reader.add_error("arguments", error.plain)
         binding = Binding(Destination(kind, name), key, arguments)
-        plan.will(reader, partial(_bind, self._broker, vhost, source, binding))
+        plan.add_step(reader, partial(_bind, self._broker, vhost, source, binding))
 
     def add_partitions(self) -> None:
         """Plan the creation of the partitions that the document does not list as queues."""
@@ -218,7 +222,7 @@ class Topology:
                 step = partial(_make_partitions, self._broker, vhost, exchange.name)
                 self._plan.steps.append((f"partitions[{index}]", step))
 
-    def check_room(self, limited: dict[str, bool]) -> None:
+    def check_queue_limits(self, limited: dict[str, bool]) -> None:
         """Check the queue limit of each virtual host, unless the document sets new limits for
         it.
         """
@@ -248,7 +252,7 @@ def _add_exchange(broker: Broker, vhost: str, exchange: Exchange) -> int:
     found = broker.vhosts[vhost]
     if exchange.name in found.exchanges:
         return 0
-    return max(found.add_exchange(exchange), delay_queues.make_shared(broker, found, exchange))
+    return max(found.add_exchange(exchange), delay_queues.create_shared(broker, found, exchange))
 
 
 def _make_partitions(broker: Broker, vhost: str, name: str) -> int:

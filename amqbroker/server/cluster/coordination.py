@@ -18,7 +18,7 @@ from uuid import uuid4
 import anyio
 
 from amqbroker.cluster.cluster import Cluster
-from amqbroker.cluster.membership.coordinator import Coordinator, CoordinatorError, Found
+from amqbroker.cluster.membership.coordinator import Coordinator, CoordinatorError, VersionedValue
 from amqbroker.cluster.membership.register import Register, RegisterError, decode
 from amqbroker.server.runner import Runner
 
@@ -26,8 +26,8 @@ logger = logging.getLogger("amqbroker.cluster")
 
 RETRY_S: Final = 0.25
 # Failures shorter than this are not logged, as ZooKeeper may only be electing a leader.
-PATIENCE_S: Final = 3.0
-CLOSE_S: Final = 2.0
+ERROR_GRACE_S: Final = 3.0
+CLOSE_TIMEOUT_S: Final = 2.0
 
 
 @final
@@ -54,7 +54,7 @@ class Coordination:
         self._last_response_at = runner.now
         self._error = ""
         # The reason why this data directory cannot join the cluster, or "".
-        self.objection = ""
+        self.join_error = ""
         # The version found in ZooKeeper while the register is missing or untrusted, else None.
         self._lost_version: int | None = None
         # True after an operator has told this node to rewrite the register.
@@ -71,15 +71,15 @@ class Coordination:
                 if not await self._try_sync():
                     await anyio.sleep(RETRY_S)
         finally:
-            with anyio.move_on_after(CLOSE_S, shield=True):
+            with anyio.move_on_after(CLOSE_TIMEOUT_S, shield=True):
                 await self._coordinator.close()
 
-    def look(self) -> None:
+    def wake_if_needed(self) -> None:
         """Wake the task if the core needs a read or a write. Called at the end of each turn."""
         if self._has_work():
             self._wakeup.set()
 
-    def answers(self) -> bool:
+    def is_available(self) -> bool:
         """Return whether the coordinator is reachable and has a trustworthy register."""
         return self._error == ""
 
@@ -96,21 +96,21 @@ class Coordination:
             return False
         election = self._cluster.election
         election.restore(self._runner.now)
-        assert election.wish is not None
-        election.wish.version = self._lost_version + 1
+        assert election.proposal is not None
+        election.proposal.version = self._lost_version + 1
         self._is_renewing = True
         return True
 
     def _has_work(self) -> bool:
         election = self._cluster.election
-        return election.wish is not None or election.wants_read(self._runner.now)
+        return election.proposal is not None or election.wants_read(self._runner.now)
 
     async def _try_sync(self) -> bool:
         """Read the register, write any pending update, and return whether both went well."""
         try:
             is_usable = await self._sync()
         except CoordinatorError as error:
-            if self._runner.now - self._last_response_at > PATIENCE_S:
+            if self._runner.now - self._last_response_at > ERROR_GRACE_S:
                 self._report_error(str(error))
             return False
         self._last_response_at = self._runner.now
@@ -124,20 +124,22 @@ class Coordination:
         requested_at = self._runner.now
         election = self._cluster.election
         # Peers may report a newer register while the read is in flight.
-        seen = election.register or election.remembered
+        seen = election.register or election.saved_register
         if not self._process_read(await self._coordinator.read(), requested_at, seen):
             return False
-        proposal, requested_at = election.wish, self._runner.now
+        proposal, requested_at = election.proposal, self._runner.now
         if proposal is not None:
             data = proposal.encode()
             if await self._coordinator.write(data, proposal.version):
                 self._is_renewing = False
-                return self._process_read(Found(data, proposal.version), requested_at, seen)
-            election.doubt()
+                return self._process_read(
+                    VersionedValue(data, proposal.version), requested_at, seen
+                )
+            election.request_read()
         return True
 
     def _process_read(
-        self, found: Found | None, requested_at: float, seen: Register | None
+        self, found: VersionedValue | None, requested_at: float, seen: Register | None
     ) -> bool:
         """Process the result of a read, and return whether it is usable.
 
@@ -145,12 +147,12 @@ class Coordination:
         """
         election = self._cluster.election
         if found is None:
-            election.found_nothing(requested_at)
+            election.on_register_missing(requested_at)
             if election.cluster_id:
                 return self._mark_lost(0, f"the cluster '{self._name}' does not exist in ZooKeeper")
-            if election.wish is None:
+            if election.proposal is None:
                 # Found the cluster. If two nodes race, the loser will read the winner's register.
-                election.make(uuid4().hex)
+                election.propose_new_cluster(uuid4().hex)
             return True
         try:
             register = decode(found.data, found.version)
@@ -162,7 +164,7 @@ class Coordination:
         problem = self._check_register(register, seen)
         if problem:
             return self._mark_lost(found.version, problem)
-        if self.objection:
+        if self.join_error:
             return False
         self._lost_version = None
         self._runner.administer(lambda _: self._on_read(register, requested_at))
@@ -177,7 +179,7 @@ class Coordination:
         if election.cluster_id not in ("", register.cluster_id):
             if self._cluster.nodes.is_ready:
                 return f"the cluster '{self._name}' in ZooKeeper is not this node's cluster"
-            self.objection = (
+            self.join_error = (
                 "the data directory belongs to a different cluster than the current "
                 f"'{self._name}': is cluster.zookeeper.hosts correct? A joining node must start "
                 "with an empty data directory"
@@ -187,7 +189,7 @@ class Coordination:
             and election.me.id not in register.members
             and not self._cluster.is_empty()
         ):
-            self.objection = (
+            self.join_error = (
                 "the data directory has its own definitions, so it cannot join the cluster "
                 f"'{self._name}'. A joining node must start with an empty data directory; use "
                 "`amqbroker ctl export_definitions` and import_definitions to transfer "

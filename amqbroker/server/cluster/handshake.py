@@ -17,7 +17,7 @@ import json
 import secrets
 from typing import Final
 
-WORD: Final = b"amqbroker-cluster "
+PROTOCOL_PREFIX: Final = b"amqbroker-cluster "
 VERSION: Final = 1
 LINE_BYTES_MAX: Final = 4096
 CONNECTS: Final = "connects"
@@ -52,8 +52,8 @@ class PeerHandshake:
         Raises PeerHandshakeError.
         """
         self._buffer += data
-        prefix = self._buffer[: len(WORD)]
-        if not WORD.startswith(prefix):
+        prefix = self._buffer[: len(PROTOCOL_PREFIX)]
+        if not PROTOCOL_PREFIX.startswith(prefix):
             raise PeerHandshakeError("the peer is not a cluster node")
         line, end, rest = self._buffer.partition(b"\n")
         if not end:
@@ -61,7 +61,7 @@ class PeerHandshake:
                 raise PeerHandshakeError(f"the handshake exceeds {LINE_BYTES_MAX} bytes")
             return False
         self._buffer = rest
-        message = _parse_message(line[len(WORD) :])
+        message = _parse_message(line[len(PROTOCOL_PREFIX) :])
         if not self._peer_nonce:
             self._accept_introduction(message)
             if not self._connects:
@@ -88,7 +88,7 @@ class PeerHandshake:
         }
 
     def _send(self, payload: dict[str, object]) -> None:
-        self.output += WORD + json.dumps(payload).encode() + b"\n"
+        self.output += PROTOCOL_PREFIX + json.dumps(payload).encode() + b"\n"
 
     def _accept_introduction(self, message: dict[str, object]) -> None:
         if message.get("version") != VERSION:

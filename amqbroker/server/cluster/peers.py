@@ -17,7 +17,7 @@ import ssl
 from typing import TYPE_CHECKING, Final, cast
 
 from amqbroker.cluster.links.packing import PacketError
-from amqbroker.cluster.membership.election import SILENT_S
+from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.server.cluster.handshake import PeerHandshake, PeerHandshakeError
 
 if TYPE_CHECKING:
@@ -25,13 +25,13 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("amqbroker.cluster")
 
-GREETING_S: Final = 3.0
-CONNECT_S: Final = 1.0
+HANDSHAKE_TIMEOUT_S: Final = 3.0
+CONNECT_TIMEOUT_S: Final = 1.0
 RETRY_S: Final = 0.25
 # The interval between checks for missing or silent peers.
-LOOK_S: Final = 0.05
+CHECK_INTERVAL_S: Final = 0.05
 # The high-water mark of a socket's write buffer.
-SOCKET_BYTES: Final = 1 << 20
+WRITE_BUFFER_BYTES: Final = 1 << 20
 # The number of hosts whose last refusal is remembered, to avoid repeated log lines.
 REFUSED_MAX: Final = 1_000
 
@@ -63,24 +63,26 @@ class PeerConnection(asyncio.Protocol):
             access.cluster, peers.cluster.own_id, access.secret, connects=connects
         )
         self._timer: asyncio.TimerHandle | None = None
-        self.connects = connects
+        self.is_outgoing = connects
         self.peer_id = ""
         self.address = ""
-        self.heard_at = peers.runner.now
+        self.last_received_at = peers.runner.now
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start the handshake and its timeout."""
         self.transport = cast("asyncio.Transport", transport)
-        self.transport.set_write_buffer_limits(SOCKET_BYTES)
+        self.transport.set_write_buffer_limits(WRITE_BUFFER_BYTES)
         self._peers.open.add(self)
         name = transport.get_extra_info("peername")
         self.address = f"{name[0]}:{name[1]}" if isinstance(name, tuple) else ""
-        self._timer = self._peers.runner.loop.call_later(GREETING_S, self._on_handshake_timeout)
+        self._timer = self._peers.runner.loop.call_later(
+            HANDSHAKE_TIMEOUT_S, self._on_handshake_timeout
+        )
         self._advance_handshake(b"")
 
     def data_received(self, data: bytes) -> None:
         """Pass input to the handshake or, once that is complete, to the cluster."""
-        self.heard_at = self._peers.runner.now
+        self.last_received_at = self._peers.runner.now
         if self._handshake is not None:
             self._advance_handshake(data)
         elif self.peer_id:
@@ -93,10 +95,10 @@ class PeerConnection(asyncio.Protocol):
         self._peers.lost(self)
 
     def pause_writing(self) -> None:
-        self._peers.clog(self, is_clogged=True)
+        self._peers.set_congested(self, is_clogged=True)
 
     def resume_writing(self) -> None:
-        self._peers.clog(self, is_clogged=False)
+        self._peers.set_congested(self, is_clogged=False)
 
     def write(self, data: bytes) -> None:
         """Send data, unless the socket has closed."""
@@ -121,15 +123,15 @@ class PeerConnection(asyncio.Protocol):
             self._handshake = None
             assert self._timer is not None
             self._timer.cancel()
-            self._peers.greeted(self, handshake.peer_id)
+            self._peers.handshake_completed(self, handshake.peer_id)
             if handshake.rest and self.peer_id:
                 self._peers.received(self, handshake.rest)
 
     def _on_handshake_timeout(self) -> None:
-        self._refuse(f"no handshake within {GREETING_S:.0f} s")
+        self._refuse(f"no handshake within {HANDSHAKE_TIMEOUT_S:.0f} s")
 
     def _refuse(self, reason: str) -> None:
-        self._peers.refuse(self, reason)
+        self._peers.log_refusal(self, reason)
         self.drop()
 
 
@@ -174,13 +176,13 @@ class Peers:
         for peer_id, packet in self.cluster.take_outputs(now):
             self.connections[peer_id].write(packet)
         if now >= self._next_check_at and not self._is_closed:
-            self._next_check_at = now + LOOK_S
+            self._next_check_at = now + CHECK_INTERVAL_S
             self._check_connections(now)
 
     def _check_connections(self, now: float) -> None:
         """Drop silent connections and connect to missing peers."""
         for connection in list(self.connections.values()):
-            if now - connection.heard_at > SILENT_S:
+            if now - connection.last_received_at > FAILURE_TIMEOUT_S:
                 # A fresh connection may succeed where this one is stuck.
                 connection.drop()
         for peer_id, address in self.cluster.addresses().items():
@@ -191,10 +193,12 @@ class Peers:
     async def _try_connect(self, peer_id: str, address: str) -> None:
         """Make one connection attempt, then wait before allowing the next."""
         try:
-            async with asyncio.timeout(CONNECT_S):
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 await self.connect(peer_id, address)
         except ConnectionRefusedError:
-            self.runner.administer(lambda _: self.cluster.refused(peer_id, self.runner.now))
+            self.runner.administer(
+                lambda _: self.cluster.connection_refused(peer_id, self.runner.now)
+            )
         except (OSError, ValueError):
             # No response, or an unresolvable address. The failure detector's timeout handles this.
             pass
@@ -213,21 +217,21 @@ class Peers:
 
     # Methods for connections.
 
-    def greeted(self, connection: PeerConnection, peer_id: str) -> None:
+    def handshake_completed(self, connection: PeerConnection, peer_id: str) -> None:
         """Register a connection whose handshake has succeeded, resolving any duplicate."""
         existing = self.connections.get(peer_id)
         if existing is not None:
-            is_preferred = (self.cluster.own_id < peer_id) == existing.connects
-            if is_preferred and existing.connects != connection.connects:
+            is_preferred = (self.cluster.own_id < peer_id) == existing.is_outgoing
+            if is_preferred and existing.is_outgoing != connection.is_outgoing:
                 connection.drop()
                 return
             existing.peer_id = ""
             existing.drop()
-            self.runner.administer(lambda _: self.cluster.unlinked(peer_id, self.runner.now))
+            self.runner.administer(lambda _: self.cluster.link_closed(peer_id, self.runner.now))
         connection.peer_id = peer_id
         self.connections[peer_id] = connection
         self._last_refusals.pop(_host_of(connection), None)
-        self.runner.administer(lambda _: self.cluster.linked(peer_id, self.runner.now))
+        self.runner.administer(lambda _: self.cluster.link_opened(peer_id, self.runner.now))
 
     def received(self, connection: PeerConnection, data: bytes) -> None:
         """Pass a peer's input to the cluster."""
@@ -236,7 +240,7 @@ class Peers:
         try:
             self.cluster.received(connection.peer_id, data, now)
         except PacketError as error:
-            self.refuse(connection, f"it sent a malformed packet: {error}")
+            self.log_refusal(connection, f"it sent a malformed packet: {error}")
             connection.drop()
         except Exception:
             logger.exception(
@@ -248,10 +252,10 @@ class Peers:
             connection.drop()
         self.runner.end_turn()
 
-    def clog(self, connection: PeerConnection, *, is_clogged: bool) -> None:
+    def set_congested(self, connection: PeerConnection, *, is_clogged: bool) -> None:
         """Report that a peer's write buffer has filled up or drained."""
         if connection.peer_id:
-            self.cluster.clog(connection.peer_id, is_clogged)
+            self.cluster.set_socket_full(connection.peer_id, is_clogged)
             self.runner.end_turn()
 
     def lost(self, connection: PeerConnection) -> None:
@@ -262,9 +266,9 @@ class Peers:
             del self.connections[peer_id]
             # Reconnect immediately: a refused connection shows that the node is dead.
             self._next_check_at = 0.0
-            self.runner.administer(lambda _: self.cluster.unlinked(peer_id, self.runner.now))
+            self.runner.administer(lambda _: self.cluster.link_closed(peer_id, self.runner.now))
 
-    def refuse(self, connection: PeerConnection, reason: str) -> None:
+    def log_refusal(self, connection: PeerConnection, reason: str) -> None:
         """Log a refused connection, unless the host was last refused for the same reason."""
         host = _host_of(connection)
         if self._last_refusals.get(host) != reason:

@@ -28,26 +28,26 @@ from amqbroker.cluster.join import Identity
 from amqbroker.cluster.membership.coordinator import Coordinator
 from amqbroker.cluster.membership.register import Member, Register
 from amqbroker.config import Cluster, Config, NodeTls, Tls
-from amqbroker.config.clusters import address_of
-from amqbroker.core.apply_config import differences
+from amqbroker.config.clusters import advertised_address
+from amqbroker.core.apply_config import config_differences
 from amqbroker.core.definitions import KeyReader
 from amqbroker.server.cluster.coordination import Coordination
 from amqbroker.server.cluster.identity import node_id
 from amqbroker.server.cluster.peers import PeerAccess, Peers
 from amqbroker.server.definitions_file import check_file, import_file
-from amqbroker.server.listeners import ConfiguredError, StartError, reason_of
+from amqbroker.server.listeners import StartConfigError, StartError, describe_socket_error
 from amqbroker.server.runner import Runner
 from amqbroker.server.tls import TlsError, make_client_context, make_node_contexts
-from amqbroker.store.files import DataFolder
+from amqbroker.store.files import DataDirectory
 
 logger = logging.getLogger("amqbroker.cluster")
 
 T = TypeVar("T")
 
 # A connection id consists of the node number, the low 12 bits of its incarnation, and a counter.
-NUMBER_BITS: Final = 44
-LIFE_BITS: Final = 32
-LIFE_MASK: Final = 0xFFF
+NODE_NUMBER_SHIFT: Final = 44
+INCARNATION_SHIFT: Final = 32
+INCARNATION_MASK: Final = 0xFFF
 
 
 class Environment:
@@ -56,7 +56,7 @@ class Environment:
     # The monotonic clock of a standalone broker, in seconds.
     clock: Callable[[], float] = staticmethod(time.monotonic)
 
-    def began(self, runner: Runner, commands: Commands) -> None:
+    def on_start(self, runner: Runner, commands: Commands) -> None:
         """Do nothing. Tests override this hook to access the broker before it starts serving."""
 
     def wall(self) -> float:
@@ -66,11 +66,11 @@ class Environment:
     def coordinator(self, cluster: Cluster) -> Coordinator:
         """Create the coordinator that stores the cluster's register."""
         # Imported lazily, because a standalone node does not need it.
-        from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperAccess
+        from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperSettings
 
         zookeeper = cluster.zookeeper
         return ZooKeeper(
-            ZooKeeperAccess(
+            ZooKeeperSettings(
                 ",".join(str(host) for host in zookeeper.hosts),
                 f"/amqbroker/{cluster.name}",
                 zookeeper.user,
@@ -87,22 +87,24 @@ class Environment:
 
 
 @final
-class Place:
+class LocalNode:
     """The identity, credentials and bound port with which a node joins its cluster."""
 
-    def __init__(self, config: Config, data_dir: Path, directory: DataFolder) -> None:
+    def __init__(self, config: Config, data_dir: Path, directory: DataDirectory) -> None:
         """Check the cluster settings and bind the port. Raises StartError or DiskError."""
         cluster = config.cluster
         self.access = _create_peer_access(cluster)
         if config.definitions.file:
             problems, _ = check_file(config)
             if problems:
-                raise ConfiguredError("\n".join(problems))
+                raise StartConfigError("\n".join(problems))
         is_damaged = bool(directory.recovered.problems)
         own_id = node_id(data_dir, is_damaged=is_damaged)
         self.bound = _bind(cluster)
-        address = address_of(cluster, self.bound.getsockname()[1])
-        self.identity = Identity(Member(own_id, cluster.node, address, 0), directory.began_file)
+        address = advertised_address(cluster, self.bound.getsockname()[1])
+        self.identity = Identity(
+            Member(own_id, cluster.node, address, 0), directory.first_file_number
+        )
 
 
 def _create_peer_access(cluster: Cluster) -> PeerAccess:
@@ -122,7 +124,7 @@ def _create_context(key: str, make: Callable[[Tls], T], tls: NodeTls) -> T:
         return make(_tls_settings(tls))
     except TlsError as error:
         text = "; ".join(f"{key}.{name}: {problem}" for name, problem in error.problems)
-        raise ConfiguredError(text) from None
+        raise StartConfigError(text) from None
 
 
 def _tls_settings(tls: NodeTls) -> Tls:
@@ -146,7 +148,7 @@ def _bind(cluster: Cluster) -> socket.socket:
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         bound.bind(address)
     except OSError as error:
-        reason = reason_of(error).partition(":")[0]
+        reason = describe_socket_error(error).partition(":")[0]
         raise StartError(
             f"cannot listen for other nodes on {cluster.bind} (cluster.bind): {reason}"
         ) from None
@@ -162,10 +164,10 @@ class ClusterService:
         runner: Runner,
         commands: Commands,
         config: Config,
-        local_node: Place,
+        local_node: LocalNode,
         environment: Environment,
     ) -> None:
-        cluster, others = runner.node.cluster, runner.node.broker.others
+        cluster, others = runner.node.cluster, runner.node.broker.cluster
         assert cluster is not None
         assert isinstance(others, ClusterGateway)
         self._runner = runner
@@ -174,7 +176,11 @@ class ClusterService:
         self._cluster = cluster
         self._peers = environment.peers(runner, local_node.access)
         self._coordination = Coordination(
-            runner, cluster, environment.coordinator(config.cluster), config.cluster.name, self.read
+            runner,
+            cluster,
+            environment.coordinator(config.cluster),
+            config.cluster.name,
+            self.apply_register,
         )
         self._dispatcher = CommandDispatcher(runner, commands, others)
         ClusterCommands(runner, commands, cluster, others, self._coordination)
@@ -210,7 +216,7 @@ class ClusterService:
             raise StartError(self._refusal)
         return not stop.is_set()
 
-    def read(self, register: Register, now: float) -> None:
+    def apply_register(self, register: Register, now: float) -> None:
         """Apply a register that was read from the coordinator, and log membership changes."""
         cluster = self._cluster
         cluster.register_read(register, now)
@@ -232,17 +238,19 @@ class ClusterService:
     def _turn_ended(self) -> None:
         self._dispatcher.flush()
         self._peers.flush()
-        self._coordination.look()
+        self._coordination.wake_if_needed()
         if self._joined.is_set():
             self._check_isolation()
             return
-        self._refusal = self._cluster.refusal or self._coordination.objection
+        self._refusal = self._cluster.refusal or self._coordination.join_error
         if self._refusal:
             self._joined.set()
         elif self._cluster.nodes.is_ready and self._cluster.election.is_member():
-            member, incarnation = self._cluster.election.me, self._local_node.identity.life
-            first = (member.number << NUMBER_BITS) | ((incarnation & LIFE_MASK) << LIFE_BITS)
-            self._runner.number_connections(first + 1)
+            member, incarnation = self._cluster.election.me, self._local_node.identity.incarnation
+            first = (member.number << NODE_NUMBER_SHIFT) | (
+                (incarnation & INCARNATION_MASK) << INCARNATION_SHIFT
+            )
+            self._runner.set_next_connection_id(first + 1)
             self._compare_configuration()
             self._joined.set()
 
@@ -250,7 +258,7 @@ class ClusterService:
         """Warn if the configured users and virtual hosts differ from the cluster's, which
         prevail.
         """
-        found = [KeyReader(key).name() for key, _ in differences(self._runner.node.broker)]
+        found = [KeyReader(key).name() for key, _ in config_differences(self._runner.node.broker)]
         if found:
             logger.warning(
                 "the configuration file differs from the cluster in these users and virtual hosts: "
@@ -264,10 +272,10 @@ class ClusterService:
         if self._cluster.refusal and self._cluster.refusal != self._refusal:
             self._refusal = self._cluster.refusal
             logger.error("the other nodes of the cluster refuse this node: %s", self._refusal)
-        must_close = self._cluster.election.must_close(runner.now)
-        if must_close == runner.turns_away:
+        must_close = self._cluster.election.must_close_clients(runner.now)
+        if must_close == runner.refuses_clients:
             return
-        runner.turns_away = must_close
+        runner.refuses_clients = must_close
         if must_close:
             logger.error(
                 "this node is cut off from the cluster and refuses clients until it rejoins: "

@@ -14,7 +14,7 @@ from amqbroker.server.definitions_file import (
     DefinitionsError,
     import_file,
     read_definitions,
-    shortened,
+    truncate_lines,
 )
 from tests.admin.commands.test_queues import ask, error_of, rows
 from tests.core.house import House, core
@@ -181,5 +181,5 @@ def test_what_is_read_is_what_was_written(tmp_path: Path) -> None:
     file.write_text('{"é": 1}', encoding="utf-16")
     assert read_definitions(str(file)) == {"é": 1}
     lines = [str(number) for number in range(LINES_MAX + 5)]
-    assert shortened(lines)[-2:] == ["99", "and 5 more"]
-    assert shortened(lines[:LINES_MAX]) == lines[:LINES_MAX]
+    assert truncate_lines(lines)[-2:] == ["99", "and 5 more"]
+    assert truncate_lines(lines[:LINES_MAX]) == lines[:LINES_MAX]

@@ -102,10 +102,10 @@ def test_a_node_that_waits_for_its_cluster_is_live_but_not_ready(tmp_path, ports
 def test_an_isolated_node_is_live_but_not_ready():
     management = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
     with testing.cluster(nodes=2, management=management) as nodes:
-        life = nodes._lives[1]
+        life = nodes._nodes[1]
         port = life.wait().http[0]["port"]
         assert get(port, "/health/ready") == OK
-        nodes._shelf.is_away = True
+        nodes._coordinator_state.is_unavailable = True
         nodes.pause(0)
         cut_off = failed("the node is cut off from its cluster")
         wait_until(lambda: get(port, "/health/ready") == cut_off, "the node is not ready")

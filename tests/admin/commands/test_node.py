@@ -20,8 +20,8 @@ from amqbroker.cli.client import ControlClient
 from amqbroker.config import Config
 from amqbroker.node import Node
 from amqbroker.store.backup import Backup
-from amqbroker.store.files import DataFolder, RealDisk, open_data_folder
-from amqbroker.store.inspect import inspect_folder
+from amqbroker.store.files import DataDirectory, RealDisk, open_data_directory
+from amqbroker.store.inspect import inspect_directory
 from amqbroker.testing import broker
 from tests.server.process import BrokerProcess, broker_process, wait_until
 
@@ -34,7 +34,7 @@ class House:
     """A node without connections, and its commands."""
 
     def __init__(self, path: Path) -> None:
-        self.folder: DataFolder = open_data_folder(path)
+        self.folder: DataDirectory = open_data_directory(path)
         self.node = Node(Config(), self.folder.journal, self.folder.recovered, Random(1), 0.0)
         self.stopped: list[bool] = []
         self.admin = NodeCommands(
@@ -65,7 +65,7 @@ def house(tmp_path: Path) -> Iterator[House]:
 
 def test_ping_says_who_answers(house: House) -> None:
     assert house.ask("ping")["running"] is False
-    house.node.serving(0)
+    house.node.start_serving(0)
     assert house.ask("ping") == {
         "product": "amqbroker",
         "version": __version__,
@@ -140,7 +140,7 @@ def test_a_backup_can_be_cancelled(
     def copy_some(backup: Backup) -> bool:
         return go_on.wait(10)
 
-    monkeypatch.setattr(Backup, "copy_some", copy_some)
+    monkeypatch.setattr(Backup, "copy_step", copy_some)
     errors: list[CommandError] = []
 
     async def back_up() -> None:
@@ -235,7 +235,7 @@ class Load:
 
 def numbers(path: Path) -> list[int]:
     """What a broker on this folder has, in its order. The folder is sound before."""
-    report = inspect_folder(RealDisk(path))
+    report = inspect_directory(RealDisk(path))
     assert [str(problem) for problem in report.problems] == []
     with broker_process(path) as process:
         return [int(body[:8]) for body in process.channel().get_bodies("kept")]
@@ -277,7 +277,7 @@ def test_a_broker_that_stops_ends_a_backup_and_leaves_nothing_of_it(
     def copy_for_ever(backup: Backup) -> bool:
         return True
 
-    monkeypatch.setattr(Backup, "copy_some", copy_for_ever)
+    monkeypatch.setattr(Backup, "copy_step", copy_for_ever)
     answers: list[bytes] = []
 
     def back_up() -> None:

@@ -15,7 +15,7 @@ from pamqp import commands as amqp
 
 from amqbroker.config import environment_variables, load
 from amqbroker.config.changes import NEEDS_RESTART
-from amqbroker.config.display import shown
+from amqbroker.config.display import redacted_settings
 from amqbroker.redaction import HIDDEN, SECRETS
 from tests.admin.commands.test_queues import ask, error_of, rows
 from tests.server.certificates import Authority
@@ -298,7 +298,7 @@ def test_every_setting_holds_or_is_named_and_what_is_shown_is_what_holds(tmp_pat
     given = {key: OTHERS[key] for key in OTHERS if key != "data_dir" and key not in FILES}
     # The broker has no TLS listener, so that no file is read.
     del given["tls_listeners"], given["management.tls_listeners"]
-    new = shown(load(options=tree(given)))
+    new = redacted_settings(load(options=tree(given)))
     with started(tmp_path) as (process, file):
         before = ask(process, "environment")["result"]
         file.write_text(json.dumps(tree(given)))

@@ -48,7 +48,7 @@ def test_no_moment_comes_twice(monkeypatch):
 
     def sampling(broker):
         found = kept(broker)
-        moments.append((int(broker.turn.moment), clock.now // SAMPLE_S))
+        moments.append((int(broker.turn.sample_number), clock.now // SAMPLE_S))
         return found
 
     monkeypatch.setattr(statistics, "Sampling", sampling)

@@ -37,7 +37,7 @@ def test_a_publish_comes_once_if_an_operator_lets_the_publishers_node_lead():
     cluster.late = {("c", "b")}
     ch.publish(b"m", key="q")
     assert answers(ch) == []
-    broker(cluster, "a").others.placements.force(queue(cluster, "a"), "a")
+    broker(cluster, "a").cluster.placements.force_leader(queue(cluster, "a"), "a")
     cluster.run()
     assert queue(cluster, "b").leader == "a"
     cluster.late = set()
@@ -111,7 +111,7 @@ def test_a_publish_is_confirmed_if_its_queue_is_deleted_while_the_leader_changes
     ch.publish(b"m", key="q")
     cluster.advance(1.5)
     controller, found = broker(cluster, "a"), queue(cluster, "a")
-    controller.others.placements.force(found, "a")
+    controller.cluster.placements.force_leader(found, "a")
     controller.delete_queue(controller.vhosts["/"], found)
     cluster.advance(5.0)
     assert answers(ch) == [("Ack", 1)]
@@ -127,7 +127,7 @@ def test_a_node_that_does_not_know_the_members_yet_refuses_no_publish():
     cluster.advance(1.0)
     cluster.cuts = {frozenset("ab")}
     cluster.advance(0.1)
-    assert broker(cluster, "b").others.forwarding.can_be_led(queue(cluster, "b", "q"))
+    assert broker(cluster, "b").cluster.forwarding.can_have_leader(queue(cluster, "b", "q"))
 
 
 @pytest.mark.parametrize("leader", "ab")
@@ -212,7 +212,7 @@ def test_a_publish_that_comes_to_the_leader_before_is_not_refused():
     cluster.late = {("c", "b")}
     ch.publish(b"2", key="q")
     found = broker(cluster, "b")
-    found.others.failover.close(queue(cluster, "b"))
+    found.cluster.failover.stop_serving(queue(cluster, "b"))
     cluster.late = set()
     cluster.run()
     assert answers(ch) == []
@@ -239,7 +239,7 @@ def test_a_mirror_that_drops_a_message_takes_its_publish_again():
     cluster.cuts = set()
     cluster.until(lambda: b"m" not in bodies(cluster, "b"))
     assert in_sync(cluster) == "a"
-    broker(cluster, "a").others.placements.force(queue(cluster, "a"), "b")
+    broker(cluster, "a").cluster.placements.force_leader(queue(cluster, "a"), "b")
     cluster.advance(1.0)
     publisher.expect_confirms(1)
     assert b"m" in channel(cluster, "b").get_bodies("q")

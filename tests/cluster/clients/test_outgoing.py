@@ -3,12 +3,12 @@
 import pytest
 
 from amqbroker.cluster.clients.outgoing import (
-    AGAIN,
     OLDEST,
     PERSISTENT,
-    Outgoing,
-    Unanswered,
-    read_arrived,
+    RESENT,
+    PendingPublish,
+    PublishBuffer,
+    read_publish,
 )
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
@@ -34,7 +34,7 @@ class Publishing:
         (client,) = self.house.node.broker.clients.values()
         self.channel = client.channels[1]
         self.publisher = ChannelPublisher(self.channel)
-        self.outgoing, self.link = Outgoing(), Link("b", 0.0)
+        self.outgoing, self.link = PublishBuffer(), Link("b", 0.0)
         self.kept, self.position, self.taken_at = {}, 0, 0
         self.last = None
 
@@ -44,7 +44,7 @@ class Publishing:
         number = len(self.kept) + 1
         message = message or Message(1, b"\0\1q", 0, b"header", b"%d" % number, True)
         sequence = self.channel.confirms.publish_seq + 1 if publisher else 0
-        kept = Unanswered(
+        kept = PendingPublish(
             number,
             self.queues[name],
             message,
@@ -62,11 +62,11 @@ class Publishing:
     def sent(self):
         """What the link has for the other node: number and flags of each publish."""
         self.taken_at += 1
-        (packet,) = PacketReader().receive(self.link.take(self.taken_at, 0.0))
+        (packet,) = PacketReader().receive(self.link.take_packet(self.taken_at, 0.0))
         found = []
         for kind, body in packet.messages:
             if kind == protocol.PUBLISH:
-                arrived = read_arrived(body, self.last)
+                arrived = read_publish(body, self.last)
                 self.last = arrived.message
                 kept = self.kept[arrived.number]
                 assert (arrived.queue_id, arrived.message.body) == (
@@ -75,7 +75,7 @@ class Publishing:
                 )
                 assert arrived.message.header == kept.message.header
                 assert arrived.message.persistent == kept.message.persistent
-                found.append((arrived.number, arrived.flags & (AGAIN | OLDEST)))
+                found.append((arrived.number, arrived.flags & (RESENT | OLDEST)))
             else:
                 found.append(kind)
         return found
@@ -86,13 +86,13 @@ class Publishing:
 
     def heard(self, position):
         """The other node has seen our packets up to this one."""
-        self.link.heard(Packet(1, position, 0, 0))
-        self.outgoing.go_on(self.link, self.position)
+        self.link.record_acks(Packet(1, position, 0, 0))
+        self.outgoing.resume(self.link, self.position)
 
     def pending(self):
         """How many publishes the client waits for."""
         self.channel.confirms.flush(
-            self.channel.client.output, 1, self.outgoing.answered_up_to() % 2**60
+            self.channel.client.output, 1, self.outgoing.acked_up_to() % 2**60
         )
         return self.channel.confirms.pending_count()
 
@@ -119,17 +119,17 @@ def test_what_was_not_answered_goes_again_by_the_next_link(publishing):
     for name in "qrq":
         publishing.publish(name)
     publishing.sent()
-    publishing.outgoing.answered(1)
+    publishing.outgoing.acknowledge(1)
     publishing.break_link()
     # It waits behind the others.
     publishing.publish("q", is_linked=False)
     assert publishing.sent() == []
-    publishing.outgoing.send_again(publishing.link, 5)
-    assert publishing.sent() == [(2, AGAIN | OLDEST), (3, AGAIN | OLDEST), (4, AGAIN)]
+    publishing.outgoing.resend(publishing.link, 5)
+    assert publishing.sent() == [(2, RESENT | OLDEST), (3, RESENT | OLDEST), (4, RESENT)]
     publishing.publish("q")
     assert publishing.sent() == [(5, 0)]
-    publishing.outgoing.answered(5)
-    assert not publishing.outgoing.kept
+    publishing.outgoing.acknowledge(5)
+    assert not publishing.outgoing.pending
 
 
 def test_a_queue_that_refused_one_gets_no_more_before_its_leader_knows(publishing):
@@ -138,77 +138,77 @@ def test_a_queue_that_refused_one_gets_no_more_before_its_leader_knows(publishin
     publishing.sent()
     queue_id = publishing.queues["q"].id
     outgoing = publishing.outgoing
-    assert outgoing.turned_away(publishing.link, 1, queue_id, 4) is publishing.kept[1]
-    assert outgoing.turned_away(publishing.link, 1, queue_id, 4) is None
+    assert outgoing.mark_refused(publishing.link, 1, queue_id, 4) is publishing.kept[1]
+    assert outgoing.mark_refused(publishing.link, 1, queue_id, 4) is None
     # The leader says that it did not take the next one either, and has not heard that we know.
-    outgoing.not_taken(queue_id)
+    outgoing.mark_for_resend(queue_id)
     publishing.publish("q")
     publishing.publish("r")
-    outgoing.send_again(publishing.link, 5)
-    assert publishing.sent() == [protocol.ASK_STORED, (5, 0)]
+    outgoing.resend(publishing.link, 5)
+    assert publishing.sent() == [protocol.STORAGE_ACK_REQUEST, (5, 0)]
     publishing.heard(3)
     assert publishing.sent() == []
     publishing.heard(4)
-    assert publishing.sent() == [(2, AGAIN | OLDEST), (4, 0)]
+    assert publishing.sent() == [(2, RESENT | OLDEST), (4, 0)]
     publishing.publish("q")
     assert publishing.sent() == [(6, 0)]
 
 
 def test_what_is_kept_is_counted_in_bytes(publishing):
-    other = Outgoing()
+    other = PublishBuffer()
     costs = [publishing.kept[publishing.publish(name)].message.cost for name in "qrqrq"]
     outgoing, q = publishing.outgoing, publishing.queues["q"]
     assert outgoing.bytes == sum(costs)
     other.put(outgoing.take({int(q.id): q}))
-    assert [kept.number for kept in other.kept] == [1, 3, 5]
+    assert [kept.number for kept in other.pending] == [1, 3, 5]
     assert (outgoing.bytes, other.bytes) == (costs[1] + costs[3], costs[0] + costs[2] + costs[4])
     outgoing.put(other.take({int(q.id): q}))
-    assert [kept.number for kept in outgoing.kept] == [1, 2, 3, 4, 5]
+    assert [kept.number for kept in outgoing.pending] == [1, 2, 3, 4, 5]
     assert (outgoing.bytes, other.bytes) == (sum(costs), 0)
-    outgoing.turned_away(publishing.link, 1, q.id, 6)
+    outgoing.mark_refused(publishing.link, 1, q.id, 6)
     assert outgoing.bytes == sum(costs[1:])
-    outgoing.send_again(publishing.link, 6)
-    outgoing.answered(6)
+    outgoing.resend(publishing.link, 6)
+    outgoing.acknowledge(6)
     assert outgoing.bytes == costs[2] + costs[4]
 
 
 def test_who_published_to_others_does_not_wait_for_a_lost_link(publishing):
     publishing.publish("q")
-    assert publishing.outgoing.answered_up_to() == 0
+    assert publishing.outgoing.acked_up_to() == 0
     publishing.break_link()
-    assert publishing.outgoing.answered_up_to() == -1
+    assert publishing.outgoing.acked_up_to() == -1
     assert publishing.pending() == 1
-    publishing.outgoing.send_again(publishing.link, 2)
+    publishing.outgoing.resend(publishing.link, 2)
     publishing.publish("r")
-    assert publishing.outgoing.answered_up_to() == 1
-    publishing.outgoing.answered(1)
+    assert publishing.outgoing.acked_up_to() == 1
+    publishing.outgoing.acknowledge(1)
     assert publishing.pending() == 2
-    publishing.outgoing.answered(2)
+    publishing.outgoing.acknowledge(2)
     assert publishing.pending() == 0
-    assert publishing.outgoing.answered_up_to() == -1
+    assert publishing.outgoing.acked_up_to() == -1
 
 
 def test_dead_letters_are_waited_for_by_their_position(publishing):
     publishing.publish("q")
     publishing.publish("q", publisher=False)
     publishing.break_link()
-    assert publishing.outgoing.answered_up_to() == 1
+    assert publishing.outgoing.acked_up_to() == 1
 
 
 def test_a_leader_that_does_not_answer_for_a_second_is_in_trouble(publishing):
     outgoing = publishing.outgoing
     publishing.publish("q")
-    outgoing.look_at_progress(10.0)
+    outgoing.check_progress(10.0)
     publishing.publish("q")
-    outgoing.look_at_progress(10.9)
-    assert outgoing.answered_up_to() == 0
-    outgoing.answered(1)
-    outgoing.look_at_progress(11.0)
-    outgoing.look_at_progress(11.9)
-    assert outgoing.answered_up_to() == 1
-    outgoing.look_at_progress(12.0)
-    assert (outgoing.answered_up_to(), publishing.pending()) == (-1, 1)
-    outgoing.answered(2)
+    outgoing.check_progress(10.9)
+    assert outgoing.acked_up_to() == 0
+    outgoing.acknowledge(1)
+    outgoing.check_progress(11.0)
+    outgoing.check_progress(11.9)
+    assert outgoing.acked_up_to() == 1
+    outgoing.check_progress(12.0)
+    assert (outgoing.acked_up_to(), publishing.pending()) == (-1, 1)
+    outgoing.acknowledge(2)
     assert publishing.pending() == 0
 
 
@@ -217,13 +217,13 @@ def test_a_queue_with_few_copies_is_waited_for_alone(publishing):
         publishing.publish(name)
     publishing.publish("q", publisher=False)
     outgoing, queue_id = publishing.outgoing, publishing.queues["q"].id
-    assert outgoing.few_copies(queue_id, True) == []
-    assert outgoing.answered_up_to() == 1
-    outgoing.answered(3)
+    assert outgoing.set_too_few_replicas(queue_id, True) == []
+    assert outgoing.acked_up_to() == 1
+    outgoing.acknowledge(3)
     assert publishing.pending() == 1
-    assert [kept.number for kept in outgoing.kept] == [1]
-    outgoing.few_copies(queue_id, False)
-    outgoing.answered(3)
+    assert [kept.number for kept in outgoing.pending] == [1]
+    outgoing.set_too_few_replicas(queue_id, False)
+    outgoing.acknowledge(3)
     assert publishing.pending() == 0
 
 
@@ -231,33 +231,33 @@ def test_publishes_of_a_transaction_are_refused_if_there_are_few_copies(publishi
     publishing.publish("q")
     kept = publishing.kept[1]
     kept.sequence = 0
-    assert publishing.outgoing.few_copies(kept.queue.id, True) == [kept]
-    assert publishing.outgoing.few_copies(kept.queue.id, True) == []
+    assert publishing.outgoing.set_too_few_replicas(kept.queue.id, True) == [kept]
+    assert publishing.outgoing.set_too_few_replicas(kept.queue.id, True) == []
     publishing.outgoing.drop_refused()
-    assert publishing.outgoing.answered_up_to() == -1
+    assert publishing.outgoing.acked_up_to() == -1
 
 
 @pytest.mark.parametrize("is_led_anew", [False, True])
 def test_a_publish_that_had_few_copies_is_answered_by_the_next_link(publishing, is_led_anew):
     publishing.publish("q")
     found = publishing.queues["q"]
-    publishing.outgoing.few_copies(found.id, True)
+    publishing.outgoing.set_too_few_replicas(found.id, True)
     if is_led_anew:
         publishing.outgoing.put(publishing.outgoing.take({int(found.id): found}))
     else:
         publishing.break_link()
-    publishing.outgoing.send_again(publishing.link, 5)
-    publishing.outgoing.answered(5)
+    publishing.outgoing.resend(publishing.link, 5)
+    publishing.outgoing.acknowledge(5)
     assert publishing.pending() == 0
 
 
 def test_a_publish_overtakes_none_that_waits_for_a_link(publishing):
     publishing.publish("q", is_linked=False)
     publishing.publish("q")
-    assert publishing.outgoing.answered_up_to() == -1
+    assert publishing.outgoing.acked_up_to() == -1
     publishing.publish("r")
     assert [number for number, _ in publishing.sent()] == [3]
-    publishing.outgoing.send_again(publishing.link, 5)
+    publishing.outgoing.resend(publishing.link, 5)
     assert [number for number, _ in publishing.sent()] == [1, 2]
 
 
@@ -269,10 +269,10 @@ FIXED = b"\0" * 16 + bytes([PERSISTENT])
 )
 def test_a_publish_that_is_cut_short_is_an_error(body):
     with pytest.raises(PacketError):
-        read_arrived(body, None)
+        read_publish(body, None)
 
 
 def test_an_empty_body_is_a_message():
-    arrived = read_arrived(FIXED + b"\0\0\0\1q\0\0\0\1h", None)
+    arrived = read_publish(FIXED + b"\0\0\0\1q\0\0\0\1h", None)
     message = arrived.message
     assert (message.address, message.header, message.body) == (b"q", b"h", b"")

@@ -57,9 +57,9 @@ FAULTS = {
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_group_stays_with_its_worker(fault):
     cluster, first, second, tag = workers(QUORUM | GROUPS)
-    link = broker(cluster, "b").others.nodes.links["c"]
+    link = broker(cluster, "b").cluster.nodes.links["c"]
     FAULTS[fault](cluster)
-    assert broker(cluster, "b").others.nodes.links["c"] is not link
+    assert broker(cluster, "b").cluster.nodes.links["c"] is not link
     assert first.peer.waiting() == second.peer.waiting() == []
     second.peer.drop()
     first.ack(tag)
@@ -153,7 +153,7 @@ def test_a_worker_keeps_its_group_if_the_queue_is_handed_over_while_the_link_is_
     cluster, first, second, tag = workers(QUORUM | GROUPS)
     cluster.cuts = {frozenset("bc")}
     cluster.run()
-    broker(cluster, "a").others.handovers.move(queue(cluster, "a"), "b")
+    broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "b")
     reset_link(cluster)
     cluster.advance(1.0)
     assert first.peer.waiting() == second.peer.waiting() == []
@@ -203,10 +203,10 @@ def test_consumers_are_not_forgotten_by_a_leader_that_never_began_to_serve(is_de
         ch.qos(1)
         ch.consume("q")
     cluster.late = {("d", "b")}
-    handovers = broker(cluster, "a").others.handovers
+    handovers = broker(cluster, "a").cluster.handovers
     handovers.move(queue(cluster, "a"), "b")
     cluster.advance(0.5)
-    assert broker(cluster, "b").others.new_leader.starting
+    assert broker(cluster, "b").cluster.new_leader.starting
     if is_deleted:
         home = broker(cluster, "a")
         home.delete_queue(home.vhosts["/"], queue(cluster, "a"))

@@ -13,7 +13,7 @@ def replace_controller(cluster):
     members = cluster.register.members
     cluster.register = cluster.register.next(members, "b", cluster.nodes["b"].life)
     for each in cluster.up():
-        each.node.cluster.election.doubt()
+        each.node.cluster.election.request_read()
     cluster.run()
     cluster.late = set()
     cluster.advance(3.0)
@@ -23,7 +23,7 @@ def replace_controller(cluster):
 def test_a_controller_that_is_replaced_promises_no_changes(node):
     """A client of its own is closed. One of another node gets its answer from the next one."""
     cluster = MemoryCluster()
-    others = broker(cluster, "a").others
+    others = broker(cluster, "a").cluster
     assert others.is_controller()
     ch = channel(cluster, node)
     cluster.late = {("b", "a")}
@@ -32,8 +32,8 @@ def test_a_controller_that_is_replaced_promises_no_changes(node):
     position = broker(cluster, "a").journal.position
     replace_controller(cluster)
     # Administrators ask for a position.
-    assert others.has_given_up(position)
-    assert not others.has_given_up(broker(cluster, "a").journal.position + 1)
+    assert others.is_change_abandoned(position)
+    assert not others.is_change_abandoned(broker(cluster, "a").journal.position + 1)
     if node == "c":
         ch.expect(Queue.DeclareOk)
     else:
@@ -62,7 +62,7 @@ def test_a_command_is_carried_out_though_its_node_has_ended_the_session():
     cluster.late = {("c", "b")}
     ch.send(Basic.Get(queue="q", no_ack=True))
     proxy = next(client for client in leading.clients.values() if client.proxy_for)
-    leading.others.sessions.break_off(proxy)
+    leading.cluster.sessions.abort_proxy(proxy)
     assert proxy not in leading.clients.values()
     cluster.run()
     cluster.late = set()

@@ -8,7 +8,7 @@ from tests.cluster.nodes import MemoryCluster
 def test_a_member_stores_only_the_changes_of_the_controller_that_it_follows():
     commits = MemoryCluster().nodes["c"].node.cluster.commits
     links = commits._nodes.links
-    before = commits.log.known()
+    before = commits.log.known_version()
     packer = Packer()
     before.pack(packer)
     after = Version(before.epoch, before.number + 1)
@@ -17,6 +17,6 @@ def test_a_member_stores_only_the_changes_of_the_controller_that_it_follows():
     packer.blob(pack_changes([Change(b"key", b"value", False)]))
     data = packer.take()
     commits.on_change(links["b"], Unpacker(data))
-    assert commits.log.known().is_same(before)
+    assert commits.log.known_version().is_same(before)
     commits.on_change(links["a"], Unpacker(data))
-    assert commits.log.known().is_same(after)
+    assert commits.log.known_version().is_same(after)

@@ -9,20 +9,20 @@ from tests.cluster.test_sessions import broker, channel, queue
 def test_a_node_that_did_not_know_that_it_is_the_controller_is_asked_again():
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("q", durable=True)
-    controller = cluster.administered.others.nodes
+    controller = cluster.administered.cluster.nodes
     asking = next(name for name in "abc" if name != controller.own_id)
-    deletions = broker(cluster, asking).others.deletions
-    position = broker(cluster, asking).others.delete_queue(queue(cluster, asking))
+    deletions = broker(cluster, asking).cluster.deletions
+    position = broker(cluster, asking).cluster.delete_queue(queue(cluster, asking))
     cluster.nodes[asking].turn()
     controller.is_controller = False
     for node, packet in cluster.packets_of(cluster.nodes[asking]):
         cluster.nodes[node].node.cluster.received(asking, packet, cluster.now)
     controller.is_controller = True
     cluster.run()
-    assert deletions.answered_up_to() < position
+    assert deletions.completed_up_to() < position
     cluster.advance(2.0)
     assert [broker(cluster, name).vhosts["/"].queues for name in "abc"] == [{}, {}, {}]
-    assert deletions.answered_up_to() == -1
+    assert deletions.completed_up_to() == -1
 
 
 @pytest.mark.parametrize("node", "bc")
@@ -35,7 +35,7 @@ def test_the_next_controller_deletes_what_the_one_before_did_not_hear_of(node):
     ch.peer.drop()
     cluster.advance(5.0)
     assert [broker(cluster, name).queues_by_id for name in "bc"] == [{}, {}]
-    assert broker(cluster, node).others.deletions.answered_up_to() == -1
+    assert broker(cluster, node).cluster.deletions.completed_up_to() == -1
 
 
 def test_a_controller_that_does_not_answer_yet_is_asked_once():
@@ -45,9 +45,9 @@ def test_a_controller_that_does_not_answer_yet_is_asked_once():
     cluster.late = {("c", "a")}
     ch.peer.drop()
     cluster.advance(0.5)
-    before = broker(cluster, "c").others.under_way("a")
+    before = broker(cluster, "c").cluster.bytes_in_flight("a")
     cluster.advance(2.0)
-    assert broker(cluster, "c").others.under_way("a") == before
+    assert broker(cluster, "c").cluster.bytes_in_flight("a") == before
     cluster.late = set()
     cluster.advance(0.5)
     assert broker(cluster, "a").queues_by_id == {}

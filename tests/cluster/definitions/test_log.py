@@ -2,20 +2,20 @@
 
 import pytest
 
-from amqbroker.cluster.definitions.commit import Controller, Progress
+from amqbroker.cluster.definitions.commit import ControllerState, MemberProgress
 from amqbroker.cluster.definitions.log import (
     NONE,
     TAIL_MAX,
     Change,
     DefinitionLog,
     Definitions,
-    Pending,
+    LogEntry,
     Version,
     pack_changes,
     read_changes,
 )
-from amqbroker.cluster.membership.in_sync import InSync
-from amqbroker.cluster.membership.register import GIVEN_UP_EPOCHS
+from amqbroker.cluster.membership.in_sync import InSyncSet
+from amqbroker.cluster.membership.register import TAKEOVER_EPOCH_SKIP
 
 
 class Values(Definitions):
@@ -25,9 +25,9 @@ class Values(Definitions):
         self.values, self.records, self.doubted = {}, {}, {}
         self.position = 0
 
-    def carry_out(self, changes):
+    def apply(self, changes):
         for change in changes:
-            if not self.is_sure:
+            if not self.is_committed:
                 self.doubted[change.key] = change.value
             elif change.value is None:
                 self.values.pop(change.key, None)
@@ -40,7 +40,7 @@ class Values(Definitions):
     def all(self):
         return [Change(key, value, False) for key, value in self.values.items()]
 
-    def remember(self, name, value, can_wait=False):
+    def write_local_record(self, name, value, can_wait=False):
         self.position += 1
         if value is None:
             self.records.pop(name, None)
@@ -57,7 +57,7 @@ def changes(**values):
 
 
 def pending(version, is_whole=False, **values):
-    return Pending(version, pack_changes(changes(**values)), is_whole)
+    return LogEntry(version, pack_changes(changes(**values)), is_whole)
 
 
 @pytest.fixture
@@ -69,7 +69,7 @@ def values():
 def member(values):
     """A node that stored all definitions of the first controller."""
     definition_log = DefinitionLog(values, NONE, [])
-    assert definition_log.take(NONE, pending(Version(1, 1), is_whole=True, a="1")) > 0
+    assert definition_log.append(NONE, pending(Version(1, 1), is_whole=True, a="1")) > 0
     assert not definition_log.is_complete()
     assert definition_log.commit(Version(1, 1))
     assert definition_log.is_complete()
@@ -87,10 +87,10 @@ def test_changes_are_the_same_when_they_were_packed():
 
 
 def test_a_member_takes_only_the_change_behind_its_newest(member, values):
-    assert member.take(Version(1, 2), pending(Version(1, 3), c="3")) == -1
-    assert str(member.known()) == "1.1"
-    assert member.take(Version(1, 1), pending(Version(1, 2), b="2")) > 0
-    assert str(member.known()) == "1.2"
+    assert member.append(Version(1, 2), pending(Version(1, 3), c="3")) == -1
+    assert str(member.known_version()) == "1.1"
+    assert member.append(Version(1, 1), pending(Version(1, 2), b="2")) > 0
+    assert str(member.known_version()) == "1.2"
     assert values.values == {b"a": b"1"}
     assert not member.commit(Version(1, 1))
     assert member.commit(Version(1, 2))
@@ -101,12 +101,12 @@ def test_a_member_takes_only_the_change_behind_its_newest(member, values):
 def test_a_node_that_starts_has_what_was_pending_and_needs_all_once(member, values):
     # More than nine: their names are not in the order of their age.
     for number in range(2, 13):
-        member.take(Version(1, number - 1), pending(Version(1, number), b=str(number)))
+        member.append(Version(1, number - 1), pending(Version(1, number), b=str(number)))
     again = DefinitionLog.recover(values, dict(values.records))
     assert str(again.newest) == "1.12"
     assert str(again.applied) == "1.1"
-    assert again.known().is_same(NONE)
-    assert again.take(Version(1, 12), pending(Version(1, 13), b="no")) == -1
+    assert again.known_version().is_same(NONE)
+    assert again.append(Version(1, 12), pending(Version(1, 13), b="no")) == -1
     again.begin_epoch(2)
     assert values.doubted == {b"b": b"12"}
     assert str(again.newest) == "2.13"
@@ -114,8 +114,8 @@ def test_a_node_that_starts_has_what_was_pending_and_needs_all_once(member, valu
 
 
 def test_all_definitions_replace_whatever_was_pending(member, values):
-    member.take(Version(1, 1), pending(Version(1, 2), b="2"))
-    member.take(NONE, pending(Version(2, 3), is_whole=True, c="3"))
+    member.append(Version(1, 1), pending(Version(1, 2), b="2"))
+    member.append(NONE, pending(Version(2, 3), is_whole=True, c="3"))
     assert [str(each.version) for each in member.pending] == ["2.3"]
     member.commit(Version(2, 3))
     assert values.values == {b"c": b"3"}
@@ -130,8 +130,8 @@ def controller(values, epoch=1):
 
 def change(definition_log, values, **named):
     """The controller carries it out at once."""
-    values.carry_out(changes(**named))
-    return definition_log.changed(changes(**named))
+    values.apply(changes(**named))
+    return definition_log.log_applied(changes(**named))
 
 
 def test_whoever_lacks_some_changes_gets_those_and_others_get_all(values):
@@ -146,7 +146,7 @@ def test_whoever_lacks_some_changes_gets_those_and_others_get_all(values):
     ]
     for version in (NONE, Version(3, 2)):
         ((before, whole),) = definition_log.since(version)
-        assert (before.is_same(NONE), whole.is_whole, str(whole.version)) == (True, True, "1.4")
+        assert (before.is_same(NONE), whole.is_snapshot, str(whole.version)) == (True, True, "1.4")
         assert [each.value for each in read_changes(whole.changes)] == [b"2"]
 
 
@@ -157,7 +157,7 @@ def test_a_new_controller_begins_with_all_definitions_for_those_who_missed_some(
     definition_log.begin_epoch(2)
     assert [str(each.version) for _, each in definition_log.since(Version(1, 2))] == ["2.3"]
     ((_, whole),) = definition_log.since(Version(1, 1))
-    assert whole.is_whole
+    assert whole.is_snapshot
 
 
 def test_old_changes_are_forgotten(values):
@@ -165,14 +165,14 @@ def test_old_changes_are_forgotten(values):
     for number in range(TAIL_MAX + 1):
         change(definition_log, values, a=str(number))
     assert len(definition_log.tail) == TAIL_MAX
-    assert definition_log.since(Version(1, 1))[0][1].is_whole
+    assert definition_log.since(Version(1, 1))[0][1].is_snapshot
     assert len(definition_log.since(Version(1, 2))) == TAIL_MAX
 
 
 def test_a_plan_is_part_of_all_definitions_and_holds_later(values):
     definition_log = controller(values)
     change(definition_log, values, a="1", b="1")
-    definition_log.plan(changes(a="2", gone="2"))
+    definition_log.propose(changes(a="2", gone="2"))
     assert values.values[b"a"] == b"1"
     ((_, whole),) = definition_log.since(NONE)
     assert {each.key: each.value for each in read_changes(whole.changes)} == {
@@ -188,7 +188,7 @@ def test_a_plan_is_part_of_all_definitions_and_holds_later(values):
 def test_a_plan_for_what_is_deleted_meanwhile_comes_to_nothing(values):
     definition_log = controller(values)
     change(definition_log, values, a="1", b="1")
-    definition_log.plan(changes(a="2", b="2"))
+    definition_log.propose(changes(a="2", b="2"))
     change(definition_log, values, a=None)
     change(definition_log, values, a="new")
     again = DefinitionLog.recover(values, dict(values.records))
@@ -197,18 +197,18 @@ def test_a_plan_for_what_is_deleted_meanwhile_comes_to_nothing(values):
         assert values.values == {b"a": b"new", b"b": b"2"}
 
 
-@pytest.mark.parametrize("epochs", [1, GIVEN_UP_EPOCHS - 1, GIVEN_UP_EPOCHS])
+@pytest.mark.parametrize("epochs", [1, TAKEOVER_EPOCH_SKIP - 1, TAKEOVER_EPOCH_SKIP])
 def test_a_controller_knows_whether_an_operator_gave_definitions_up(values, epochs):
     definition_log = controller(values, 7)
     definition_log.begin_epoch(7 + epochs)
-    assert definition_log.has_given_up == (epochs == GIVEN_UP_EPOCHS)
+    assert definition_log.was_forced == (epochs == TAKEOVER_EPOCH_SKIP)
 
 
 def test_a_node_with_definitions_that_nobody_else_has_is_no_new_one(values):
     definition_log = controller(values)
-    definition_log.spoil()
+    definition_log.mark_diverged()
     assert not definition_log.newest.is_same(NONE)
-    assert definition_log.known().is_same(NONE)
+    assert definition_log.known_version().is_same(NONE)
     assert not DefinitionLog.recover(values, dict(values.records)).newest.is_same(NONE)
 
 
@@ -216,18 +216,21 @@ def test_a_node_with_definitions_that_nobody_else_has_is_no_new_one(values):
 
 
 def test_whom_the_authority_was_asked_for_counts_until_its_next_version():
-    in_sync = InSync(3, frozenset("ab"))
-    in_sync.ask(frozenset("ac"))
+    in_sync = InSyncSet(3, frozenset("ab"))
+    in_sync.propose(frozenset("ac"))
     assert in_sync.all() == frozenset("abc")
-    assert not in_sync.learn(3, frozenset("a"))
+    assert not in_sync.update(3, frozenset("a"))
     assert in_sync.all() == frozenset("abc")
-    assert in_sync.learn(4, frozenset("a"))
+    assert in_sync.update(4, frozenset("a"))
     assert in_sync.all() == frozenset("a")
 
 
 def test_a_change_is_committed_when_all_who_count_have_it():
-    controller = Controller(2)
-    controller.members = {"a": Progress(Version(2, 5), NONE), "b": Progress(Version(2, 4), NONE)}
+    controller = ControllerState(2)
+    controller.members = {
+        "a": MemberProgress(Version(2, 5), NONE),
+        "b": MemberProgress(Version(2, 4), NONE),
+    }
     assert str(controller.newest_committed("ab")) == "2.4"
     assert str(controller.newest_committed("a")) == "2.5"
     assert controller.newest_committed("abc").is_same(NONE)
@@ -238,18 +241,21 @@ def test_a_change_is_committed_when_all_who_count_have_it():
 
 
 def test_a_client_is_told_when_all_who_count_have_applied_a_change():
-    controller = Controller(2)
-    controller.members = {"a": Progress(NONE, Version(2, 5)), "b": Progress(NONE, Version(2, 4))}
+    controller = ControllerState(2)
+    controller.members = {
+        "a": MemberProgress(NONE, Version(2, 5)),
+        "b": MemberProgress(NONE, Version(2, 4)),
+    }
     controller.waiting.extend([(Version(2, 4), 10), (Version(2, 5), 11), (Version(2, 6), 12)])
-    controller.answer("ab")
+    controller.drop_applied("ab")
     assert controller.applied_up_to() == 10
-    controller.answer("abc")
+    controller.drop_applied("abc")
     assert controller.applied_up_to() == 10
-    controller.answer("a")
+    controller.drop_applied("a")
     assert controller.applied_up_to() == 11
     controller.members["a"].applied = Version(3, 1)
-    controller.answer("a")
+    controller.drop_applied("a")
     assert controller.applied_up_to() == 11
     controller.members["a"].applied = Version(2, 6)
-    controller.answer("a")
+    controller.drop_applied("a")
     assert controller.applied_up_to() == -1

@@ -1,55 +1,55 @@
 """Acknowledgements and flow control on a link between two nodes."""
 
-from amqbroker.cluster.links.link import UNANSWERED_BYTES_MAX, UNDER_WAY_BYTES_MAX, Link
+from amqbroker.cluster.links.link import IN_FLIGHT_BYTES_MAX, UNACKED_BYTES_MAX, Link
 from amqbroker.cluster.links.packets import Packet, PacketReader
 
 
 def take(link, position=1):
-    (packet,) = PacketReader().receive(link.take(position, 5.0))
+    (packet,) = PacketReader().receive(link.take_packet(position, 5.0))
     return packet
 
 
 def carry_out(link, theirs, ours, *, is_awaited=True, size=100):
     packet = Packet(theirs, 0, 0, 0)
     packet.size = size
-    link.carried_out(packet, ours, is_awaited=is_awaited)
+    link.record_processed(packet, ours, is_awaited=is_awaited)
 
 
 def test_a_link_is_full_until_the_other_node_has_seen_enough():
     link = Link("b", 0.0)
     for position in (1, 2):
-        link.send(9, bytes(UNDER_WAY_BYTES_MAX // 2 - 5))
+        link.send(9, bytes(IN_FLIGHT_BYTES_MAX // 2 - 5))
         assert not link.is_full()
         take(link, position)
     link.send(9, b"")
     assert link.is_full()
-    link.heard(Packet(1, 1, 0, 0))
+    link.record_acks(Packet(1, 1, 0, 0))
     assert not link.is_full()
     # Nobody goes back.
-    link.heard(Packet(1, 0, 0, 0))
-    assert link.their_seen == 1
-    link.send(9, bytes(UNDER_WAY_BYTES_MAX // 2))
+    link.record_acks(Packet(1, 0, 0, 0))
+    assert link.peer_seen == 1
+    link.send(9, bytes(IN_FLIGHT_BYTES_MAX // 2))
     assert link.is_full()
 
 
 def test_answers_say_what_is_on_disk_and_what_is_done():
     link = Link("b", 0.0)
-    assert not link.wants_answer
+    assert not link.ack_due
     for theirs, ours in ((10, 1), (11, 2), (12, 3)):
         carry_out(link, theirs, ours)
     packet = take(link)
     assert (packet.seen, packet.stored, packet.done) == (12, 0, 0)
-    assert (link.wants_answer, link.sent_at) == (False, 5.0)
-    link.reached(0, 0)
-    assert not link.wants_answer
-    link.reached(2, 1)
-    assert link.wants_answer
+    assert (link.ack_due, link.sent_at) == (False, 5.0)
+    link.advance_acks(0, 0)
+    assert not link.ack_due
+    link.advance_acks(2, 1)
+    assert link.ack_due
     packet = take(link)
     assert (packet.seen, packet.stored, packet.done) == (12, 11, 10)
-    link.reached(2, 1)
-    assert not link.wants_answer
+    link.advance_acks(2, 1)
+    assert not link.ack_due
     # What is done is on disk as well.
-    link.reached(2, 3)
+    link.advance_acks(2, 3)
     packet = take(link)
     assert (packet.seen, packet.stored, packet.done) == (12, 12, 12)
 
@@ -57,19 +57,19 @@ def test_answers_say_what_is_on_disk_and_what_is_done():
 def test_an_answer_that_nobody_waits_for_comes_with_the_next_packet():
     link = Link("b", 0.0)
     carry_out(link, 10, 1, is_awaited=False)
-    link.reached(1, 1)
+    link.advance_acks(1, 1)
     assert not link.is_due()
     link.send(9, b"")
     assert link.is_due()
     packet = take(link)
     assert (packet.seen, packet.stored, packet.done) == (10, 10, 10)
     # The other node counts what is under way.
-    carry_out(link, 11, 2, is_awaited=False, size=UNANSWERED_BYTES_MAX)
+    carry_out(link, 11, 2, is_awaited=False, size=UNACKED_BYTES_MAX)
     assert not link.is_due()
     carry_out(link, 12, 2, is_awaited=False, size=1)
     assert link.is_due()
     take(link)
-    link.reached(2, 2)
+    link.advance_acks(2, 2)
     assert not link.is_due()
 
 
@@ -79,10 +79,10 @@ def test_an_answer_is_awaited_whatever_came_since():
     carry_out(link, 11, 2, is_awaited=False)
     take(link)
     for stored, done in ((1, 0), (1, 1)):
-        link.reached(stored, done)
+        link.advance_acks(stored, done)
         assert link.is_due()
         take(link)
-    link.reached(2, 2)
+    link.advance_acks(2, 2)
     assert not link.is_due()
 
 
@@ -91,7 +91,7 @@ def test_a_message_that_can_wait_makes_no_packet():
     link.send_later(9, b"first")
     link.send_later(9, b"second")
     assert not link.is_due()
-    link.hurry()
+    link.flush_deferred()
     assert link.is_due()
     assert [body for _, body in take(link).messages] == [b"first", b"second"]
     link.send_later(9, b"first")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from amqbroker.cluster.membership.clock import QUESTIONS_MAX, ClockComparison
+from amqbroker.cluster.membership.clock import REQUESTS_MAX, ClockComparison
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_sessions import broker
 
@@ -29,27 +29,27 @@ def test_a_late_greeting_does_not_set_the_clock_wrong(off_s):
 @pytest.mark.parametrize(("controller_s", "correction_s"), [(9, -1), (10, 0), (12, 0), (15, 3)])
 def test_the_clock_moves_by_the_least_that_explains_the_answer(controller_s, correction_s):
     clock = ClockComparison()
-    clock.begin()
-    assert clock.correction_s(clock.ask(10.0), controller_s, 12.0) == correction_s
+    clock.restart()
+    assert clock.correction_s(clock.start_request(10.0), controller_s, 12.0) == correction_s
 
 
 def test_an_answer_from_before_the_last_greeting_is_ignored():
     clock = ClockComparison()
-    clock.begin()
-    old = clock.ask(10.0)
-    clock.begin()
+    clock.restart()
+    old = clock.start_request(10.0)
+    clock.restart()
     assert clock.correction_s(old, 10.0, 20.0) == 0
-    clock.ask(20.0)
+    clock.start_request(20.0)
     assert clock.correction_s(old, 10.0, 20.0) == 0
     assert not clock.is_due()
 
 
-@pytest.mark.parametrize(("round_trip_s", "questions"), [(0.001, 1), (0.5, QUESTIONS_MAX)])
+@pytest.mark.parametrize(("round_trip_s", "questions"), [(0.001, 1), (0.5, REQUESTS_MAX)])
 def test_a_node_asks_until_an_answer_comes_quickly(round_trip_s, questions):
     clock = ClockComparison()
-    clock.begin()
+    clock.restart()
     asked = 0
     while clock.is_due():
-        clock.correction_s(clock.ask(1.0), 1.0, 1.0 + round_trip_s)
+        clock.correction_s(clock.start_request(1.0), 1.0, 1.0 + round_trip_s)
         asked += 1
     assert asked == questions

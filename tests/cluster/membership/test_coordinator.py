@@ -3,9 +3,9 @@
 import anyio
 import pytest
 
-from amqbroker.cluster.membership.coordinator import CoordinatorError, Found
-from amqbroker.cluster.membership.in_memory import CoordinatorInMemory, Shelf
-from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperAccess
+from amqbroker.cluster.membership.coordinator import CoordinatorError, VersionedValue
+from amqbroker.cluster.membership.in_memory import InMemoryCoordinator, InMemoryStore
+from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperSettings
 from tests.cluster.real_zookeeper import RealZooKeeper, is_installed
 
 
@@ -13,16 +13,16 @@ class InMemory:
     """Coordinators that share a shelf."""
 
     def __init__(self):
-        self.shelf = Shelf()
+        self.shelf = InMemoryStore()
 
     def access(self):
-        return CoordinatorInMemory(self.shelf)
+        return InMemoryCoordinator(self.shelf)
 
     def go_away(self):
-        self.shelf.is_away = True
+        self.shelf.is_unavailable = True
 
     def come_back(self):
-        self.shelf.is_away = False
+        self.shelf.is_unavailable = False
 
 
 class Real:
@@ -33,7 +33,7 @@ class Real:
         self.paths = 0
 
     def access(self):
-        return ZooKeeper(ZooKeeperAccess(self.server.hosts, f"/amqbroker/test-{self.paths}"))
+        return ZooKeeper(ZooKeeperSettings(self.server.hosts, f"/amqbroker/test-{self.paths}"))
 
     def go_away(self):
         self.server.kill()
@@ -99,11 +99,11 @@ def test_one_of_two_writes_of_a_version_wins(world):
         assert await first.read() is None
         assert await first.write(b"one", 1)
         assert not await second.write(b"other", 1)
-        assert await second.read() == Found(b"one", 1)
+        assert await second.read() == VersionedValue(b"one", 1)
         assert await second.write(b"two", 2)
         assert not await first.write(b"late", 2)
         assert not await first.write(b"early", 4)
-        assert await first.read() == Found(b"two", 2)
+        assert await first.read() == VersionedValue(b"two", 2)
         await first.close()
         await second.close()
 
@@ -120,7 +120,7 @@ def test_who_is_away_gives_no_answer_and_loses_nothing(world):
         with pytest.raises(CoordinatorError):
             await coordinator.write(b"lost", 2)
         world.come_back()
-        assert await until_it_answers(coordinator) == Found(b"kept", 1)
+        assert await until_it_answers(coordinator) == VersionedValue(b"kept", 1)
         await coordinator.close()
         with pytest.raises(CoordinatorError):
             await coordinator.read()

@@ -11,8 +11,8 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError, NotEmptyError
 from kazoo.security import make_digest_acl
 
-from amqbroker.cluster.membership.coordinator import CoordinatorError, Found
-from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperAccess
+from amqbroker.cluster.membership.coordinator import CoordinatorError, VersionedValue
+from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperSettings
 from amqbroker.config import Tls
 from amqbroker.server.tls import make_client_context
 from tests.cluster.processes import Processes
@@ -85,15 +85,15 @@ def test_a_server_that_hangs_is_left_for_another_one(tmp_path):
             (used,) = (number for number in range(3) if servers.connections(number) == 1)
             servers.hang(used)
             with anyio.fail_after(8):
-                assert await read(coordinator) == Found(b"kept", 1)
+                assert await read(coordinator) == VersionedValue(b"kept", 1)
 
-        ask(ZooKeeper(ZooKeeperAccess(servers.hosts, "/amqbroker/east")), question, 30)
+        ask(ZooKeeper(ZooKeeperSettings(servers.hosts, "/amqbroker/east")), question, 30)
 
 
 def test_a_server_that_refused_a_user_is_asked_again(tmp_path):
     provider = "-Dzookeeper.DigestAuthenticationProvider.enabled"
     with running(tmp_path, options=[f"{provider}=false"]) as server:
-        access = ZooKeeperAccess(server.hosts, "/amqbroker/east", "ann", "secret")
+        access = ZooKeeperSettings(server.hosts, "/amqbroker/east", "ann", "secret")
 
         async def question(coordinator):
             said = await trouble(coordinator)
@@ -159,7 +159,7 @@ def test_a_node_without_a_certificate_learns_why_it_is_refused(secure):
 def refused(secure, authorities):
     """Why a node that believes these authorities gets no answer."""
     context = partial(make_client_context, Tls(ca_certificates=authorities))
-    access = ZooKeeperAccess(secure.secure_host, "/amqbroker/east", "ann", "secret", context)
+    access = ZooKeeperSettings(secure.secure_host, "/amqbroker/east", "ann", "secret", context)
     return ask(ZooKeeper(access), trouble)
 
 
@@ -173,7 +173,7 @@ def written(server, path, user="", data=b"new"):
         found = await coordinator.read()
         return await coordinator.write(data, 1 if found is None else found.version + 1)
 
-    access = ZooKeeperAccess(server.hosts, path, user, "secret" if user else "")
+    access = ZooKeeperSettings(server.hosts, path, user, "secret" if user else "")
     try:
         return ask(ZooKeeper(access), question)
     except CoordinatorError as error:

@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from amqbroker.cluster.membership import zookeeper
-from amqbroker.cluster.membership.coordinator import CoordinatorError, Found
-from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperAccess
+from amqbroker.cluster.membership.coordinator import CoordinatorError, VersionedValue
+from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperSettings
 from amqbroker.server.tls import TlsError
 
 CLOSE = b""
@@ -30,7 +30,7 @@ def answer(number, body=b"", code=0):
 SYNCED = answer(1, blob(b"/amqbroker/east"))
 NODE = blob(b"kept") + bytes(32) + struct.pack(">i", 6) + bytes(32)
 GOOD = [session(), SYNCED, answer(2, NODE), CLOSE]
-FOUND = Found(b"kept", 7)
+FOUND = VersionedValue(b"kept", 7)
 
 
 @asynccontextmanager
@@ -61,7 +61,7 @@ async def serving(*scripts, host="127.0.0.1"):
 @asynccontextmanager
 async def opened(*hosts):
     """A node's access to these servers."""
-    coordinator = ZooKeeper(ZooKeeperAccess(",".join(hosts), "/amqbroker/east"))
+    coordinator = ZooKeeper(ZooKeeperSettings(",".join(hosts), "/amqbroker/east"))
     await coordinator.open()
     try:
         async with asyncio.timeout(15):
@@ -122,7 +122,7 @@ def test_a_question_that_was_given_up_leaves_no_answer_for_the_next():
 
 
 def test_a_silent_server_is_left_for_another_and_avoided(monkeypatch):
-    monkeypatch.setattr(zookeeper, "ANSWER_S", 0.5)
+    monkeypatch.setattr(zookeeper, "REQUEST_TIMEOUT_S", 0.5)
     monkeypatch.setattr(zookeeper.random, "randrange", lambda _: 0)
 
     async def test():
@@ -146,7 +146,7 @@ def test_a_certificate_that_cannot_be_read_is_the_reason():
 
     async def test():
         async with serving() as (address, writers):
-            coordinator = ZooKeeper(ZooKeeperAccess(address, "/amqbroker/east", tls=context))
+            coordinator = ZooKeeper(ZooKeeperSettings(address, "/amqbroker/east", tls=context))
             await coordinator.open()
             with pytest.raises(CoordinatorError, match=r"cluster.zookeeper.tls.certificate: it is"):
                 await coordinator.read()

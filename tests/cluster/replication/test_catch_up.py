@@ -7,7 +7,12 @@ import pytest
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packets import PacketReader
 from amqbroker.cluster.replication.append import Append
-from amqbroker.cluster.replication.catch_up import STEP_BYTES, UNDER_WAY_BYTES, IdFeed, Missing
+from amqbroker.cluster.replication.catch_up import (
+    IN_FLIGHT_BYTES_MAX,
+    STEP_BYTES,
+    IdTransfer,
+    MissingMessages,
+)
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.memory import READ_BYTES
 from amqbroker.queues.paging import READ_ATTEMPTS_MAX
@@ -32,7 +37,7 @@ def leader():
     for number in range(COUNT):
         ch.publish(b"%1000d" % number, key="q")
     ch.expect_confirms(COUNT)
-    cluster.first = min(queue(cluster, "b").line.log.witness.indexes())[0]
+    cluster.first = min(queue(cluster, "b").line.log.observer.indexes())[0]
     ch.ack(ch.must_get("q").method.delivery_tag)
     cluster.is_busy = True
     cluster.nodes["b"].node.cluster.take_outputs(cluster.now)
@@ -46,18 +51,18 @@ def fed(cluster, *ranges):
 
 def appends(cluster, *ranges):
     """The messages that the mirror on `c` gets if it lacks these, and is there to get them."""
-    led = broker(cluster, "b").others.led
+    led = broker(cluster, "b").cluster.led
     (lead,) = led.queues.values()
-    copy = queue(cluster, "b").line.log.witness
+    copy = queue(cluster, "b").line.log.observer
     missing = [(cluster.first + begin, cluster.first + end) for begin, end in ranges]
-    led.catch_ups.begin(lead.mirrors["c"], [Missing(copy, missing, [])])
+    led.catch_ups.begin(lead.mirrors["c"], [MissingMessages(copy, missing, [])])
     reader, found = PacketReader(), []
     for _ in range(20):
         cluster.nodes["b"].turn()
         for node, data in cluster.nodes["b"].node.cluster.take_outputs(cluster.now):
             for packet in reader.receive(data) if node == "c" else ():
                 found += [Append(body) for kind, body in packet.messages if kind == protocol.APPEND]
-    assert all(each.is_fed for each in found)
+    assert all(each.is_catch_up for each in found)
     return found
 
 
@@ -92,36 +97,36 @@ def test_a_mirror_learns_how_often_messages_came_back(leader):
 
 
 def test_a_mirror_that_left_gets_nothing(leader):
-    led = broker(leader, "b").others.led
+    led = broker(leader, "b").cluster.led
     (lead,) = led.queues.values()
     mirror = lead.mirrors["c"]
-    copy = queue(leader, "b").line.log.witness
-    led.catch_ups.begin(mirror, [Missing(copy, copy.indexes(), [])])
-    lead.lost("c")
+    copy = queue(leader, "b").line.log.observer
+    led.catch_ups.begin(mirror, [MissingMessages(copy, copy.indexes(), [])])
+    lead.remove_mirror("c")
     size = mirror.link.writer.size()
     leader.nodes["b"].turn()
     assert mirror.link.writer.size() - size < 100
 
 
 def test_only_so_much_is_under_way_to_one_node(leader):
-    led = broker(leader, "b").others.led
+    led = broker(leader, "b").cluster.led
     (lead,) = led.queues.values()
     mirror = lead.mirrors["c"]
     catch_ups = led.catch_ups
-    position = mirror.link.their_stored + 1
-    catch_ups._in_flight["c"] = deque([(int(position), UNDER_WAY_BYTES - 1)])
+    position = mirror.link.peer_stored + 1
+    catch_ups._in_flight["c"] = deque([(int(position), IN_FLIGHT_BYTES_MAX - 1)])
     assert catch_ups._has_capacity(mirror)
     catch_ups._in_flight["c"].append((int(position) + 1, 1))
     assert not catch_ups._has_capacity(mirror)
-    mirror.link.their_stored = position
+    mirror.link.peer_stored = position
     assert catch_ups._has_capacity(mirror)
-    mirror.link.is_clogged = True
+    mirror.link.is_socket_full = True
     assert not catch_ups._has_capacity(mirror)
 
 
 def test_a_mirror_gets_no_messages_that_are_acknowledged_while_they_are_read(leader):
     """It has heard of the acknowledgements already, and the file of these messages is to go."""
-    node, copy = leader.nodes["b"], queue(leader, "b").line.log.witness
+    node, copy = leader.nodes["b"], queue(leader, "b").line.log.observer
     read = node._read
     leader.is_busy = False
     ch = channel(leader, "b")
@@ -169,7 +174,7 @@ def test_a_mirror_gets_all_but_the_messages_that_cannot_be_read(leader, is_damag
 
 @pytest.mark.parametrize("is_readable", [True, False])
 def test_a_message_that_came_again_is_between_those_of_its_segment(leader, is_readable):
-    copy = queue(leader, "b").line.log.witness
+    copy = queue(leader, "b").line.log.observer
     copy.drop(leader.first + 5, leader.first + 5)
     copy.put(make_message(b"5"), leader.first + 5, 0, 0)
     leader.nodes["b"].turn()
@@ -222,7 +227,7 @@ def test_a_mirror_learns_how_often_messages_came_back_while_it_was_away(is_small
     cluster.advance(0.5)
     cluster.cuts = set()
     cluster.advance(2.0)
-    copy = queue(cluster, "c").line.log.witness
+    copy = queue(cluster, "c").line.log.observer
     assert bool(copy.line.log.backlog.segments) == is_small
     first = copy.indexes()[0][0]
     assert [copy.deliveries_of(first + place) for place in range(11)] == [1] * 10 + [0]
@@ -235,7 +240,7 @@ def test_a_mirror_lets_go_of_a_priority_that_its_leader_does_not_know():
     cluster.advance(1.0)
     cluster.cuts = {frozenset("bc")}
     cluster.run()
-    attach(queue(cluster, "c").level(3), None).put(make_message(), 0, 0, 0)
+    attach(queue(cluster, "c").line_for_priority(3), None).put(make_message(), 0, 0, 0)
     cluster.cuts = set()
     cluster.advance(2.0)
     assert in_sync(cluster) == "abc"
@@ -245,8 +250,8 @@ def test_a_mirror_lets_go_of_a_priority_that_its_leader_does_not_know():
 def test_remembered_ids_go_to_a_mirror_in_pieces():
     cluster = MemoryCluster()
     declared(cluster, "b")
-    (lead,) = broker(cluster, "b").others.led.queues.values()
-    feed = IdFeed(lead.mirrors["c"], [bytes(STEP_BYTES // 2)] * 5)
+    (lead,) = broker(cluster, "b").cluster.led.queues.values()
+    feed = IdTransfer(lead.mirrors["c"], [bytes(STEP_BYTES // 2)] * 5)
     sizes = []
     while not feed.is_done():
         sizes.append(feed.step() // (STEP_BYTES // 2))

@@ -12,7 +12,7 @@ from tests.cluster.test_sessions import broker, channel
 def endangered(cluster, *, can_change):
     """The queues that need `b`."""
     found = broker(cluster, "b")
-    queues = endangered_queues(found, found.others.nodes, can_change=can_change)
+    queues = endangered_queues(found, found.cluster.nodes, can_change=can_change)
     return sorted(each.name for each in queues)
 
 

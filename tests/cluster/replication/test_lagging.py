@@ -2,7 +2,7 @@
 
 import pytest
 
-from amqbroker.cluster.replication.lagging import queues_behind
+from amqbroker.cluster.replication.lagging import lagging_queues
 from amqbroker.management.policies import set_policy
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_mirrored import QUORUM
@@ -11,7 +11,7 @@ from tests.cluster.test_sessions import broker, channel
 
 def behind(cluster, name):
     found = broker(cluster, name)
-    return sorted(each.name for each in queues_behind(found, found.others.nodes))
+    return sorted(each.name for each in lagging_queues(found, found.cluster.nodes))
 
 
 @pytest.mark.parametrize(("away_s", "replication"), [(5.0, "sync"), (5.0, "async"), (70.0, "sync")])
@@ -19,7 +19,7 @@ def test_a_returning_node_is_behind_until_it_is_in_sync(away_s, replication):
     cluster = MemoryCluster(front="a")
     definition = {"ha-mode": "all", "replication": replication}
     set_policy(cluster.administered, "/", "all", "^all", definition)
-    cluster.front.is_draining = cluster.front.node.broker.others.is_draining = False
+    cluster.front.is_draining = cluster.front.node.broker.cluster.is_draining = False
     cluster.advance(2.0)
     ch = channel(cluster, "a")
     ch.declare_queue("all", durable=True)

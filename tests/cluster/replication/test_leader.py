@@ -10,20 +10,23 @@ from tests.cluster.test_sessions import broker
 def test_messages_are_confirmed_up_to_the_slowest_disk():
     cluster = MemoryCluster()
     declared(cluster, "b")
-    led = broker(cluster, "b").others.led
+    led = broker(cluster, "b").cluster.led
     assert led.confirmed_up_to() == -1
     first, second = led.nodes.links.values()
-    first.must_store, second.must_store = first.their_stored + 5, second.their_stored + 9
-    assert led.confirmed_up_to() == min(first.their_stored, second.their_stored)
-    first.their_stored = first.must_store
-    assert led.confirmed_up_to() == second.their_stored
+    first.required_position, second.required_position = (
+        first.peer_stored + 5,
+        second.peer_stored + 9,
+    )
+    assert led.confirmed_up_to() == min(first.peer_stored, second.peer_stored)
+    first.peer_stored = first.required_position
+    assert led.confirmed_up_to() == second.peer_stored
     (queue,) = led.queues.values()
-    assert queue.has_stored(second.their_stored)
-    assert not queue.has_stored(second.must_store)
-    second.their_stored = second.must_store
-    assert queue.has_stored(second.must_store)
+    assert queue.has_stored(second.peer_stored)
+    assert not queue.has_stored(second.required_position)
+    second.peer_stored = second.required_position
+    assert queue.has_stored(second.required_position)
     queue.missing_since = 3
-    assert not queue.has_stored(second.must_store)
+    assert not queue.has_stored(second.required_position)
     led.incomplete[queue.queue.id] = queue
     assert led.confirmed_up_to() == 2
 
@@ -62,8 +65,8 @@ def test_a_mirror_keeps_a_message_until_its_disk_has_the_one_that_pushed_it_out(
 
 def test_a_node_that_is_drained_waits_for_no_queue_that_it_alone_has():
     cluster = MemoryCluster()
-    led = broker(cluster, "b").others.led
+    led = broker(cluster, "b").cluster.led
     declared(cluster, "b", "own", **{"x-quorum-initial-group-size": 1})
-    assert not led.could_be_led_by_others()
+    assert not led.has_in_sync_mirrors()
     declared(cluster, "b")
-    assert led.could_be_led_by_others()
+    assert led.has_in_sync_mirrors()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from amqbroker.cluster.links.packing import Unpacker, packed
+from amqbroker.cluster.links.packing import Unpacker, pack_integers
 from amqbroker.cluster.replication.mirror import _is_settling
 from amqbroker.management.policies import set_policy
 from tests.cluster.nodes import MemoryCluster
@@ -49,7 +49,7 @@ def test_a_mirror_that_was_asked_twice_knows_all_publishes(cluster):
     copied = queue(cluster, "c")
     cluster.slow_disks = set()
     cluster.until(lambda: not _is_settling(copied))
-    broker(cluster, "c").others.mirrored.on_follow("b", Unpacker(packed(copied.id, 0)))
+    broker(cluster, "c").cluster.mirrored.on_follow("b", Unpacker(pack_integers(copied.id, 0)))
     channel(cluster, "b").fill("q", b"3")
     cluster.advance(1.0)
     ch = channel(cluster, "a")
@@ -68,8 +68,8 @@ def test_a_mirror_that_has_lost_its_messages_is_not_in_sync_until_it_has_them_ag
     copied = queue(cluster, "c")
     cluster.cuts = {frozenset("bc")}
     cluster.run()
-    copied.line.log.witness.clear()
-    broker(cluster, "c").others.mirrored.note_lost(copied)
+    copied.line.log.observer.clear()
+    broker(cluster, "c").cluster.mirrored.mark_replica_lost(copied)
     cluster.advance(0.2)
     assert in_sync(cluster) == "ab"
     cluster.cuts = set()

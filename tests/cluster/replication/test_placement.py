@@ -4,7 +4,7 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.admin.commands.cluster import refusal_warning
-from amqbroker.cluster.replication.placement import REPLACE_S
+from amqbroker.cluster.replication.placement import REPLACE_AFTER_S
 from amqbroker.management.policies import set_policy
 from tests.cluster.nodes import ClusterNode, MemoryCluster
 from tests.cluster.test_mirrored import QUORUM, bodies, declared, in_sync
@@ -14,15 +14,15 @@ from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
 def test_a_decision_that_came_to_nothing_is_forgotten():
     cluster = MemoryCluster()
     declared(cluster, "b")
-    placements, found = broker(cluster, "a").others.placements, queue(cluster, "a")
+    placements, found = broker(cluster, "a").cluster.placements, queue(cluster, "a")
     cluster.cuts = {frozenset("ab"), frozenset("ac")}
     cluster.run()
     placement = found.placement
     # More of them than the next controllers make.
     for _ in range(20):
         placement = placement.next(["b"], ["b"])
-        placements.plan(found, placement)
-    assert placements.decided(found).copies == ["b"]
+        placements.propose(found, placement)
+    assert placements.latest(found).replicas == ["b"]
     cluster.advance(10.0)
     cluster.cuts = set()
     cluster.advance(10.0)
@@ -34,7 +34,7 @@ def test_a_decision_that_came_to_nothing_is_forgotten():
         if not own.is_controller:
             stopped.start()
             cluster.advance(5.0)
-    assert placements.decided(found).copies == found.placement.copies != ["b"]
+    assert placements.latest(found).replicas == found.placement.replicas != ["b"]
 
 
 def test_a_node_keeps_its_copy_until_those_that_are_to_have_one_do():
@@ -52,10 +52,10 @@ def test_a_node_keeps_its_copy_until_those_that_are_to_have_one_do():
     cluster.cuts = {frozenset("bd")}
     place("b", "d")
     cluster.advance(1.0)
-    assert queue(cluster, "a").placement.copies == ["b", "d", "c"]
+    assert queue(cluster, "a").placement.replicas == ["b", "d", "c"]
     cluster.cuts = set()
     cluster.advance(2.0)
-    assert queue(cluster, "a").placement.copies == ["b", "d"]
+    assert queue(cluster, "a").placement.replicas == ["b", "d"]
 
 
 def test_a_new_controller_decides_again_what_the_one_before_did_not_commit():
@@ -69,7 +69,7 @@ def test_a_new_controller_decides_again_what_the_one_before_did_not_commit():
     cluster.advance(5.0)
     assert in_sync(cluster) == "b"
     cluster.nodes["c"].start()
-    cluster.until(lambda: broker(cluster, "b").others.cluster.commits.log.pending)
+    cluster.until(lambda: broker(cluster, "b").cluster.cluster.commits.log.pending)
     cluster.nodes["a"].stop()
     assert in_sync(cluster, "b") == "b"
     cluster.advance(8.0)
@@ -80,8 +80,8 @@ def test_the_last_node_in_sync_leads_what_is_left_if_it_has_lost_messages():
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("q", durable=True)
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "exactly", "ha-params": 1})
-    placements = broker(cluster, "a").others.placements
-    placements.force(queue(cluster, "a"), "b")
+    placements = broker(cluster, "a").cluster.placements
+    placements.force_leader(queue(cluster, "a"), "b")
     cluster.advance(1.0)
     placement = queue(cluster, "a").placement
     assert placement.in_sync == ["b"]
@@ -107,7 +107,7 @@ def lose(cluster, names):
     for name in names:
         cluster.nodes[name].stop()
         cluster.advance(1.0)
-    cluster.advance(REPLACE_S + 5.0)
+    cluster.advance(REPLACE_AFTER_S + 5.0)
 
 
 def is_confirmed(cluster, body=b"m"):
@@ -118,11 +118,11 @@ def is_confirmed(cluster, body=b"m"):
 
 
 def copy_nodes(cluster):
-    return "".join(sorted(queue(cluster, "a").placement.copies))
+    return "".join(sorted(queue(cluster, "a").placement.replicas))
 
 
 def lacking(cluster):
-    return broker(cluster, "a").others.statuses.of("a").lacking
+    return broker(cluster, "a").cluster.statuses.of("a").under_replicated_count
 
 
 def test_a_quorum_queue_never_confirms_with_one_disk_of_three():
@@ -166,7 +166,7 @@ def test_an_operator_lets_the_last_node_confirm(remedy):
     assert "1 queues (q) and 1 delayed-message exchanges (later) refuse publishes" in warning
     if remedy == "forget":
         for node in "bc":
-            home.others.nodes.forget(node)
+            home.cluster.nodes.forget(node)
     else:
         set_policy(home, "/", "alone", "^q", {"min-in-sync": 1})
     cluster.advance(2.0)

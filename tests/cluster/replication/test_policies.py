@@ -15,7 +15,7 @@ ANY = {"x-queue-master-locator": "random"}
 def cluster():
     """Three nodes that all may lead."""
     cluster = MemoryCluster()
-    broker(cluster, "c").others.is_draining = False
+    broker(cluster, "c").cluster.is_draining = False
     cluster.advance(0.5)
     return cluster
 
@@ -60,9 +60,9 @@ def test_the_queues_of_a_dead_node_are_spread_over_the_others(cluster):
     queues = broker(cluster, "a").queues_by_id.values()
     assert sorted(each.leader for each in queues) == list("aaaccc")
     for node in "ac":
-        status = broker(cluster, "ca"["ac".index(node)]).others.statuses.of(node)
+        status = broker(cluster, "ca"["ac".index(node)]).cluster.statuses.of(node)
         # All of them lack the copy of the dead node.
-        assert (status.leads, status.lacking) == (3, 3)
+        assert (status.leader_count, status.under_replicated_count) == (3, 3)
 
 
 def test_policies_have_the_same_settings(cluster):
@@ -84,7 +84,7 @@ def test_nodes_that_a_policy_names_lead(cluster):
 def test_only_nodes_that_are_there_and_not_drained_lead(cluster):
     cluster.nodes["c"].stop()
     cluster.advance(5.0)
-    broker(cluster, "a").others.is_draining = True
+    broker(cluster, "a").cluster.is_draining = True
     cluster.advance(0.5)
     assert leaders(cluster, FEWEST) == "bbbbbb"
 

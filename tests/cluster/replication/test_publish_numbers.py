@@ -14,7 +14,7 @@ QUEUE, SOURCE = 1, 7
 
 def restart(disk, numbers):
     """Write all that waits, and start again from the disk."""
-    numbers.write_down()
+    numbers.flush()
     # Numbers go with messages or definitions.
     numbers._journal.define(b"key", b"value")
     batch = numbers._journal.take_batch()
@@ -30,7 +30,7 @@ def replica_with_publish_5(disk):
     journal = disk.open()[0]
     journal.open_queue(QUEUE).append(Entry(make_message(), QUEUE, 0))
     numbers = PublishNumbers(journal, {})
-    numbers.note(QUEUE, SOURCE, 5)
+    numbers.record(QUEUE, SOURCE, 5)
     numbers = restart(disk, restart(disk, numbers))
     assert numbers.has(QUEUE, SOURCE, 5)
     return numbers
@@ -51,10 +51,10 @@ def test_each_publish_comes_in_once_whatever_comes_between():
     for number in range(1, 300):
         place = (random.randrange(3), random.randrange(3))
         assert not numbers.has(*place, number)
-        numbers.note(*place, number)
+        numbers.record(*place, number)
         last[place] = number
         if random.random() < 0.1:
-            numbers.write_down()
+            numbers.flush()
         place = random.choice(list(last))
         assert numbers.has(*place, last[place])
         assert not numbers.has(*place, last[place] + 1)
@@ -62,12 +62,12 @@ def test_each_publish_comes_in_once_whatever_comes_between():
 
 def test_a_mirror_that_lacks_messages_knows_those_that_it_has():
     numbers = PublishNumbers(MemoryDisk().open()[0], {})
-    numbers.begin_copy(QUEUE)
-    numbers.copied(QUEUE, SOURCE, 9, is_old=False)
-    numbers.copied(QUEUE, SOURCE, 5, is_old=True)
+    numbers.begin_catch_up(QUEUE)
+    numbers.record_replicated(QUEUE, SOURCE, 9, is_old=False)
+    numbers.record_replicated(QUEUE, SOURCE, 5, is_old=True)
     assert [number for number in range(10) if numbers.has(QUEUE, SOURCE, number)] == [0, 5]
     numbers.replace(QUEUE, {SOURCE: 9}, is_complete=True)
-    numbers.copied(QUEUE, SOURCE, 10, is_old=False)
+    numbers.record_replicated(QUEUE, SOURCE, 10, is_old=False)
     assert numbers.has(QUEUE, SOURCE, 10)
 
 
@@ -83,7 +83,7 @@ def test_a_full_disk_forgets_a_dropped_publish_together_with_its_message(leaders
     journal.define(b"key", b"other value")
     for _ in range(refusals):
         journal.take_batch()
-        journal.refused("No space left on device")
+        journal.on_disk_full("No space left on device")
         journal.retry(tries_all=False)
     disk.write(journal.take_batch())
     journal, recovered = disk.open()

@@ -16,7 +16,7 @@ class Records(Definitions):
     def __init__(self):
         self.own = {}
 
-    def remember(self, name, value, can_wait=False):
+    def write_local_record(self, name, value, can_wait=False):
         self.own[name] = value
         return 0
 
@@ -45,20 +45,27 @@ def test_a_replacement_has_all_messages_only_if_nobody_else_has():
     cluster = MemoryCluster()
     channel(cluster, "a").declare_queue("q", durable=True)
     own = queue(cluster, "a")
-    nodes = broker(cluster, "a").others.nodes
+    nodes = broker(cluster, "a").cluster.nodes
     nodes.election.neighbours["c"].former_ids = ["lost"]
     replacements = Replacements(nodes)
     assert replacements.by_lost_node == {"lost": "c"}
-    alone = replacements.place(own, Placement(4, 2, "lost", 5, ["lost"], ["lost", "b"]))
-    assert (alone.version, alone.term, alone.leader, alone.life) == (5, 2, "c", 0)
-    assert (alone.in_sync, alone.copies) == (["c"], ["c", "b"])
-    other = replacements.place(own, Placement(4, 2, "b", 5, ["b", "lost"], ["b", "lost"]))
-    assert (other.leader, other.life, other.in_sync, other.copies) == ("b", 5, ["b"], ["b", "c"])
-    assert replacements.place(own, Placement(4, 2, "b", 5, ["b"], ["b"])) is None
+    alone = replacements.updated_placement(own, Placement(4, 2, "lost", 5, ["lost"], ["lost", "b"]))
+    assert (alone.version, alone.term, alone.leader, alone.incarnation) == (5, 2, "c", 0)
+    assert (alone.in_sync, alone.replicas) == (["c"], ["c", "b"])
+    other = replacements.updated_placement(
+        own, Placement(4, 2, "b", 5, ["b", "lost"], ["b", "lost"])
+    )
+    assert (other.leader, other.incarnation, other.in_sync, other.replicas) == (
+        "b",
+        5,
+        ["b"],
+        ["b", "c"],
+    )
+    assert replacements.updated_placement(own, Placement(4, 2, "b", 5, ["b"], ["b"])) is None
 
 
 def test_a_member_needs_no_replacement():
     cluster = MemoryCluster()
-    nodes = broker(cluster, "a").others.nodes
+    nodes = broker(cluster, "a").cluster.nodes
     nodes.election.neighbours["c"].former_ids = ["b"]
     assert Replacements(nodes).by_lost_node == {}

@@ -35,7 +35,7 @@ def said(cluster, node="b"):
 
 def needed(cluster, node, **how):
     """The queues that need this node."""
-    found = endangered_queues(broker(cluster, node), broker(cluster, node).others.nodes, **how)
+    found = endangered_queues(broker(cluster, node), broker(cluster, node).cluster.nodes, **how)
     return sorted(queue.name for queue in found)
 
 

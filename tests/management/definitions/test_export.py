@@ -9,7 +9,13 @@ import pytest
 from amqbroker.auth.passwords import SALT_SIZE, hash_password, verify
 from amqbroker.core.broker import Broker
 from amqbroker.management import parameters, policies, users, vhosts
-from amqbroker.management.definitions.export import SECTIONS, counted, head, items, read_document
+from amqbroker.management.definitions.export import (
+    SECTIONS,
+    format_counts,
+    items,
+    read_document,
+    version_fields,
+)
 from amqbroker.management.definitions.importer import DefinitionsImport
 from tests.core.house import House, core
 
@@ -112,7 +118,7 @@ def test_a_hash_that_rabbitmq_does_not_know_is_apart() -> None:
 
 
 def test_the_head_names_the_version_that_rabbitmq_goes_by() -> None:
-    assert head(core(House().node), "1.2") == {
+    assert version_fields(core(House().node), "1.2") == {
         "rabbit_version": "3.13.7",
         "rabbitmq_version": "3.13.7",
         "product_name": "amqbroker",
@@ -124,7 +130,7 @@ def test_what_was_exported_makes_the_same_broker() -> None:
     document = document_of(core(furnished().node))
     house = House()
     broker = core(house.node)
-    work = DefinitionsImport(broker, {**head(broker, "1"), **document})
+    work = DefinitionsImport(broker, {**version_fields(broker, "1"), **document})
     assert list(work.check())
     assert work.problems == []
     list(work.apply())
@@ -169,7 +175,9 @@ def test_a_file_that_is_no_definitions(octets: bytes, reason: str) -> None:
 
 
 def test_counts_for_people() -> None:
-    assert counted({"users": 2, "policies": 1, "queues": 1, "vhosts": 0}) == (
+    assert format_counts({"users": 2, "policies": 1, "queues": 1, "vhosts": 0}) == (
         "2 users, 1 policy, 1 queue"
     )
-    assert counted({"policies": 3, "global_parameters": 1}) == "3 policies, 1 global_parameter"
+    assert (
+        format_counts({"policies": 3, "global_parameters": 1}) == "3 policies, 1 global_parameter"
+    )

@@ -372,7 +372,7 @@ def test_what_is_there_stays_or_is_brought_up_to_date() -> None:
     assert alice is not None
     assert verify(alice.password_hash, b"new")
     assert alice.tags == ("a",)
-    assert alice.may_enter("/")
+    assert alice.may_access_vhost("/")
 
 
 def test_a_key_that_is_not_known_is_named() -> None:

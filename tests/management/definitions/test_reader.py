@@ -33,8 +33,8 @@ def test_values_of_each_kind() -> None:
     assert reader.field_table("arguments") == {"a": 1}
     assert reader.pairs("limits") == {"max-queues": 7}
     assert reader.pairs("arguments") == {"a": 1}
-    assert (reader.words("tags"), reader.words("other")) == (["a", "b"], [])
-    assert Reader({"tags": ["", "a"]}, "x", problems).words("tags") == ["a"]
+    assert (reader.string_list("tags"), reader.string_list("other")) == (["a", "b"], [])
+    assert Reader({"tags": ["", "a"]}, "x", problems).string_list("tags") == ["a"]
     assert reader.value("value") is None
     assert problems == []
 
@@ -64,8 +64,8 @@ def test_mistakes_have_a_path() -> None:
         ("number", ("priority", 0)),
         ("field_table", ("arguments",)),
         ("pairs", ("limits",)),
-        ("words", ("tags",)),
-        ("wrong", ("", "all wrong")),
+        ("string_list", ("tags",)),
+        ("add_error", ("", "all wrong")),
     ) == [
         "queues[3].name: is empty",
         "queues[3].vhost: longer than 255 bytes",

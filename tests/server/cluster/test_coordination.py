@@ -7,14 +7,14 @@ import anyio
 import pytest
 
 from amqbroker.cluster.join import Identity
-from amqbroker.cluster.membership.coordinator import CoordinatorError, Found
-from amqbroker.cluster.membership.election import READ_S
-from amqbroker.cluster.membership.in_memory import CoordinatorInMemory, Shelf
+from amqbroker.cluster.membership.coordinator import CoordinatorError, VersionedValue
+from amqbroker.cluster.membership.election import POLL_INTERVAL_S
+from amqbroker.cluster.membership.in_memory import InMemoryCoordinator, InMemoryStore
 from amqbroker.cluster.membership.register import Member, decode
 from amqbroker.config import Config
 from amqbroker.core import definitions
 from amqbroker.node import Node
-from amqbroker.server.cluster.coordination import PATIENCE_S, Coordination
+from amqbroker.server.cluster.coordination import ERROR_GRACE_S, Coordination
 from amqbroker.store.journal import Journal
 
 MEMBER = Member("a", "node-a", "a:1", 1)
@@ -35,7 +35,7 @@ class Runner:
 def made(runner, shelf):
     """Coordination with what this shelf has."""
     cluster = runner.node.cluster
-    return Coordination(runner, cluster, CoordinatorInMemory(shelf), "east", cluster.register_read)
+    return Coordination(runner, cluster, InMemoryCoordinator(shelf), "east", cluster.register_read)
 
 
 async def ask(each, times=1):
@@ -50,7 +50,7 @@ def run(test):
 
 @pytest.fixture
 def shelf():
-    return Shelf()
+    return InMemoryStore()
 
 
 def test_the_first_node_writes_the_register_and_a_second_one_finds_it(shelf):
@@ -60,7 +60,7 @@ def test_the_first_node_writes_the_register_and_a_second_one_finds_it(shelf):
         assert first.node.cluster.nodes.is_ready
         await ask(made(second, shelf), 1)
         assert second.node.cluster.election.controller() == "a"
-        assert second.node.cluster.election.wish is None
+        assert second.node.cluster.election.proposal is None
 
     run(test)
 
@@ -74,8 +74,8 @@ def test_a_node_asks_when_it_has_a_cause_and_disconnects_at_the_end(shelf):
             await anyio.wait_all_tasks_blocked()
             assert runner.node.cluster.nodes.is_ready
             register = decode(*shelf.found).next({"a": MEMBER}, "a", 1)
-            shelf.found = Found(register.encode(), register.version)
-            for moved_s, epoch in ((0, 1), (READ_S, 2)):
+            shelf.found = VersionedValue(register.encode(), register.version)
+            for moved_s, epoch in ((0, 1), (POLL_INTERVAL_S, 2)):
                 runner.now += moved_s
                 each.look()
                 await anyio.wait_all_tasks_blocked()
@@ -93,14 +93,14 @@ def test_a_coordinator_that_is_away_has_one_line_and_its_return_another(shelf, c
         runner = Runner()
         each = made(runner, shelf)
         await ask(each, 2)
-        runner.now += PATIENCE_S + 1
+        runner.now += ERROR_GRACE_S + 1
         await ask(each)
-        shelf.is_away = True
+        shelf.is_unavailable = True
         assert await ask(each) == [False]
         assert caplog.messages == []
-        runner.now += PATIENCE_S + 1
+        runner.now += ERROR_GRACE_S + 1
         await ask(each, 5)
-        shelf.is_away = False
+        shelf.is_unavailable = False
         await ask(each, 2)
 
     run(test)
@@ -119,7 +119,7 @@ def test_a_coordinator_that_answers_and_lets_nobody_write_has_one_line(shelf, ca
 
         each._coordinator.write = refuse
         assert await ask(each) == [False]
-        runner.now += PATIENCE_S + 1
+        runner.now += ERROR_GRACE_S + 1
         assert await ask(each, 5) == [False] * 5
         assert caplog.messages == ["no"]
         assert not each.answers()
@@ -151,10 +151,10 @@ def test_a_coordinator_that_was_emptied_is_not_believed_until_somebody_says_so(s
         assert shelf.found.version == 1
         assert not each.renew()
         # A change that was meant for the one that is lost replaces no other.
-        runner.node.cluster.election.wish = after.next({"a": MEMBER}, "a", 1)
+        runner.node.cluster.election.proposal = after.next({"a": MEMBER}, "a", 1)
         shelf.found = None
         assert await ask(each) == [False]
-        assert runner.node.cluster.election.wish is None
+        assert runner.node.cluster.election.proposal is None
 
     run(test)
     line, again = [each for each in caplog.messages if "emptied" in each]
@@ -170,8 +170,8 @@ def test_a_node_that_joins_is_empty_or_was_a_member(shelf):
         other.node.broker.journal.define(definitions.vhost_key("mine"), b"")
         refused = made(other, shelf)
         assert await ask(refused) == [False]
-        assert "the data directory has its own definitions" in refused.objection
-        assert "must start with an empty data directory" in refused.objection
+        assert "the data directory has its own definitions" in refused.join_error
+        assert "must start with an empty data directory" in refused.join_error
         # It was a member before.
         other.node.cluster.election.cluster_id = decode(*shelf.found).cluster_id
         assert await ask(made(other, shelf)) == [True]
@@ -186,7 +186,7 @@ def test_a_node_of_another_cluster_is_none_of_this_one(shelf):
         other.node.cluster.election.cluster_id = "another"
         refused = made(other, shelf)
         assert await ask(refused) == [False]
-        assert "the data directory belongs to a different cluster" in refused.objection
+        assert "the data directory belongs to a different cluster" in refused.join_error
 
     run(test)
 
@@ -197,7 +197,7 @@ def test_an_older_register_than_the_node_has_seen_is_not_believed(shelf, caplog)
         each = made(runner, shelf)
         await ask(each, 2)
         old = shelf.found
-        runner.node.cluster.election.wish = decode(*old).next({"a": MEMBER}, "a", 1)
+        runner.node.cluster.election.proposal = decode(*old).next({"a": MEMBER}, "a", 1)
         await ask(each)
         shelf.found = old
         assert await ask(each, 2) == [False, False]
@@ -222,7 +222,7 @@ def test_an_answer_that_is_older_than_what_another_node_tells_is_no_trouble(shel
 
         async def read_late():
             found = await read()
-            election.learn(newer, runner.now)
+            election.update_register(newer, runner.now)
             return found
 
         each._coordinator.read = read_late
@@ -236,7 +236,7 @@ def test_an_answer_that_is_older_than_what_another_node_tells_is_no_trouble(shel
 @pytest.mark.parametrize("data", [b"", b"{}", b"\xff"])
 def test_what_is_no_register_has_one_line(shelf, caplog, data):
     async def test():
-        shelf.found = Found(data, 1)
+        shelf.found = VersionedValue(data, 1)
         assert await ask(made(Runner(), shelf), 3) == [False] * 3
 
     run(test)

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from amqbroker.cluster.links.packing import PacketError
-from amqbroker.cluster.membership.election import SILENT_S
+from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.server.cluster import peers
 from amqbroker.server.cluster.peers import PeerAccess, Peers
 from tests.ports import free_port
@@ -171,8 +171,8 @@ def test_of_two_connections_that_of_the_smaller_id_stays(name):
             await other.peers.connect(name, one.address)
             await until(lambda: sum(one.cluster.links.values()) == (1 if name == "a" else 2))
             await until(lambda: are_linked(first, second))
-            assert first.peers.connections["b"].connects
-            assert not second.peers.connections["a"].connects
+            assert first.peers.connections["b"].is_outgoing
+            assert not second.peers.connections["a"].is_outgoing
 
     run(test)
 
@@ -192,15 +192,15 @@ def test_a_connection_that_is_silent_for_long_is_replaced():
     async def test():
         async with linked() as (first, second):
             before = first.cluster.links["b"]
-            first.runner.moved_s = SILENT_S - 1
-            await asyncio.sleep(3 * peers.LOOK_S)
+            first.runner.moved_s = FAILURE_TIMEOUT_S - 1
+            await asyncio.sleep(3 * peers.CHECK_INTERVAL_S)
             assert first.cluster.links["b"] == before
             second.cluster.outbox["a"] = b"still here"
             await until(lambda: first.cluster.heard)
-            first.runner.moved_s = SILENT_S + 1
-            await asyncio.sleep(3 * peers.LOOK_S)
+            first.runner.moved_s = FAILURE_TIMEOUT_S + 1
+            await asyncio.sleep(3 * peers.CHECK_INTERVAL_S)
             assert first.cluster.links["b"] == before
-            first.runner.moved_s = 2 * SILENT_S + 1
+            first.runner.moved_s = 2 * FAILURE_TIMEOUT_S + 1
             await until(lambda: first.cluster.links["b"] > before)
 
     run(test)
@@ -262,7 +262,7 @@ def test_a_socket_that_does_not_keep_up_gets_no_more():
         async with linked() as (first, second):
             (reading,) = second.peers.connections.values()
             reading.transport.pause_reading()
-            first.cluster.outbox["b"] = bytes(32 * peers.SOCKET_BYTES)
+            first.cluster.outbox["b"] = bytes(32 * peers.WRITE_BUFFER_BYTES)
             await until(lambda: first.cluster.clogged == {"b"})
             reading.transport.resume_reading()
             await until(lambda: not first.cluster.clogged)
@@ -271,7 +271,7 @@ def test_a_socket_that_does_not_keep_up_gets_no_more():
 
 
 def test_who_says_nothing_is_dropped(caplog, monkeypatch):
-    monkeypatch.setattr(peers, "GREETING_S", 0.1)
+    monkeypatch.setattr(peers, "HANDSHAKE_TIMEOUT_S", 0.1)
 
     async def test():
         async with running("a") as (node,):
@@ -285,7 +285,7 @@ def test_who_says_nothing_is_dropped(caplog, monkeypatch):
 
 
 def test_who_only_looks_whether_the_port_is_open_has_no_line(caplog, monkeypatch):
-    monkeypatch.setattr(peers, "GREETING_S", 0.1)
+    monkeypatch.setattr(peers, "HANDSHAKE_TIMEOUT_S", 0.1)
 
     async def test():
         async with running("a") as (node,):

@@ -1,7 +1,7 @@
 """Failures of nodes and links. Each is a generator that yields while the cluster takes a step."""
 
-from amqbroker.cluster.membership.election import SILENT_S
-from amqbroker.cluster.replication.placement import REPLACE_S
+from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
+from amqbroker.cluster.replication.placement import REPLACE_AFTER_S
 
 # The seconds that a step may take: usually, while a failure lasts, and just after a failover.
 TICKS, LONG_TICKS, SHORT_TICKS = (0.0, 0.001, 0.01, 0.05), (0.01, 0.05, 0.1), (0.0, 0.001)
@@ -24,7 +24,7 @@ class Faults:
 
     def is_member_since(self, node, time):
         """Whether a node has been a member since before a packet of this time was sent."""
-        return self.member_since[node.name] < time - SILENT_S
+        return self.member_since[node.name] < time - FAILURE_TIMEOUT_S
 
     def watch_members(self):
         for name in self.cluster.nodes.keys() - self.cluster.register.members.keys():
@@ -55,8 +55,8 @@ class Faults:
         nodes = self.cluster.nodes.values()
         return len(self.cluster.register.members) == len(nodes) and all(
             len(node.node.cluster.links) == len(nodes) - 1
-            and not node.node.broker.others.is_cut_off()
-            and not node.node.broker.others.led.lacking
+            and not node.node.broker.cluster.is_cut_off()
+            and not node.node.broker.cluster.led.under_replicated
             for node in nodes
         )
 
@@ -121,11 +121,13 @@ class Faults:
 
     def stall(self):
         """A process stops for long enough to lose its links, but hardly for a failover."""
-        yield from self.hang(self.victim(), self.random.uniform(SILENT_S - 0.8, SILENT_S))
+        yield from self.hang(
+            self.victim(), self.random.uniform(FAILURE_TIMEOUT_S - 0.8, FAILURE_TIMEOUT_S)
+        )
 
     def long_stall(self):
         """A process stops until the others have gone on without it."""
-        yield from self.hang(self.victim(), SILENT_S + self.random.uniform(0.0, 2.0))
+        yield from self.hang(self.victim(), FAILURE_TIMEOUT_S + self.random.uniform(0.0, 2.0))
 
     def reset_link(self):
         """The connection between two nodes is reset, and they connect again."""
@@ -135,14 +137,14 @@ class Faults:
     def isolation(self):
         """A node reaches no other node for some seconds, and its clients go on."""
         nodes = self.cluster.nodes.values()
-        yield from self.cut(self.victim(), nodes, SILENT_S + self.random.uniform(0.5, 4.0))
+        yield from self.cut(self.victim(), nodes, FAILURE_TIMEOUT_S + self.random.uniform(0.5, 4.0))
 
     def disk_stall(self):
         """A disk completes no write for a while."""
         self.count += 1
         name = self.victim().name
         self.cluster.slow_disks.add(name)
-        yield from self.wait(self.random.choice((0.5, 2.0, SILENT_S + 1.0)))
+        yield from self.wait(self.random.choice((0.5, 2.0, FAILURE_TIMEOUT_S + 1.0)))
         self.cluster.slow_disks.discard(name)
 
     def zookeeper_outage(self):
@@ -169,14 +171,14 @@ class Faults:
         first = self.victim()
         self.kill(first)
         yield from self.wait(1.0)
-        self.run.rest(REPLACE_S + self.random.choice((-2.0, 3.0, 10.0)))
+        self.run.rest(REPLACE_AFTER_S + self.random.choice((-2.0, 3.0, 10.0)))
         self.run.repeat_confirmed()
         yield from self.wait(self.random.choice((0.0, 1.0)))
         second = self.other_than(first)
         self.kill(second)
         yield from self.wait(3.0)
         if self.random.random() < 0.3:
-            self.run.rest(REPLACE_S + 3.0)
+            self.run.rest(REPLACE_AFTER_S + 3.0)
             yield from self.wait(1.0)
         for node in self.random.sample([first, second], 2):
             self.cluster.begin(node)

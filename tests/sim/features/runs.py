@@ -79,7 +79,7 @@ class Run:
         self.random.seed(f"{name} {seed}")
         cluster.is_busy = False
         # Every node may lead queues.
-        cluster.front.is_draining = cluster.front.node.broker.others.is_draining = False
+        cluster.front.is_draining = cluster.front.node.broker.cluster.is_draining = False
         cluster.advance(1.0)
         self.queues = draw_queues(self.random, kind.wanted)
         self.work_queues = [each for each in self.queues.values() if each.name.startswith("work")]

@@ -12,7 +12,7 @@ from amqbroker.core.broker import Broker
 
 
 @final
-class Loads:
+class LeaderCounts:
     """The number of queues that each node leads."""
 
     def __init__(self, broker: Broker) -> None:
@@ -26,10 +26,10 @@ class Loads:
             self._is_counted = True
             self._counts = {}
             for queue in self._broker.queues_by_id.values():
-                self.moved("", queue.leader)
+                self.leader_changed("", queue.leader)
         return {member: self._counts.get(member, 0) for member in members}
 
-    def moved(self, before: str, leader: str) -> None:
+    def leader_changed(self, before: str, leader: str) -> None:
         """Record a change of leader. `before` is empty for a new queue, and `leader` for a deleted
         one.
         """
@@ -37,6 +37,6 @@ class Loads:
             self._counts[before] = self._counts.get(before, 0) - 1
             self._counts[leader] = self._counts.get(leader, 0) + 1
 
-    def recount(self) -> None:
+    def invalidate(self) -> None:
         """Invalidate the counts after many leaders have changed."""
         self._is_counted = False

@@ -4,7 +4,7 @@ import pytest
 
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.store.batch import SMALL_BYTES
-from amqbroker.store.journal_end import PADDING_BYTES, SMALL_BATCHES
+from amqbroker.store.journal_appender import BATCHES_BEFORE_PADDING, PADDING_BYTES
 from amqbroker.store.records import journal_name
 from tests.store.fake_disk import FakeDisk
 from tests.store.helpers import Store, bodies, take
@@ -15,7 +15,7 @@ NAME = journal_name(1)
 def store_with_room(disk: FakeDisk) -> tuple[Store, list[bytes]]:
     """A journal whose last batches were small, and what they published."""
     store = Store(disk)
-    sent = [b"%d" % number for number in range(SMALL_BATCHES + 4)]
+    sent = [b"%d" % number for number in range(BATCHES_BEFORE_PADDING + 4)]
     for body in sent:
         store.publish(body, 1)
         store.commit()
@@ -42,7 +42,7 @@ def test_what_is_killed_leaves_room_and_no_damage() -> None:
     recovered = Store(disk).recovered
     assert bodies(recovered) == {1: sent}
     assert recovered.problems == []
-    assert recovered.tail_is_room
+    assert recovered.tail_is_padding
     assert len(disk.content(NAME)) < PADDING_BYTES
     again = Store(disk).recovered
     assert again.torn_tail is None
@@ -73,7 +73,7 @@ def test_without_room_the_file_only_grows() -> None:
     """As a backup needs it."""
     disk = FakeDisk()
     store, sent = store_with_room(disk)
-    store.files.cut_room()
+    store.files.truncate_padding()
     copy = disk.content(NAME)
     store.publish(b"later", 1)
     store.commit()
@@ -120,7 +120,7 @@ def test_a_batch_without_room_leaves_what_was_there() -> None:
     store.publish(bytes(PADDING_BYTES * 2), 1)
     with pytest.raises(DiskFullError):
         store.files.write(take(store.journal))
-    store.journal.refused("no room")
+    store.journal.on_disk_full("no room")
     disk.capacity_bytes = 1 << 40
     store.journal.retry(tries_all=True)
     store.commit()

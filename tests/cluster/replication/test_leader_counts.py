@@ -13,7 +13,7 @@ def check_loads(cluster):
     for node in cluster.up():
         queues = node.node.broker.queues_by_id.values()
         counted = Counter(queue.leader for queue in queues)
-        loads = node.node.broker.others.loads.of(list("abc"))
+        loads = node.node.broker.cluster.loads.of(list("abc"))
         assert loads == {name: counted[name] for name in "abc"}
 
 
@@ -35,7 +35,7 @@ def test_the_loads_follow_new_deleted_and_moved_queues():
     cluster.nodes["a"].start()
     cluster.advance(5.0)
     check_loads(cluster)
-    assert cluster.administered.others.handovers.rebalance() > 0
+    assert cluster.administered.cluster.handovers.rebalance() > 0
     cluster.advance(5.0)
     check_loads(cluster)
 
@@ -75,15 +75,15 @@ def test_time_has_work_only_with_queues_that_lack_copies():
     ch = channel(cluster, "a")
     for number in range(5):
         ch.declare_queue(f"q{number}", durable=True, arguments=QUORUM)
-    led = broker(cluster, "a").others.led
+    led = broker(cluster, "a").cluster.led
     led.queues = Watched(led.queues)
     cluster.advance(2.0)
     # The log tells of copies that are late, after a look once a second.
-    assert (len(led.queues), len(led.lacking)) == (5, 0)
+    assert (len(led.queues), len(led.under_replicated)) == (5, 0)
     assert led.queues.looks <= 2
     cluster.nodes["c"].stop()
     cluster.advance(5.0)
-    assert len(led.lacking) == 5
+    assert len(led.under_replicated) == 5
     cluster.nodes["c"].start()
     cluster.advance(5.0)
-    assert len(led.lacking) == 0
+    assert len(led.under_replicated) == 0

@@ -17,27 +17,29 @@ from amqbroker.store.in_flight import JournalFile
 # messages held in memory.
 FILES_MAX: Final = 4
 # It is compacted earlier if its live entries fill at most 1/16 of it.
-SPARSE_SHARE: Final = 16
+SPARSE_DIVISOR: Final = 16
 
 
 @final
-class OldFiles:
+class CompactionPolicy:
     """The compaction policy. It selects the oldest file at most once for each reason.
 
-    The `files` arguments list all journal files, oldest first. At most 1/`share` of a file may be
-    rewritten.
+    The `files` arguments list all journal files, oldest first. At most 1/`sparse_divisor` of a file
+    may be rewritten.
     """
 
     def __init__(self) -> None:
-        self.share: i64 = SPARSE_SHARE
+        self.sparse_divisor: i64 = SPARSE_DIVISOR
         self._last_crowded: i64 = 0
         self._last_sparse: i64 = 0
 
     def sparse_bytes(self, file_bytes_max: i64) -> i64:
         """Return the largest total size, measured in memory, that may be rewritten from a file."""
-        return file_bytes_max // self.share
+        return file_bytes_max // self.sparse_divisor
 
-    def crowded(self, files: list[JournalFile], file_bytes_max: i64, resident_bytes: i64) -> i64:
+    def select_excess(
+        self, files: list[JournalFile], file_bytes_max: i64, resident_bytes: i64
+    ) -> i64:
         """Return the oldest file's number if it has live entries and there are too many files.
 
         Otherwise return 0. `resident_bytes` is the size of the in-memory messages that may be live
@@ -51,7 +53,7 @@ class OldFiles:
         self._last_crowded = oldest.number
         return self._last_crowded
 
-    def sparse(self, files: list[JournalFile], file_bytes_max: i64) -> i64:
+    def select_sparse(self, files: list[JournalFile], file_bytes_max: i64) -> i64:
         """Return the oldest file's number if it is no longer current and has few live entries.
 
         Otherwise return 0. Only the number of entries is checked, so they may still be large.

@@ -16,12 +16,12 @@ from mypy_extensions import i64
 
 from amqbroker.queues.evicted import EvictedMessages
 from amqbroker.queues.expiry import drop_expired
-from amqbroker.queues.memory import Reader, ReadRequest
+from amqbroker.queues.memory import ReadHandler, ReadRequest
 from amqbroker.queues.retries import delay_again
 from amqbroker.queues.skipped import skip
 from amqbroker.queues.sorted_entries import precedes
 from amqbroker.queues.state_names import BLOCKED, DELAYED, READY
-from amqbroker.queues.waiting import Waiting
+from amqbroker.queues.waiting import WaitingMessages
 
 if TYPE_CHECKING:
     from amqbroker.message import Message
@@ -39,7 +39,7 @@ END: Final = 4
 
 
 @final
-class Found:
+class ScannedMessage:
     """A message that a scan has reached. `message` includes the body even if the entry is paged
     out. `is_new` is False if the scan has visited it before.
     """
@@ -56,7 +56,7 @@ class Found:
 
 
 @final
-class Walk(Reader):
+class QueueScan(ReadHandler):
     """One scan of a queue. `unreadable` counts the messages skipped because their bodies could not
     be read.
     """
@@ -74,10 +74,10 @@ class Walk(Reader):
         # The entry whose body is being read, and the last one for which that failed.
         self._reading: QueueEntry | None = None
         self._failed: QueueEntry | None = None
-        self.found: Found | None = None
+        self.found: ScannedMessage | None = None
         self.unreadable = 0
 
-    def look(self) -> int:
+    def step(self) -> int:
         """Advance towards the next message. After FOUND, the caller must call `take` or `leave`
         immediately.
         """
@@ -106,7 +106,7 @@ class Walk(Reader):
             return AGAIN
         return self._set_found(entry, entry.message, READY)
 
-    def take(self, found: Found) -> None:
+    def take(self, found: ScannedMessage) -> None:
         """Remove the current message from the queue's waiting messages, and count it as
         unacknowledged.
         """
@@ -120,20 +120,20 @@ class Walk(Reader):
             queue.groups.take(entry)
         else:
             if queue.groups is not None:
-                queue.groups.goes_out(entry)
+                queue.groups.acquire_slot(entry)
             entry.line.ready.take()
-        entry.line.is_taken(entry)
+        entry.line.record_latency(entry)
         entry.outstanding = True
         entry.consumer = None
-        queue.hand_out(entry)
+        queue.add_unacked(entry)
         queue.wake()
 
-    def leave(self, found: Found) -> None:
+    def leave(self, found: ScannedMessage) -> None:
         """Leave the current message in the queue."""
         if found.state == READY:
             skip(self._queue, found.entry.line.ready.take())
 
-    def give_back(self, taken: list[Found]) -> None:
+    def put_back(self, taken: list[ScannedMessage]) -> None:
         """Put taken messages back, and rewind the scan to visit them again. The caller must already
         have stopped counting them as unacknowledged.
         """
@@ -147,7 +147,7 @@ class Walk(Reader):
             else:
                 ready.append(entry)
         if ready:
-            self._queue.come_back(ready)
+            self._queue.make_ready(ready)
 
     def end(self) -> None:
         """Return the skipped messages to the ready list."""
@@ -184,7 +184,7 @@ class Walk(Reader):
                 return True
         return False
 
-    def _next_of(self, waiting: Waiting | None) -> QueueEntry | None:
+    def _next_of(self, waiting: WaitingMessages | None) -> QueueEntry | None:
         if waiting is None:
             return None
         entry = waiting.entries.first_from(self._line_id, self._index)
@@ -193,7 +193,7 @@ class Walk(Reader):
         return entry
 
     def _set_found(self, entry: QueueEntry, message: Message, state: str) -> int:
-        self.found = Found(entry, message, state, self._advance_past(entry))
+        self.found = ScannedMessage(entry, message, state, self._advance_past(entry))
         return FOUND
 
     def _advance_past(self, entry: QueueEntry) -> bool:
@@ -207,7 +207,7 @@ class Walk(Reader):
     # Paged-out bodies.
 
     def _visit_waiting(self, entry: QueueEntry, state: str) -> int:
-        if not entry.message.is_absent():
+        if not entry.message.is_evicted():
             return self._set_found(entry, entry.message, state)
         message = self._evicted.find(entry.line, entry.index)
         if message is not None:
@@ -223,7 +223,7 @@ class Walk(Reader):
         self._reading = entry
         return READING
 
-    def wants(self, request: ReadRequest) -> bool:
+    def should_retry(self, request: ReadRequest) -> bool:
         """Return whether the message being read is still blocked or delayed."""
         return self._reading is not None and self._reading.outstanding
 

@@ -54,9 +54,9 @@ def test_messages_of_all_states_move_in_their_order(make_house):
     house = make_house()
     ch = fail_first_of_each_group(house)
     move = begin(house, "q", "other")
-    assert move.left == 5
+    assert move.remaining == 5
     finish(house, move)
-    assert (move.moved, move.left, counts(house)) == (5, 0, [0, 0, 0])
+    assert (move.moved, move.remaining, counts(house)) == (5, 0, [0, 0, 0])
     assert ch.get_bodies("other") == [b"a1", b"b1", b"a2", b"b2", b"c1"]
 
 
@@ -76,7 +76,7 @@ def test_a_refused_message_keeps_its_delay_and_is_tried_again(house):
     ch = fail_first_of_each_group(house, **{"x-max-length": 1, "x-overflow": "reject-publish"})
     move = begin(house, "q", "other")
     assert carry_out(house, move) == 4
-    assert (move.left, counts(house)[2]) == (4, 1)
+    assert (move.remaining, counts(house)[2]) == (4, 1)
     assert ch.get_bodies("other") == [b"a1"]
     assert carry_out(house, move) == 3
     assert ch.get_bodies("other") == [b"b1"]
@@ -115,7 +115,7 @@ def test_a_move_of_a_few_blocked_messages_leaves_the_others_alone(house, ch):
     turn = core(house.node).turn
     move = begin(house, "q", "other", headers={"customer": "b"})
     before = turn.work
-    assert move.take(1, 1000) == 21
+    assert move.send_batch(1, 1000) == 21
     assert turn.work - before < 30
     assert counts(house) == [0, 520, 0]
     house.run()
@@ -129,7 +129,7 @@ def test_a_message_that_cannot_be_read_stays_and_is_reported():
         house._disk.segments[name] = type(data)(len(data))
     move = begin(house, "q", "other", headers={"customer": "b"})
     while move.walk.unreadable < 2:
-        move.take(1, 1)
+        move.send_batch(1, 1)
         house.run()
     assert "2 messages stayed" in move.warning()
     assert counts(house)[2] == 2
@@ -158,7 +158,7 @@ def test_a_slow_move_among_workers_loses_nothing_and_keeps_the_order(seed):
         if len(done) + move.moved == len(sent):
             break
         if chance.random() < 0.5:
-            move.take(chance.randint(1, 2), chance.randint(1, 20))
+            move.send_batch(chance.randint(1, 2), chance.randint(1, 20))
             house.advance(0.001)
             assert not move.settle()
         elif out:
@@ -219,7 +219,7 @@ class Mix:
     def move_some(self):
         where = self.chance.choice(({}, {"headers": {"customer": "b"}}))
         self.move = self.move or begin(self.house, "q", "other", **where)
-        self.move.take(self.chance.randint(1, 3), self.chance.randint(1, 9))
+        self.move.send_batch(self.chance.randint(1, 3), self.chance.randint(1, 9))
         self.house.advance(0.001)
         self.move.settle()
         if self.move.is_done or self.chance.random() < 0.2:

@@ -15,37 +15,37 @@ from __future__ import annotations
 from typing import Final, final
 
 from amqbroker.cluster.clients.commit_checks import CommitChecks
-from amqbroker.cluster.clients.forwarding import NOBODY, Forwarding
+from amqbroker.cluster.clients.forwarding import NO_PUBLISHER, Forwarding
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
-from amqbroker.core.cluster_api import Committer, Question
+from amqbroker.core.cluster_api import CommitPart, Committer
 from amqbroker.message import Message
 from amqbroker.queues.placement import ELSEWHERE
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules import NO_LIMIT, REJECT_PUBLISH
 from amqbroker.releases import release_of
 from amqbroker.sessions.commit_checks import CHECKS_SINCE
-from amqbroker.sessions.transaction_buffer import ACCEPTED, NO_ROOM
+from amqbroker.sessions.transaction_buffer import ACCEPTED, QUEUE_FULL
 
 # Replies are discarded after this time.
-UNUSED_S: Final = 2.0
+REPLY_LIFETIME_S: Final = 2.0
 
 
 @final
-class RoomCheck(Committer):
+class CapacityCheck(Committer):
     """A capacity check for the first dead letters waiting for a queue. `verdict` is None until the
     reply arrives.
     """
 
-    def __init__(self, broker: Broker, question: Question) -> None:
-        super().__init__(NOBODY, 0)
+    def __init__(self, broker: Broker, question: CommitPart) -> None:
+        super().__init__(NO_PUBLISHER, 0)
         self._broker = broker
-        self.question = question
+        self.request = question
         self.verdict: int | None = None
         self.is_used = False
         self.answered_at = 0.0
 
-    def decided(self, verdict: int) -> None:
+    def on_verdict(self, verdict: int) -> None:
         """Record the verdict, and wake the dead letters if they can be sent or a smaller batch can
         be tried.
 
@@ -53,19 +53,19 @@ class RoomCheck(Committer):
         """
         self.verdict = verdict
         self.answered_at = self._broker.now
-        if verdict == NO_ROOM and len(self.question.messages) == 1:
-            self._broker.dead_letters.found_full(self.question.queue)
-        elif verdict in (ACCEPTED, NO_ROOM):
-            self._broker.dead_letters.has_room = True
+        if verdict == QUEUE_FULL and len(self.request.messages) == 1:
+            self._broker.dead_letters.on_target_full(self.request.queue)
+        elif verdict in (ACCEPTED, QUEUE_FULL):
+            self._broker.dead_letters.should_retry = True
 
-    def next_count(self) -> int:
+    def next_batch_size(self) -> int:
         """Return the maximum batch size for the next check."""
-        count = len(self.question.messages)
+        count = len(self.request.messages)
         return count * 2 if self.verdict == ACCEPTED else max(count // 2, 1)
 
 
 @final
-class RoomChecks:
+class CapacityChecks:
     """This node's capacity checks."""
 
     def __init__(
@@ -76,7 +76,7 @@ class RoomChecks:
         self._checks = checks
         self._forwarding = forwarding
         # The latest check for each queue id.
-        self._last: dict[int, RoomCheck] = {}
+        self._last: dict[int, CapacityCheck] = {}
 
     def applies_to(self, queue: Queue) -> bool:
         """Return whether the queue has a `reject-publish` limit and a remote leader that supports
@@ -90,7 +90,7 @@ class RoomChecks:
         leader = self._nodes.election.neighbours.get(queue.leader)
         return leader is None or leader.version == "" or release_of(leader.version) >= CHECKS_SINCE
 
-    def room_for(self, queue: Queue, messages: list[Message]) -> int:
+    def sendable_count(self, queue: Queue, messages: list[Message]) -> int:
         """Return how many of these dead letters may be sent now. If none, start a check with the
         leader.
         """
@@ -98,20 +98,20 @@ class RoomChecks:
         if last is not None:
             if last.verdict is None:
                 return 0
-            asked = last.question.messages
+            asked = last.request.messages
             if last.verdict == ACCEPTED and not last.is_used and asked[0] is messages[0]:
                 last.is_used = True
                 return len(asked)
         if not self._forwarding.has_unsent(queue):
-            question = Question(queue)
-            question.messages = messages if last is None else messages[: last.next_count()]
-            check = RoomCheck(self._broker, question)
+            question = CommitPart(queue)
+            question.messages = messages if last is None else messages[: last.next_batch_size()]
+            check = CapacityCheck(self._broker, question)
             self._last[queue.id] = check
-            self._checks.ask(check, [question])
+            self._checks.request(check, [question])
         return 0
 
     def tick(self, now: float) -> None:
         """Discard old replies."""
         for queue_id, check in list(self._last.items()):
-            if check.verdict is not None and now - check.answered_at > UNUSED_S:
+            if check.verdict is not None and now - check.answered_at > REPLY_LIFETIME_S:
                 del self._last[queue_id]

@@ -10,28 +10,37 @@ from typing import Final
 
 from amqbroker.api import access
 from amqbroker.api.api import Api
-from amqbroker.api.columns import with_columns
-from amqbroker.api.http import Answer, Fields, Item, Request, bad_request, created, done, not_found
-from amqbroker.api.lists import listed
-from amqbroker.api.samples import lengths, stats, together, vhost_totals, with_totals
+from amqbroker.api.columns import select_columns
+from amqbroker.api.http import (
+    Fields,
+    Item,
+    Request,
+    Response,
+    bad_request,
+    created,
+    no_content,
+    not_found,
+)
+from amqbroker.api.lists import render_list
+from amqbroker.api.samples import lengths, stats, sum_series, vhost_totals, with_totals
 from amqbroker.auth.users import INTERNAL
 from amqbroker.management.definitions.export import user_item
-from amqbroker.management.statistics import OF_CHANNELS
+from amqbroker.management.statistics import CHANNEL_COUNTERS
 
 EVERYTHING: Final = ".*"
 VHOST_LIMITS: Final = "vhost-limits"
 LIMITS: Final = "limits"
 
 
-def _put_response(is_new: bool) -> Answer:
-    return created() if is_new else done()
+def _put_response(is_new: bool) -> Response:
+    return created() if is_new else no_content()
 
 
 # Virtual hosts.
 
 
 async def _vhosts(api: Api, request: Request) -> list[Item]:
-    wanted = request.name("vhost")
+    wanted = request.path_param("vhost")
     nodes = await api.rows("list_nodes")
     found = []
     for row in await api.rows("list_vhosts", columns=[]):
@@ -53,36 +62,36 @@ async def _vhosts(api: Api, request: Request) -> list[Item]:
             "cluster_state": {str(node["name"]): "running" for node in nodes},
         }
         parts = [node["facts"]["vhosts"].get(name) for node in nodes]
-        series = together([part for part in parts if part])
+        series = sum_series([part for part in parts if part])
         if series:
             totals = vhost_totals((node["facts"] for node in nodes), [name])
             item.update(with_totals(lengths(series, request), totals))
-            counts = stats(series, OF_CHANNELS, request)
+            counts = stats(series, CHANNEL_COUNTERS, request)
             if any(value for value in counts.values() if isinstance(value, int)):
                 item["message_stats"] = counts
         found.append(item)
     return found
 
 
-async def vhosts(api: Api, request: Request) -> Answer:
+async def vhosts(api: Api, request: Request) -> Response:
     """List the virtual hosts that the user may see."""
-    return Answer(await listed(api.pace, await _vhosts(api, request), request))
+    return Response(await render_list(api.pace, await _vhosts(api, request), request))
 
 
-async def vhost(api: Api, request: Request) -> Answer:
+async def vhost(api: Api, request: Request) -> Response:
     """Return one virtual host."""
-    return Answer(with_columns((await _vhosts(api, request))[0], request))
+    return Response(select_columns((await _vhosts(api, request))[0], request))
 
 
-async def put_vhost(api: Api, request: Request) -> Answer:
+async def put_vhost(api: Api, request: Request) -> Response:
     """Create or update a virtual host. Its creator is granted full permissions in it."""
-    fields, name = request.document(), request.name("name")
+    fields, name = request.document(), request.path_param("name")
     is_new = name not in api.broker.vhosts
     await api.run(
         "add_vhost",
         name=name,
         description=fields.text("description") if fields.has("description") else None,
-        tags=fields.words("tags") if fields.has("tags") else None,
+        tags=fields.strings("tags") if fields.has("tags") else None,
         # Older clients send the name without underscores.
         default_queue_type=fields.text("default_queue_type")
         or fields.text("defaultqueuetype")
@@ -97,10 +106,10 @@ async def put_vhost(api: Api, request: Request) -> Answer:
     return _put_response(is_new)
 
 
-async def delete_vhost(api: Api, request: Request) -> Answer:
+async def delete_vhost(api: Api, request: Request) -> Response:
     """Delete a virtual host and everything in it."""
-    await api.run("delete_vhost", name=request.name("name"))
-    return done()
+    await api.run("delete_vhost", name=request.path_param("name"))
+    return no_content()
 
 
 # Users.
@@ -113,34 +122,34 @@ def _user(api: Api, name: str) -> Item:
     return user_item(user)
 
 
-async def users(api: Api, request: Request) -> Answer:
+async def users(api: Api, request: Request) -> Response:
     """List all users."""
     found = [user_item(user) for _, user in sorted(api.broker.users.users.items())]
-    return Answer(await listed(api.pace, found, request))
+    return Response(await render_list(api.pace, found, request))
 
 
-async def users_without_permissions(api: Api, request: Request) -> Answer:
+async def users_without_permissions(api: Api, request: Request) -> Response:
     """List the users who have no permissions in any virtual host."""
     all_users = sorted(api.broker.users.users.items())
-    return Answer(
-        await listed(
+    return Response(
+        await render_list(
             api.pace, [user_item(user) for _, user in all_users if not user.permissions], request
         )
     )
 
 
-async def user(api: Api, request: Request) -> Answer:
+async def user(api: Api, request: Request) -> Response:
     """Return one user."""
-    return Answer(with_columns(_user(api, request.name("name")), request))
+    return Response(select_columns(_user(api, request.path_param("name")), request))
 
 
-async def put_user(api: Api, request: Request) -> Answer:
+async def put_user(api: Api, request: Request) -> Response:
     """Create a user, or update an existing user's password and tags."""
-    fields, name = request.document(), request.name("name")
-    if "tags" not in fields.found:
+    fields, name = request.document(), request.path_param("name")
+    if "tags" not in fields.data:
         raise bad_request("tags_not_present")
     password, stored = fields.text("password"), fields.text("password_hash")
-    tags = fields.words("tags")
+    tags = fields.strings("tags")
     is_new = api.broker.users.get(name) is None
     if is_new:
         await api.run(
@@ -159,71 +168,73 @@ async def put_user(api: Api, request: Request) -> Answer:
     elif fields.has("password_hash"):
         await api.run("clear_password", name=name)
     await api.run("set_user_tags", name=name, tags=tags)
-    return done()
+    return no_content()
 
 
-async def delete_user(api: Api, request: Request) -> Answer:
+async def delete_user(api: Api, request: Request) -> Response:
     """Delete a user."""
-    await api.run("delete_user", name=request.name("name"))
-    return done()
+    await api.run("delete_user", name=request.path_param("name"))
+    return no_content()
 
 
-async def delete_users(api: Api, request: Request) -> Answer:
+async def delete_users(api: Api, request: Request) -> Response:
     """Delete several users, ignoring unknown names."""
-    for name in request.document().words("users"):
+    for name in request.document().strings("users"):
         if api.broker.users.get(name) is not None:
             await api.run("delete_user", name=name)
-    return done()
+    return no_content()
 
 
-async def whoami(_api: Api, request: Request) -> Answer:
+async def whoami(_api: Api, request: Request) -> Response:
     """Return the authenticated user's name and tags."""
-    return Answer({"name": request.user.name, "tags": list(request.user.tags)})
+    return Response({"name": request.user.name, "tags": list(request.user.tags)})
 
 
 # Permissions.
 
 
-async def permissions(api: Api, request: Request) -> Answer:
+async def permissions(api: Api, request: Request) -> Response:
     """List all permissions, or those of one virtual host or user."""
-    return Answer(
-        await listed(api.pace, await _list_permissions(api, request, "list_permissions"), request)
+    return Response(
+        await render_list(
+            api.pace, await _list_permissions(api, request, "list_permissions"), request
+        )
     )
 
 
-async def topic_permissions(api: Api, request: Request) -> Answer:
+async def topic_permissions(api: Api, request: Request) -> Response:
     """List all topic permissions, or those of one virtual host or user."""
-    return Answer(
-        await listed(
+    return Response(
+        await render_list(
             api.pace, await _list_permissions(api, request, "list_topic_permissions"), request
         )
     )
 
 
 async def _list_permissions(api: Api, request: Request, command: str) -> list[Item]:
-    name = request.name("user")
+    name = request.path_param("user")
     if name:
         _user(api, name)
     columns = ["user", "vhost", "configure", "write", "read"]
     if command == "list_topic_permissions":
         columns[2] = "exchange"
-    rows = await api.rows(command, columns=columns, vhost=request.name("vhost"))
+    rows = await api.rows(command, columns=columns, vhost=request.path_param("vhost"))
     return [row for row in rows if not name or row["user"] == name]
 
 
-async def permission(api: Api, request: Request) -> Answer:
+async def permission(api: Api, request: Request) -> Response:
     """Return a user's permissions in a virtual host."""
     found = await _list_permissions(api, request, "list_permissions")
     if not found:
         raise not_found()
-    return Answer(with_columns(found[0], request))
+    return Response(select_columns(found[0], request))
 
 
-async def put_permission(api: Api, request: Request) -> Answer:
+async def put_permission(api: Api, request: Request) -> Response:
     """Set a user's permissions in a virtual host."""
     fields = request.document()
-    fields.must_have("configure", "write", "read")
-    name, vhost = request.name("user"), request.name("vhost")
+    fields.require("configure", "write", "read")
+    name, vhost = request.path_param("user"), request.path_param("vhost")
     user = api.broker.users.get(name)
     if user is None:
         raise bad_request(f"there is no user '{name}'")
@@ -233,17 +244,19 @@ async def put_permission(api: Api, request: Request) -> Answer:
     return _put_response(is_new)
 
 
-async def delete_permission(api: Api, request: Request) -> Answer:
+async def delete_permission(api: Api, request: Request) -> Response:
     """Revoke a user's permissions in a virtual host."""
-    await api.run("clear_permissions", vhost=request.name("vhost"), name=request.name("user"))
-    return done()
+    await api.run(
+        "clear_permissions", vhost=request.path_param("vhost"), name=request.path_param("user")
+    )
+    return no_content()
 
 
-async def put_topic_permission(api: Api, request: Request) -> Answer:
+async def put_topic_permission(api: Api, request: Request) -> Response:
     """Set the routing keys that a user may use with a topic exchange."""
     fields = request.document()
-    fields.must_have("exchange", "write", "read")
-    name, vhost = request.name("user"), request.name("vhost")
+    fields.require("exchange", "write", "read")
+    name, vhost = request.path_param("user"), request.path_param("vhost")
     user = api.broker.users.get(name)
     is_new = user is None or vhost not in user.topic_permissions
     allowed = {each: fields.text(each) for each in ("exchange", "write", "read")}
@@ -251,59 +264,63 @@ async def put_topic_permission(api: Api, request: Request) -> Answer:
     return _put_response(is_new)
 
 
-async def delete_topic_permission(api: Api, request: Request) -> Answer:
+async def delete_topic_permission(api: Api, request: Request) -> Response:
     """Remove a user's topic permissions for one exchange, or for all exchanges."""
-    vhost, name = request.name("vhost"), request.name("user")
-    exchange = request.names.get("exchange")
+    vhost, name = request.path_param("vhost"), request.path_param("user")
+    exchange = request.path_params.get("exchange")
     await api.run("clear_topic_permissions", vhost=vhost, name=name, exchange=exchange)
-    return done()
+    return no_content()
 
 
 # Policies and parameters.
 
 
 async def _policies(api: Api, request: Request, command: str) -> list[Item]:
-    rows = await api.visible(command, request, columns=[])
-    name = request.name("name")
+    rows = await api.iter_visible_rows(command, request, columns=[])
+    name = request.path_param("name")
     return [row for row in rows if not name or row["name"] == name]
 
 
-def _first_or_404(rows: list[Item], request: Request) -> Answer:
+def _first_or_404(rows: list[Item], request: Request) -> Response:
     if not rows:
         raise not_found()
-    return Answer(with_columns(rows[0], request))
+    return Response(select_columns(rows[0], request))
 
 
-async def policies(api: Api, request: Request) -> Answer:
+async def policies(api: Api, request: Request) -> Response:
     """List all policies, or those of one virtual host."""
-    return Answer(await listed(api.pace, await _policies(api, request, "list_policies"), request))
-
-
-async def operator_policies(api: Api, request: Request) -> Answer:
-    """List all operator policies, or those of one virtual host."""
-    return Answer(
-        await listed(api.pace, await _policies(api, request, "list_operator_policies"), request)
+    return Response(
+        await render_list(api.pace, await _policies(api, request, "list_policies"), request)
     )
 
 
-async def policy(api: Api, request: Request) -> Answer:
+async def operator_policies(api: Api, request: Request) -> Response:
+    """List all operator policies, or those of one virtual host."""
+    return Response(
+        await render_list(
+            api.pace, await _policies(api, request, "list_operator_policies"), request
+        )
+    )
+
+
+async def policy(api: Api, request: Request) -> Response:
     """Return one policy."""
     return _first_or_404(await _policies(api, request, "list_policies"), request)
 
 
-async def operator_policy(api: Api, request: Request) -> Answer:
+async def operator_policy(api: Api, request: Request) -> Response:
     """Return one operator policy."""
     return _first_or_404(await _policies(api, request, "list_operator_policies"), request)
 
 
-async def put_policy(api: Api, request: Request) -> Answer:
+async def put_policy(api: Api, request: Request) -> Response:
     """Create or replace a policy."""
     is_new = not await _policies(api, request, "list_policies")
     await api.run("set_policy", **_policy_of(request))
     return _put_response(is_new)
 
 
-async def put_operator_policy(api: Api, request: Request) -> Answer:
+async def put_operator_policy(api: Api, request: Request) -> Response:
     """Create or replace an operator policy."""
     is_new = not await _policies(api, request, "list_operator_policies")
     await api.run("set_operator_policy", **_policy_of(request))
@@ -312,10 +329,10 @@ async def put_operator_policy(api: Api, request: Request) -> Answer:
 
 def _policy_of(request: Request) -> Item:
     fields = request.document()
-    fields.must_have("pattern", "definition")
+    fields.require("pattern", "definition")
     return {
-        "vhost": request.name("vhost"),
-        "name": request.name("name"),
+        "vhost": request.path_param("vhost"),
+        "name": request.path_param("name"),
         "pattern": fields.text("pattern"),
         "definition": fields.table("definition"),
         "priority": fields.number("priority", 0),
@@ -323,22 +340,26 @@ def _policy_of(request: Request) -> Item:
     }
 
 
-async def delete_policy(api: Api, request: Request) -> Answer:
+async def delete_policy(api: Api, request: Request) -> Response:
     """Remove a policy."""
-    await api.run("clear_policy", vhost=request.name("vhost"), name=request.name("name"))
-    return done()
+    await api.run(
+        "clear_policy", vhost=request.path_param("vhost"), name=request.path_param("name")
+    )
+    return no_content()
 
 
-async def delete_operator_policy(api: Api, request: Request) -> Answer:
+async def delete_operator_policy(api: Api, request: Request) -> Response:
     """Remove an operator policy."""
-    await api.run("clear_operator_policy", vhost=request.name("vhost"), name=request.name("name"))
-    return done()
+    await api.run(
+        "clear_operator_policy", vhost=request.path_param("vhost"), name=request.path_param("name")
+    )
+    return no_content()
 
 
 async def _parameters(api: Api, request: Request) -> list[Item]:
     columns = ["component", "name", "value", "vhost"]
-    rows = list(await api.visible("list_parameters", request, columns=columns))
-    limits = await api.visible("list_vhost_limits", request, columns=[])
+    rows = list(await api.iter_visible_rows("list_parameters", request, columns=columns))
+    limits = await api.iter_visible_rows("list_vhost_limits", request, columns=[])
     rows += [
         {
             "component": VHOST_LIMITS,
@@ -349,85 +370,85 @@ async def _parameters(api: Api, request: Request) -> list[Item]:
         for row in limits
     ]
     for part in ("component", "name"):
-        wanted = request.name(part)
+        wanted = request.path_param(part)
         rows = [row for row in rows if not wanted or row[part] == wanted]
     return rows
 
 
-async def parameters(api: Api, request: Request) -> Answer:
+async def parameters(api: Api, request: Request) -> Response:
     """List the runtime parameters, optionally filtered by component and virtual host."""
-    return Answer(await listed(api.pace, await _parameters(api, request), request))
+    return Response(await render_list(api.pace, await _parameters(api, request), request))
 
 
-async def parameter(api: Api, request: Request) -> Answer:
+async def parameter(api: Api, request: Request) -> Response:
     """Return one runtime parameter."""
     return _first_or_404(await _parameters(api, request), request)
 
 
 def _value(fields: Fields) -> object:
-    fields.must_have("value")
-    return fields.found["value"]
+    fields.require("value")
+    return fields.data["value"]
 
 
-async def put_parameter(api: Api, request: Request) -> Answer:
+async def put_parameter(api: Api, request: Request) -> Response:
     """Create or replace a runtime parameter."""
     is_new = not await _parameters(api, request)
-    value, vhost = _value(request.document()), request.name("vhost")
-    component = request.name("component")
+    value, vhost = _value(request.document()), request.path_param("vhost")
+    component = request.path_param("component")
     if component == VHOST_LIMITS:
         await api.run("set_vhost_limits", name=vhost, limits=value)
     else:
-        name = request.name("name")
+        name = request.path_param("name")
         await api.run("set_parameter", vhost=vhost, component=component, name=name, value=value)
     return _put_response(is_new)
 
 
-async def delete_parameter(api: Api, request: Request) -> Answer:
+async def delete_parameter(api: Api, request: Request) -> Response:
     """Remove a parameter."""
-    vhost, component = request.name("vhost"), request.name("component")
+    vhost, component = request.path_param("vhost"), request.path_param("component")
     if component == VHOST_LIMITS:
         await api.run("clear_vhost_limits", name=vhost)
     else:
-        name = request.name("name")
+        name = request.path_param("name")
         await api.run("clear_parameter", vhost=vhost, component=component, name=name)
-    return done()
+    return no_content()
 
 
-async def global_parameters(api: Api, request: Request) -> Answer:
+async def global_parameters(api: Api, request: Request) -> Response:
     """List all global parameters."""
-    return Answer(
-        await listed(api.pace, await api.rows("list_global_parameters", columns=[]), request)
+    return Response(
+        await render_list(api.pace, await api.rows("list_global_parameters", columns=[]), request)
     )
 
 
-async def global_parameter(api: Api, request: Request) -> Answer:
+async def global_parameter(api: Api, request: Request) -> Response:
     """Return one global parameter."""
-    rows = await api.rows("list_global_parameters", columns=[], name=request.name("name"))
+    rows = await api.rows("list_global_parameters", columns=[], name=request.path_param("name"))
     return _first_or_404(rows, request)
 
 
-async def put_global_parameter(api: Api, request: Request) -> Answer:
+async def put_global_parameter(api: Api, request: Request) -> Response:
     """Create or replace a global parameter."""
-    name = request.name("name")
+    name = request.path_param("name")
     is_new = name not in api.broker.global_parameters
     await api.run("set_global_parameter", name=name, value=_value(request.document()))
     return _put_response(is_new)
 
 
-async def delete_global_parameter(api: Api, request: Request) -> Answer:
+async def delete_global_parameter(api: Api, request: Request) -> Response:
     """Remove a global parameter."""
-    await api.run("clear_global_parameter", name=request.name("name"))
-    return done()
+    await api.run("clear_global_parameter", name=request.path_param("name"))
+    return no_content()
 
 
 # Limits.
 
 
-async def vhost_limits(api: Api, request: Request) -> Answer:
+async def vhost_limits(api: Api, request: Request) -> Response:
     """List the limits of all virtual hosts, or of one."""
-    rows = await api.visible("list_vhost_limits", request, columns=[])
+    rows = await api.iter_visible_rows("list_vhost_limits", request, columns=[])
     found: list[Item] = [{"vhost": row["vhost"], "value": row["limits"]} for row in rows]
-    return Answer(await listed(api.pace, found, request))
+    return Response(await render_list(api.pace, found, request))
 
 
 async def _limits_of(api: Api, vhost: str) -> Item:
@@ -438,41 +459,43 @@ async def _limits_of(api: Api, vhost: str) -> Item:
     return {}
 
 
-async def put_vhost_limit(api: Api, request: Request) -> Answer:
+async def put_vhost_limit(api: Api, request: Request) -> Response:
     """Set one limit of a virtual host."""
-    vhost = request.name("vhost")
+    vhost = request.path_param("vhost")
     limits = await _limits_of(api, vhost)
-    limits[request.name("name")] = request.document().number("value", -1)
+    limits[request.path_param("name")] = request.document().number("value", -1)
     await api.run("set_vhost_limits", name=vhost, limits=limits)
-    return done()
+    return no_content()
 
 
-async def delete_vhost_limit(api: Api, request: Request) -> Answer:
+async def delete_vhost_limit(api: Api, request: Request) -> Response:
     """Remove one limit of a virtual host."""
-    vhost = request.name("vhost")
+    vhost = request.path_param("vhost")
     limits = await _limits_of(api, vhost)
-    limits.pop(request.name("name"), None)
+    limits.pop(request.path_param("name"), None)
     await api.run("set_vhost_limits", name=vhost, limits=limits)
-    return done()
+    return no_content()
 
 
-async def user_limits(api: Api, request: Request) -> Answer:
+async def user_limits(api: Api, request: Request) -> Response:
     """List the limits of all users, or of one."""
-    rows = await api.rows("list_user_limits", user=request.name("user"))
+    rows = await api.rows("list_user_limits", user=request.path_param("user"))
     found: list[Item] = [
         {"user": row["user"], "value": row["limits"]} for row in rows if row["limits"]
     ]
-    return Answer(await listed(api.pace, found, request))
+    return Response(await render_list(api.pace, found, request))
 
 
-async def put_user_limit(api: Api, request: Request) -> Answer:
+async def put_user_limit(api: Api, request: Request) -> Response:
     """Set one limit of a user."""
-    limits = {request.name("name"): request.document().number("value", -1)}
-    await api.run("set_user_limits", name=request.name("user"), limits=limits)
-    return done()
+    limits = {request.path_param("name"): request.document().number("value", -1)}
+    await api.run("set_user_limits", name=request.path_param("user"), limits=limits)
+    return no_content()
 
 
-async def delete_user_limit(api: Api, request: Request) -> Answer:
+async def delete_user_limit(api: Api, request: Request) -> Response:
     """Remove one limit of a user."""
-    await api.run("clear_user_limits", name=request.name("user"), limit=request.name("name"))
-    return done()
+    await api.run(
+        "clear_user_limits", name=request.path_param("user"), limit=request.path_param("name")
+    )
+    return no_content()

@@ -19,12 +19,12 @@ from amqbroker.store.batch import SMALL_BYTES, Batch
 from amqbroker.store.disk import DiskFile
 
 # Number of consecutive small batches to see before adding padding.
-SMALL_BATCHES: Final = 2
+BATCHES_BEFORE_PADDING: Final = 2
 PADDING_BYTES: Final = 64 * 1024
 
 
 @final
-class JournalEnd:
+class JournalAppender:
     """The open journal file and the state of its padding."""
 
     def __init__(self, file: DiskFile) -> None:
@@ -41,16 +41,16 @@ class JournalEnd:
         if size > 0:
             if not self._is_small(batch, size):
                 self._small_batches = 0
-                self.cut_room()
+                self.truncate_padding()
                 self._file.write(batch.chunks)
             elif size <= self._padding:
                 self._file.write(batch.chunks)
                 self._padding -= size
-            elif self._small_batches < SMALL_BATCHES:
+            elif self._small_batches < BATCHES_BEFORE_PADDING:
                 self._small_batches += 1
                 self._file.write(batch.chunks)
             else:
-                self._padding = self._file.write_with_room(batch.chunks, PADDING_BYTES)
+                self._padding = self._file.write_with_padding(batch.chunks, PADDING_BYTES)
             self._sequence = batch.sequence
         if batch.sync or batch.deletable:
             self._file.sync()
@@ -60,11 +60,11 @@ class JournalEnd:
         """Block until all written blocks are durable."""
         self._file.sync()
 
-    def cut_room(self) -> None:
+    def truncate_padding(self) -> None:
         """Truncate the padding, so that the file ends with its last block."""
         if self._padding > 0:
             self._padding = 0
-            self._file.cut()
+            self._file.truncate_padding()
 
     def close(self) -> None:
         self._file.close()
