@@ -200,17 +200,22 @@ class Failover:
         Either its node continues as the leader, or a node that inherited its messages takes over.
         """
         if queue.role == ALONE:
-            queue.role = LEADER
+            held = self._held(queue)
+            for line in queue.lines():
+                attach(line, None).begin([entry for entry in held if entry.line is line])
+            if self.is_leader(placement):
+                queue.role = LEADER
+                self._led.lead(queue, placement)
+            else:
+                # The placement was decided before this node restarted. Wait for a new term.
+                queue.role = ELSEWHERE
+                self._forwarding.stop_accepting(queue)
+                self._step_down(queue)
         elif self._has_replica(placement):
             self._convert_to_mirror(queue)
             if self.is_leader(placement):
                 self._led.lead(queue, placement)
                 self._new_leader.begin(queue, placement.term, is_forced=True)
-        if self.is_leader(placement) and queue.role != ELSEWHERE:
-            held = self._held(queue)
-            for line in queue.lines():
-                attach(line, None).begin([entry for entry in held if entry.line is line])
-            self._led.lead(queue, placement)
 
     def _held(self, queue: Queue) -> list[QueueEntry]:
         """Return the queue's messages that are neither ready nor settled."""

@@ -3,7 +3,7 @@
 from amqbroker.management.policies import set_policy
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_mirrored import small_memory
-from tests.cluster.test_sessions import PERSISTENT, channel, queue
+from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
 
 
 def test_the_first_mirrors_get_all_messages_wherever_they_are():
@@ -55,3 +55,22 @@ def test_a_publish_outlives_the_term_of_the_first_leader():
     cluster.advance(4.0)
     ch.expect_confirms(1)
     assert ch.get_bodies("q") == [b"m"]
+
+
+def test_a_node_that_restarts_before_it_learns_of_a_first_placement_leads_again():
+    """The placement names the node's previous incarnation as the leader."""
+    cluster = MemoryCluster()
+    ch = channel(cluster, "b")
+    ch.declare_queue("q", durable=True)
+    ch.publish(b"m", key="q", properties=PERSISTENT)
+    cluster.advance(1.0)
+    cluster.hung = {"b"}
+    set_policy(broker(cluster, "a"), "/", "all", "^q$", {"ha-mode": "all"})
+    cluster.advance(0.5)
+    cluster.nodes["b"].stop()
+    cluster.hung = set()
+    cluster.advance(10.0)
+    cluster.nodes["b"].start()
+    cluster.advance(10.0)
+    assert sorted(queue(cluster, "b").placement.in_sync) == ["a", "b", "c"]
+    assert channel(cluster, "a").get_bodies("q") == [b"m"]
