@@ -68,11 +68,11 @@ class Message:
 
     def is_evicted(self) -> bool:
         """Return whether this is a placeholder for a paged-out message, which has no header."""
-        return not self.header
+        return len(self.header) == 0
 
     def body_bytes(self) -> i64:
         """Return the body size, even if the message is paged out."""
-        return self.channel if not self.header else i64(len(self.body))
+        return self.channel if len(self.header) == 0 else i64(len(self.body))
 
 
 def evicted_message(body_bytes: i64) -> Message:
