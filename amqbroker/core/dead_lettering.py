@@ -163,7 +163,7 @@ class DeadLettering(TimerTarget):
         while left > 0 and not self.waits_for_disk():
             if self._overflowed:
                 held = self._overflowed.pop()
-                left -= self._send(held.target, held.message, MAXLEN, held.pending)
+                left -= self._send(held.target, held.message, MAXLEN, held.pending, held.may_wait)
                 continue
             if done == len(discards):
                 break
@@ -175,7 +175,8 @@ class DeadLettering(TimerTarget):
             turn.discarded -= 1
             discard.queue.ensure_dead_letters().mark_routed(entry)
             pending = PendingDeadLetter(discard.queue, entry)
-            left -= self._send(discard.queue, entry.message, discard.reason, pending)
+            may_wait = discard.reason != MAXLEN and not discard.queue.rules.at_most_once
+            left -= self._send(discard.queue, entry.message, discard.reason, pending, may_wait)
             if discard.position == len(discard.entries):
                 done += 1
         del discards[:done]
@@ -275,8 +276,19 @@ class DeadLettering(TimerTarget):
 
     # Routing a single dead letter.
 
-    def _send(self, queue: Queue, message: Message, reason: int, pending: PendingDeadLetter) -> i64:
+    def _send(
+        self,
+        queue: Queue,
+        message: Message,
+        reason: int,
+        pending: PendingDeadLetter,
+        may_wait: bool,
+    ) -> i64:
         """Route a message that `queue` discarded, on behalf of the original entry `pending`.
+
+        If a target refuses the dead letter, it waits if `may_wait`, and is dropped otherwise. That
+        depends on why the original entry was discarded, also after a `reject-publish-dlx` queue
+        has passed the letter on.
 
         Return the work done: the number of targets, and at least 1.
         """
@@ -310,7 +322,6 @@ class DeadLettering(TimerTarget):
         targets = self._route(vhost, exchange, letter)
         if reason != REJECTED:
             targets = self._without_cycles(vhost, letter, targets)
-        may_wait = reason != MAXLEN and not queue.rules.at_most_once
         position: i64 = 0
         for target in targets:
             if letter.has_bcc:

@@ -1,6 +1,7 @@
 """Dead letters wait in their source queue while the target is below `min-in-sync`."""
 
 import pytest
+from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
 from tests.cluster import at_rest
@@ -98,3 +99,38 @@ def test_a_deposed_leader_releases_the_memory_of_a_refused_publish():
     cluster.advance(10.0)
     assert queue(cluster, "b").placement.leader != "b"
     at_rest.check_accounts(cluster)
+
+
+def test_a_delayed_message_that_overflows_its_queue_is_not_dropped_below_min_in_sync():
+    """Its publisher has a confirm, so it is not like a refused publish."""
+    cluster = MemoryCluster()
+    ch = channel(cluster, "a")
+    ch.declare_queue("dead", durable=True, arguments={"x-queue-type": "quorum"})
+    arguments = {"x-max-length": 0, "x-overflow": "reject-publish-dlx", **TO_DEAD}
+    ch.declare_queue("full", durable=True, arguments=arguments)
+    ch.declare_exchange(
+        "later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"}
+    )
+    ch.bind("full", "later", "")
+    delayed = Basic.Properties(delivery_mode=2, headers={"x-delay": 15_000})
+    ch.publish(b"m", exchange="later", properties=delayed)
+    leave_alone(cluster)
+    cluster.advance(10.0)
+    bring_back(cluster)
+    assert ch.get_bodies("dead") == [b"m"]
+
+
+def test_a_rejected_message_that_overflows_its_dead_letter_queue_waits_for_the_next_one():
+    cluster = MemoryCluster()
+    ch = channel(cluster, "a")
+    ch.declare_queue("dead", durable=True, arguments={"x-queue-type": "quorum"})
+    arguments = {"x-max-length": 0, "x-overflow": "reject-publish-dlx", **TO_DEAD}
+    ch.declare_queue("full", durable=True, arguments=arguments)
+    ch.declare_queue("q", durable=True, arguments={**TO_DEAD, "x-dead-letter-routing-key": "full"})
+    ch.publish(b"m", key="q", properties=PERSISTENT)
+    tag = ch.must_get("q").tag
+    leave_alone(cluster)
+    ch.reject(tag, requeue=False)
+    cluster.advance(3.0)
+    bring_back(cluster)
+    assert ch.get_bodies("dead") == [b"m"]
