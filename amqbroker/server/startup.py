@@ -186,11 +186,8 @@ async def serve(
     directory.writer.allows_direct_writes = config.store.small_writes == "direct"
     try:
         local_node = LocalNode(config, data_dir, directory) if config.cluster.name else None
-        clock = environment.clock if local_node is None else cluster_clock
-        node = make_node(config, directory, clock(), environment.wall, local_node)
-        runner = Runner(
-            node, directory.writer.write, directory.read_at, directory.read_cached, clock
-        )
+        runner = _make_runner(config, directory, environment, local_node)
+        node = runner.node
         listeners = Listeners(runner)
         admin = NodeCommands(node, directory, data_dir, listeners.describe, stop.set)
         add_commands(runner, listeners, admin, application)
@@ -220,11 +217,7 @@ async def serve(
                     await control.open()
                     if listeners.http:
                         tasks.start_soon(statistics.run)
-                    # Let the signal handler task start before readiness is reported.
-                    await anyio.lowlevel.checkpoint()
-                    report_ready(listeners, time.monotonic() - started_at, config.data_dir)
-                    http.report()
-                    node.start_serving(resident_bytes() or 0)
+                    await _start_serving(node, listeners, http, started_at, config.data_dir)
                     on_ready(listeners)
                 await stop.wait()
                 await close_admin_interfaces(http, control)
@@ -239,6 +232,26 @@ async def serve(
     finally:
         directory.close()
     logger.info("amqbroker stopped")
+
+
+def _make_runner(
+    config: Config, directory: DataDirectory, environment: Environment, local_node: LocalNode | None
+) -> Runner:
+    """Create the node and the runner that connects it to the disk and the clock."""
+    clock = environment.clock if local_node is None else cluster_clock
+    node = make_node(config, directory, clock(), environment.wall, local_node)
+    return Runner(node, directory.writer.write, directory.read_at, directory.read_cached, clock)
+
+
+async def _start_serving(
+    node: Node, listeners: Listeners, http: HttpListeners, started_at: float, data_dir: str
+) -> None:
+    """Log that the broker is ready, and tell the node."""
+    # Let the signal handler task start before readiness is reported.
+    await anyio.lowlevel.checkpoint()
+    report_ready(listeners, time.monotonic() - started_at, data_dir)
+    http.report()
+    node.start_serving(resident_bytes() or 0)
 
 
 def add_commands(

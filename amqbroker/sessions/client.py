@@ -105,8 +105,7 @@ class Client(TimerTarget):
         limits = broker.config.limits
         self.broker = broker
         self.id = connection_id
-        # On a proxy: the node that owns the client's socket, and the bytes in flight to that node
-        # (proxies.py).
+        # On a proxy (proxies.py): the node that owns the socket, and the bytes in flight to it.
         self.proxy_for = ""
         self.bytes_in_flight: i64 = 0
         # The client's sessions on other nodes, by node id (remote_sessions.py).
@@ -127,8 +126,7 @@ class Client(TimerTarget):
         self.credentials: Credentials | None = None
         self.vhost: VirtualHost | None = None
         self.channels: dict[int, Channel] = {}
-        # Channels closed by the broker. Settlements that were already in flight for them are
-        # ignored.
+        # Channels closed by the broker. Settlements still in flight for them are ignored.
         self._closed_channels: dict[int, bool] = {}
         self._channel: Channel | None = None
         self.cancels = CancelNotifier(self)
@@ -140,8 +138,7 @@ class Client(TimerTarget):
         self.output = Outbox(broker.buffer_pool)
         self.output_size_max: i64 = limits.outbox_bytes_max
         self.has_output = False
-        # Whether consumers are waiting for space in the output buffer, and whether any were waiting
-        # when it was last drained.
+        # Whether consumers are waiting for output buffer space now, and were at the last drain.
         self.awaits_buffer_space = False
         self.is_contended = False
         self.message_size_max: i64 = limits.message_size_bytes_max

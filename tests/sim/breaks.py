@@ -12,8 +12,8 @@ from amqbroker.cluster.definitions import deletions, log
 from amqbroker.cluster.links import link
 from amqbroker.cluster.membership import election, in_sync
 from amqbroker.cluster.replication import leader, mirror, placement, publish_numbers
-from amqbroker.core.broker import QueueExpiry
 from amqbroker.queues import deduplication, groups, limits, replica
+from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.placement import ELSEWHERE, LEADER, Placement
 from amqbroker.sessions import transactions
 from tests.sim import members, messages, mixed
@@ -225,7 +225,9 @@ def _settle_early(patch):
 
 def _push_out_early(patch):
     """What a new message pushes out is forgotten while that one waits for a full disk."""
-    patch(limits, "_push_out", lambda queue, dropped, reason: queue.discard(dropped, reason))
+    patch(
+        limits, "_discard_displaced", lambda queue, dropped, reason: queue.discard(dropped, reason)
+    )
 
 
 def _confirm_few_copies(patch):
@@ -268,14 +270,14 @@ def _forget_settings(patch):
 
 def _expire_anywhere(patch):
     """A node lets a queue expire that it does not lead."""
-    on_timer = QueueExpiry.on_timer
+    on_timer = IdleTimeout.on_timer
 
     def expire(self, kind, now):
         role, self.queue.role = self.queue.role, LEADER
         on_timer(self, kind, now)
         self.queue.role = role
 
-    patch(QueueExpiry, "on_timer", expire)
+    patch(IdleTimeout, "on_timer", expire)
 
 
 def _hand_over_early(patch):

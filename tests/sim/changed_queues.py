@@ -86,8 +86,8 @@ class ChangedQueues(Part):
         elections = [node.node.cluster.election for node in self.cluster.up()]
         counted = [each.in_sync.all() for each in elections if each.in_sync is not None]
         for node in self.cluster.up():
-            others = node.node.broker.others
-            is_left_out = others.is_cut_off() or others.nodes.election.disk_hangs
+            gateway = node.node.broker.cluster
+            is_left_out = gateway.is_cut_off() or gateway.nodes.election.disk_hangs
             is_left_out = is_left_out or any(node.name not in names for names in counted)
             if is_left_out or node.now < self.cluster.now:
                 continue

@@ -236,7 +236,7 @@ class Operators(Part):
         """The nodes that had all messages of some queues have no backup."""
         for node in self.cluster.up():
             if node.node.cluster.nodes.is_controller:
-                placements = node.node.broker.others.placements
+                placements = node.node.broker.cluster.placements
                 for each in self.cluster.up():
                     placements.force_lead_all(each.name)
 
@@ -245,12 +245,12 @@ class Operators(Part):
         had."""
         broker = self.cluster.administered
         for node in list(self.cluster.register.absent):
-            for queue in broker.others.placements.queues_lost_with(node):
+            for queue in broker.cluster.placements.queues_lost_with(node):
                 broker.delete_queue(broker.vhosts[queue.vhost.name], queue)
                 for owner in self.owners:
                     if owner.name == queue.name:
                         owner.forget()
-            broker.others.nodes.forget(node)
+            broker.cluster.nodes.forget(node)
         self.cluster.advance(5.0)
         peer = Peer(self.cluster.up()[0].transport())
         peer.handshake()
@@ -264,7 +264,7 @@ class Operators(Part):
             # They do return.
             self.alone = None
         elif node.node.cluster.nodes.is_controller and self.taken:
-            node.node.broker.others.placements.force_lead_all(node.name)
+            node.node.broker.cluster.placements.force_lead_all(node.name)
             self.alone = None
         elif not node.node.cluster.commits.has_stored_all():
             return

@@ -32,7 +32,7 @@ def a_leader_begins_between_two_publishes(_seed=0):
     ch.confirm()
     cluster.nodes["b"].stop()
     cluster.until(
-        lambda: queue(cluster, "c").id in broker(cluster, "c").others.mirrored._pending_terms
+        lambda: queue(cluster, "c").id in broker(cluster, "c").cluster.mirrored._pending_terms
     )
     cluster.late = {("a", "c"), ("c", "d")}
     cluster.until(lambda: queue(cluster, "d").leader == "c")
@@ -72,9 +72,9 @@ def a_leader_dies_before_it_knows_who_is_in_sync(_seed=0):
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "nodes", "ha-params": names})
     ch = channel(cluster, "d")
     ch.confirm()
-    led = broker(cluster, "b").others.led.queues
+    led = broker(cluster, "b").cluster.led.queues
     cluster.until(lambda: any("c" in lead.mirrors for lead in led.values()))
-    cluster.until(lambda: broker(cluster, "b").others.cluster.commits.log.pending)
+    cluster.until(lambda: broker(cluster, "b").cluster.cluster.commits.log.pending)
     cluster.late = {("a", "b"), ("b", "c")}
     cluster.until(lambda: sorted(queue(cluster, "a").placement.in_sync) == ["b", "c"])
     publish(ch, b"1")

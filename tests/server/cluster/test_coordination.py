@@ -73,8 +73,8 @@ def test_a_node_asks_when_it_has_a_cause_and_disconnects_at_the_end(shelf):
             tasks.start_soon(each.run)
             await anyio.wait_all_tasks_blocked()
             assert runner.node.cluster.nodes.is_ready
-            register = decode(*shelf.found).next({"a": MEMBER}, "a", 1)
-            shelf.found = VersionedValue(register.encode(), register.version)
+            register = decode(*shelf.value).next({"a": MEMBER}, "a", 1)
+            shelf.value = VersionedValue(register.encode(), register.version)
             for moved_s, epoch in ((0, 1), (POLL_INTERVAL_S, 2)):
                 runner.now += moved_s
                 each.look()
@@ -138,7 +138,7 @@ def test_a_coordinator_that_was_emptied_is_not_believed_until_somebody_says_so(s
         await ask(each, 2)
         before = runner.node.cluster.election.register
         assert not each.renew()
-        shelf.found = None
+        shelf.value = None
         assert await ask(each, 3) == [False] * 3
         assert runner.node.cluster.election.register is before
         assert each.renew()
@@ -148,11 +148,11 @@ def test_a_coordinator_that_was_emptied_is_not_believed_until_somebody_says_so(s
         # Others may know later ones.
         assert after.epoch > before.epoch + 1000
         assert after.count > before.count + 1000
-        assert shelf.found.version == 1
+        assert shelf.value.version == 1
         assert not each.renew()
         # A change that was meant for the one that is lost replaces no other.
         runner.node.cluster.election.proposal = after.next({"a": MEMBER}, "a", 1)
-        shelf.found = None
+        shelf.value = None
         assert await ask(each) == [False]
         assert runner.node.cluster.election.proposal is None
 
@@ -173,7 +173,7 @@ def test_a_node_that_joins_is_empty_or_was_a_member(shelf):
         assert "the data directory has its own definitions" in refused.join_error
         assert "must start with an empty data directory" in refused.join_error
         # It was a member before.
-        other.node.cluster.election.cluster_id = decode(*shelf.found).cluster_id
+        other.node.cluster.election.cluster_id = decode(*shelf.value).cluster_id
         assert await ask(made(other, shelf)) == [True]
 
     run(test)
@@ -196,15 +196,15 @@ def test_an_older_register_than_the_node_has_seen_is_not_believed(shelf, caplog)
         runner = Runner()
         each = made(runner, shelf)
         await ask(each, 2)
-        old = shelf.found
+        old = shelf.value
         runner.node.cluster.election.proposal = decode(*old).next({"a": MEMBER}, "a", 1)
         await ask(each)
-        shelf.found = old
+        shelf.value = old
         assert await ask(each, 2) == [False, False]
         assert runner.node.cluster.election.epoch() == 2
         assert each.renew()
         assert await ask(each, 2) == [True, True]
-        assert shelf.found.version == old.version + 1
+        assert shelf.value.version == old.version + 1
         assert runner.node.cluster.election.epoch() > 2
 
     run(test)
@@ -217,7 +217,7 @@ def test_an_answer_that_is_older_than_what_another_node_tells_is_no_trouble(shel
         each = made(runner, shelf)
         await ask(each, 2)
         election = runner.node.cluster.election
-        newer = decode(*shelf.found).next({"a": MEMBER}, "a", 1)
+        newer = decode(*shelf.value).next({"a": MEMBER}, "a", 1)
         read = each._coordinator.read
 
         async def read_late():
@@ -236,7 +236,7 @@ def test_an_answer_that_is_older_than_what_another_node_tells_is_no_trouble(shel
 @pytest.mark.parametrize("data", [b"", b"{}", b"\xff"])
 def test_what_is_no_register_has_one_line(shelf, caplog, data):
     async def test():
-        shelf.found = VersionedValue(data, 1)
+        shelf.value = VersionedValue(data, 1)
         assert await ask(made(Runner(), shelf), 3) == [False] * 3
 
     run(test)

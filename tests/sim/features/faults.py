@@ -163,7 +163,7 @@ class Faults:
             queue = broker.vhosts["/"].queues[self.random.choice(list(self.run.queues))]
             if queue.placement is not None:
                 leader = self.random.choice(sorted(queue.placement.in_sync))
-                broker.others.handovers.move(queue, leader)
+                broker.cluster.handovers.move(queue, leader)
         yield from self.wait(0.3, TICKS)
 
     def absence(self):
