@@ -122,6 +122,11 @@ def precondition_failed(explanation: str, plain: str = "") -> ChannelException:
     return ChannelException(PRECONDITION_FAILED, explanation, plain=plain)
 
 
+def partial_commit_error() -> ChannelException:
+    """Return RabbitMQ's error for a commit in which a queue rejects a message."""
+    return precondition_failed("partial tx completion")
+
+
 def broken_journal() -> ConnectionException:
     """Return a 541 error: the disk has failed, so nothing can be made durable."""
     return ConnectionException(

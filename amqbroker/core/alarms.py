@@ -77,11 +77,13 @@ class Alarms:
         first, so it does not count towards the watermark. All other resident memory counts, whether
         or not it is accounted for.
         """
-        kept = max(0, min(self.retained_bytes(accounted_bytes), resident_bytes - accounted_bytes))
+        retained = max(
+            0, min(self.retained_bytes(accounted_bytes), resident_bytes - accounted_bytes)
+        )
         self.memory_bytes = resident_bytes
         self.memory_accounted = accounted_bytes
-        self.memory_retained = kept
-        used = max(accounted_bytes, resident_bytes - kept)
+        self.memory_retained = retained
+        used = max(accounted_bytes, resident_bytes - retained)
         watermark = self.memory_watermark
         if MEMORY in self.forced:
             self.memory_is_low = True
@@ -101,14 +103,14 @@ class Alarms:
         self.disk_free_bytes = free_bytes
         self.disk_waiting_bytes = waiting_bytes
         limit = self.disk_free_limit
-        left = max(0, free_bytes - waiting_bytes)
-        if left < limit or DISK in self.forced:
+        available_bytes = max(0, free_bytes - waiting_bytes)
+        if available_bytes < limit or DISK in self.forced:
             self.disk_is_low = True
-        elif left >= limit + limit // DISK_HYSTERESIS_DIVISOR:
+        elif available_bytes >= limit + limit // DISK_HYSTERESIS_DIVISOR:
             self.disk_is_low = False
         self._disk_written_bytes = 0
         self._disk_recheck_bytes = max(
-            (left - limit) // DISK_RECHECK_DIVISOR, DISK_RECHECK_BYTES_MIN
+            (available_bytes - limit) // DISK_RECHECK_DIVISOR, DISK_RECHECK_BYTES_MIN
         )
 
     def disk_written(self, size: i64) -> None:
@@ -128,12 +130,12 @@ class Alarms:
 
     def reason(self) -> str:
         """Return RabbitMQ's reason string for blocked publishers, or "" if there is no alarm."""
-        short: list[str] = []
+        resources: list[str] = []
         if self.memory_is_low or self.nodes_low_on_memory:
-            short.append(MEMORY)
+            resources.append(MEMORY)
         if self.is_disk_low_or_full() or self.nodes_low_on_disk:
-            short.append(DISK)
-        return f"low on {' & '.join(short)}" if short else ""
+            resources.append(DISK)
+        return f"low on {' & '.join(resources)}" if resources else ""
 
     def advice(self) -> str:
         """Return a suffix for the log line that explains how to clear this node's alarms."""

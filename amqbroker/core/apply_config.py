@@ -45,7 +45,7 @@ def apply_config(broker: Broker) -> None:
         if not config.vhosts and not imports:
             _apply_vhost(broker, Vhost(config.first_start.vhost))
         if not config.users and not imports:
-            _make_first_user(broker, config.first_start)
+            _create_first_user(broker, config.first_start)
         broker.journal.define(definitions.node_key(definitions.DEFAULTS_CREATED), EMPTY)
         broker.defaults_created = True
     if not imports:
@@ -74,12 +74,12 @@ def apply_changes(broker: Broker, before: Config) -> int:
     users = {user.name: user for user in before.users}
     for user in broker.config.users:
         if users.pop(user.name, None) != user:
-            is_new = user.name not in [each.name for each in before.users]
+            is_new = user.name not in [previous.name for previous in before.users]
             position = max(position, _change_user(broker, user, is_new))
     for name in users:
         _remove_user(broker, name)
-    for known in broker.vhosts.values():
-        known.permissions_changed()
+    for existing in broker.vhosts.values():
+        existing.permissions_changed()
     return position
 
 
@@ -102,19 +102,21 @@ def guest_has_default_password(broker: Broker) -> bool:
     return guest is not None and verify(guest.password_hash, GUEST.encode())
 
 
-def bootstrap_cluster(broker: Broker, home: str) -> None:
+def bootstrap_cluster(broker: Broker, node_id: str) -> None:
     """Make this broker the first node of a cluster.
 
     Its stored and configured definitions become the cluster's, and it leads its existing queues.
     """
     apply_config(broker)
     for user in broker.config.users:
-        found = broker.users.get(user.name)
-        if found is not None:
-            broker.journal.define(definitions.user_key(user.name), definitions.user_value(found))
+        stored_user = broker.users.get(user.name)
+        if stored_user is not None:
+            broker.journal.define(
+                definitions.user_key(user.name), definitions.user_value(stored_user)
+            )
     for vhost in broker.vhosts.values():
         for queue in [*vhost.queues.values(), *vhost.delay_queues.values()]:
-            queue.leader = home
+            queue.leader = node_id
             if queue.durable:
                 key = definitions.queue_key(vhost.name, queue.name)
                 broker.journal.define(key, definitions.queue_value(queue))
@@ -129,17 +131,17 @@ def config_differences(broker: Broker) -> list[tuple[bytes, bytes]]:
         vhost = VirtualHost(configured.name, None)
         _configure_vhost(broker, vhost, configured)
         value = definitions.vhost_value(vhost)
-        known = broker.vhosts.get(configured.name)
-        if known is None or definitions.vhost_value(known) != value:
+        existing = broker.vhosts.get(configured.name)
+        if existing is None or definitions.vhost_value(existing) != value:
             changes.append((definitions.vhost_key(configured.name), value))
     for user in broker.config.users:
         built = _build_user(broker, user)
-        found = broker.users.get(user.name)
-        if found is not None and _has_configured_password(user, found):
+        stored_user = broker.users.get(user.name)
+        if stored_user is not None and _has_configured_password(user, stored_user):
             # Hashes are salted, so hashing the same password again would look like a change.
-            built.password_hash = found.password_hash
+            built.password_hash = stored_user.password_hash
         value = definitions.user_value(built)
-        if found is None or definitions.user_value(found) != value:
+        if stored_user is None or definitions.user_value(stored_user) != value:
             changes.append((definitions.user_key(user.name), value))
     return changes
 
@@ -189,16 +191,16 @@ def _remove_stored_user(broker: Broker, name: str) -> int:
 
 def _build_user(broker: Broker, configured: ConfiguredUser) -> User:
     name = configured.name
-    stored = configured.password_hash
+    password_hash = configured.password_hash
     if configured.password is not None:
         # The configuration holds the password in plain text, so a slow hash would protect nothing.
-        stored = rabbit_hash(
+        password_hash = rabbit_hash(
             configured.password.encode(), broker.random.randbytes(RABBIT_SALT_SIZE)
         )
     permissions: dict[str, Permissions] = {}
     for vhost, allowed in configured.permissions.items():
         permissions[vhost] = Permissions(allowed.configure, allowed.write, allowed.read)
-    user = User(name, stored, tuple(configured.tags), permissions)
+    user = User(name, password_hash, tuple(configured.tags), permissions)
     for vhost, exchanges in configured.topic_permissions.items():
         topics: dict[str, TopicPermission] = {}
         for exchange, topic in exchanges.items():
@@ -243,10 +245,10 @@ def _remove_user(broker: Broker, name: str) -> None:
             client.force_close(f"user '{name}' is no longer in the configuration")
 
 
-def _make_first_user(broker: Broker, first: FirstStart) -> None:
+def _create_first_user(broker: Broker, first: FirstStart) -> None:
     password = first.password.encode()
     if first.password == GUEST:
-        stored = rabbit_hash(password, broker.random.randbytes(RABBIT_SALT_SIZE))
+        password_hash = rabbit_hash(password, broker.random.randbytes(RABBIT_SALT_SIZE))
         if first.user != GUEST:
             text = (
                 f"user '{first.user}' has the password '{GUEST}', a well-known default: change it "
@@ -254,8 +256,8 @@ def _make_first_user(broker: Broker, first: FirstStart) -> None:
             )
             broker.log(log.WARNING, text)
     else:
-        stored = hash_password(password, broker.random.randbytes(SALT_SIZE))
+        password_hash = hash_password(password, broker.random.randbytes(SALT_SIZE))
     everything = Permissions(EVERYTHING, EVERYTHING, EVERYTHING)
-    user = User(first.user, stored, (ADMINISTRATOR,), {first.vhost: everything})
+    user = User(first.user, password_hash, (ADMINISTRATOR,), {first.vhost: everything})
     broker.users.put(user)
     broker.journal.define(definitions.user_key(user.name), definitions.user_value(user))

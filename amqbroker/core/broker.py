@@ -95,6 +95,7 @@ class Broker:
         self.buffer_pool: list[BytesWriter] = []
         # Channels without a connection, which administrators use to inspect messages.
         self.internal_channels: list[Channel] = []
+        # Leases and moves, which hold unacknowledged messages without a channel.
         self.lenders: list[ExternalHolder] = []
         self.open_connections = 0
         # The number of clients whose consumers wait for space in the output buffer.
@@ -106,7 +107,7 @@ class Broker:
         self.confirming: list[Channel] = []
         # Work deferred from earlier turns.
         self.deferred: list[Work] = []
-        # Deferred commands of publishers, held back while publishers must wait.
+        # The pending commands of publishers that are paused by backpressure.
         self.deferred_publishers: list[Work] = []
         # Closed channels that still hold unacknowledged deliveries.
         self.closing_channels: dict[int, Channel] = {}
@@ -159,13 +160,13 @@ class Broker:
         self.events.emit(event, {"reason": self.alarm or before})
         if self.alarm:
             self.alarms.causing_nodes = self.alarms.describe_other_nodes()
-        who = "the cluster" if self.alarms.causing_nodes else "the broker"
-        where = self.alarms.causing_nodes or self._usage_summary()
+        subject = "the cluster" if self.alarms.causing_nodes else "the broker"
+        details = self.alarms.causing_nodes or self._usage_summary()
         if self.alarm:
-            text = f"{who} is {self.alarm}: publishers are blocked ({where})"
+            text = f"{subject} is {self.alarm}: publishers are blocked ({details})"
             self.log(log.WARNING, text + self.alarms.advice())
         else:
-            self.log(log.INFO, f"{who} is no longer {before}: publishers resume ({where})")
+            self.log(log.INFO, f"{subject} is no longer {before}: publishers resume ({details})")
 
     def _usage_summary(self) -> str:
         alarms = self.alarms
@@ -188,11 +189,11 @@ class Broker:
 
     def all_queues(self) -> list[Queue]:
         """Return the queues of all virtual hosts, including internal delay queues."""
-        found: list[Queue] = []
+        result: list[Queue] = []
         for vhost in self.vhosts.values():
-            found.extend(vhost.queues.values())
-            found.extend(vhost.delay_queues.values())
-        return found
+            result.extend(vhost.queues.values())
+            result.extend(vhost.delay_queues.values())
+        return result
 
     def all_lines(self) -> list[Line]:
         """Return the lines (per-priority subqueues) of all queues."""
@@ -204,17 +205,17 @@ class Broker:
 
     def holders(self) -> list[Holder]:
         """Return all objects that may hold messages that are neither ready nor settled."""
-        found: list[Holder] = [
+        result: list[Holder] = [
             *self.internal_channels,
             *self.closing_channels.values(),
             *self.lenders,
         ]
-        found.extend(self.turn.retries.values())
-        found.extend(self.turn.blocked_groups.values())
-        found.extend(self.turn.skipped.values())
+        result.extend(self.turn.retries.values())
+        result.extend(self.turn.blocked_groups.values())
+        result.extend(self.turn.skipped.values())
         for client in self.clients.values():
-            found.extend(client.channels.values())
-        return found
+            result.extend(client.channels.values())
+        return result
 
     def is_durable(self, position: i64) -> bool:
         """Return whether this journal position is durable, on other nodes too. 0 always is."""
@@ -289,12 +290,15 @@ class Broker:
         self.events.queue_created(vhost.name, queue)
         return position
 
-    def targets(self, vhost: VirtualHost, walk: RoutingResult) -> list[Queue]:
+    def targets(self, vhost: VirtualHost, result: RoutingResult) -> list[Queue]:
         """Return the queues of a routing result, plus a delay queue per delaying exchange."""
-        queues = list(walk.queues.values())
-        if walk.delaying:
+        queues = list(result.queues.values())
+        if result.delaying:
             queues.extend(
-                [delay_queue_for(self, vhost, each, walk.delay_ms) for each in walk.delaying]
+                [
+                    delay_queue_for(self, vhost, exchange, result.delay_ms)
+                    for exchange in result.delaying
+                ]
             )
         return queues
 
@@ -304,9 +308,9 @@ class Broker:
         Return the number of ready, blocked and delayed messages, and the journal position to wait
         for.
         """
-        others = self.cluster
-        if others is not None and not others.is_controller():
-            return int(queue.waiting_count()), int(others.delete_queue(queue))
+        cluster = self.cluster
+        if cluster is not None and not cluster.is_controller():
+            return int(queue.waiting_count()), int(cluster.delete_queue(queue))
         return self.drop_queue(vhost, queue)
 
     def drop_queue(self, vhost: VirtualHost, queue: Queue) -> tuple[int, int]:

@@ -87,9 +87,9 @@ class Committer:
 class ClusterApi(Forwarder):
     """The operations that a broker needs from the rest of its cluster."""
 
-    def __init__(self, home: str) -> None:
+    def __init__(self, node_id: str) -> None:
         # This node's id.
-        self.node_id = home
+        self.node_id = node_id
         # Other nodes have completed all requests up to this journal position.
         self.acked_position: i64 = POSITION_MAX
 
@@ -142,7 +142,7 @@ class ClusterApi(Forwarder):
         raise NotImplementedError
 
     def queue_created(self, queue: Queue) -> None:
-        """Handle the creation of a queue."""
+        """Handle a queue that was just added to this node."""
         raise NotImplementedError
 
     def rules_changed(self, queue: Queue) -> None:
@@ -190,7 +190,7 @@ class ClusterApi(Forwarder):
         """Return whether the queue can have a leader and has enough replicas in sync."""
         raise NotImplementedError
 
-    def check_commit(self, committer: Committer, questions: list[CommitPart]) -> None:
+    def check_commit(self, committer: Committer, parts: list[CommitPart]) -> None:
         """Ask the leaders of these queues whether a transaction can be committed.
 
         If the list is empty, the commit is retried at the next tick.

@@ -49,25 +49,25 @@ def _entries_in(broker: Broker, number: int, lines: list[Line]) -> list[Entry]:
 
     Ready and replicated entries are collected only from `lines`, all others from the whole broker.
     """
-    found: list[Entry] = []
+    entries: list[Entry] = []
     for line in lines:
         if _has_entries(line, number):
-            found.extend(_in_file(line.ready.entries(), number))
-            found.extend(_in_file(_replica_entries(line), number))
-    found.extend(_in_file(broker.dead_letters.entries(), number))
+            entries.extend(_filter_by_file(line.ready.entries(), number))
+            entries.extend(_filter_by_file(_replica_entries(line), number))
+    entries.extend(_filter_by_file(broker.dead_letters.entries(), number))
     for queue in broker.all_queues():
-        found.extend(_in_file(queue.loading_dead_letters(), number))
+        entries.extend(_filter_by_file(queue.loading_dead_letters(), number))
         if queue.deduplication is not None:
-            found.extend(_in_file(queue.deduplication.entries(), number))
+            entries.extend(_filter_by_file(queue.deduplication.entries(), number))
     for holder in broker.holders():
-        found.extend(_in_file(holder.held(), number))
-    return list(dict.fromkeys(found))
+        entries.extend(_filter_by_file(holder.held(), number))
+    return list(dict.fromkeys(entries))
 
 
 def _replica_entries(line: Line) -> list[Entry]:
     """Return the journal entries of a replicated line, which on a mirror are not ready or held."""
-    copy = None if line.log is None else line.log.observer
-    return list(copy.entries.values()) if isinstance(copy, Replica) else []
+    observer = None if line.log is None else line.log.observer
+    return list(observer.entries.values()) if isinstance(observer, Replica) else []
 
 
 def _has_entries(line: Line, number: int) -> bool:
@@ -80,5 +80,5 @@ def _is_only_in(line: Line, number: int) -> bool:
     return line.log is not None and number in line.log.live and len(line.log.live) == 1
 
 
-def _in_file(entries: Sequence[Entry], number: int) -> list[Entry]:
+def _filter_by_file(entries: Sequence[Entry], number: int) -> list[Entry]:
     return [entry for entry in entries if entry.state == WRITTEN and entry.file == number]

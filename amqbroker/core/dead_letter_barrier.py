@@ -84,13 +84,13 @@ class DeadLetterBarrier:
             self._position = broker.journal.barrier_position()
         if self._phase == COMMITTING and broker.is_durable(self._position):
             self._phase = AWAITING_MIRRORS
-            self._ask_mirrors()
+            self._await_mirrors()
             self._position = broker.journal.barrier_position()
         if self._phase == AWAITING_MIRRORS and broker.is_durable(self._position):
             self._phase = OPEN
         return self._phase == OPEN
 
-    def _ask_mirrors(self) -> None:
+    def _await_mirrors(self) -> None:
         cluster = self._broker.cluster
         if cluster is not None:
             queues = {discard.queue.id: discard.queue for discard in self._broker.turn.discards}

@@ -39,13 +39,17 @@ SHARED_TTLS_MS: Final = tuple(
 INTERIM_TTL_MS: Final = 25
 
 
-def delay_queue_for(broker: Broker, vhost: VirtualHost, exchange: Exchange, left_ms: int) -> Queue:
-    """Return the delay queue for a message with `left_ms` to wait, creating it if necessary."""
+def delay_queue_for(
+    broker: Broker, vhost: VirtualHost, exchange: Exchange, remaining_ms: int
+) -> Queue:
+    """Return the delay queue for a message with `remaining_ms` to wait, creating it if
+    necessary.
+    """
     if broker.cluster is None or not exchange.durable:
-        ttl_ms = round_delay(left_ms)
+        ttl_ms = round_delay(remaining_ms)
     else:
         ttl_ms = max(
-            [ms for ms in SHARED_TTLS_MS if ms <= with_jitter_margin(left_ms)],
+            [ms for ms in SHARED_TTLS_MS if ms <= with_jitter_margin(remaining_ms)],
             default=SHARED_TTLS_MS[0],
         )
         if (exchange.name, ttl_ms) not in vhost.delay_queues:
@@ -117,8 +121,8 @@ def _next_local_id(broker: Broker) -> int:
     if broker.cluster is None:
         broker.next_queue_id += 1
         return int(broker.next_queue_id) - 1
-    found: i64 = LOCAL_ID_MIN
+    highest_id: i64 = LOCAL_ID_MIN
     for vhost in broker.vhosts.values():
         for queue in vhost.delay_queues.values():
-            found = max(found, queue.id)
-    return int(found) + 1
+            highest_id = max(highest_id, queue.id)
+    return int(highest_id) + 1

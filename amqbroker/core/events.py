@@ -59,12 +59,12 @@ class Events:
 
     def binding_created(self, vhost: str, source: str, binding: Binding) -> None:
         if self.has_listeners():
-            self.emit("binding.created", _binding(vhost, source, binding))
+            self.emit("binding.created", _binding_fields(vhost, source, binding))
 
     def binding_deleted(self, vhost: str, source: str, binding: Binding) -> None:
         """Publish `binding.deleted`, after an unbind or the deletion of either endpoint."""
         if self.has_listeners():
-            self.emit("binding.deleted", _binding(vhost, source, binding))
+            self.emit("binding.deleted", _binding_fields(vhost, source, binding))
 
     def queue_created(self, vhost: str, queue: Queue) -> None:
         if self.has_listeners():
@@ -85,8 +85,8 @@ class Events:
 
     # Shared by all events.
 
-    def emit(self, name: str, facts: Table) -> None:
-        """Publish an event. `facts` become headers with RabbitMQ's names; None values are
+    def emit(self, name: str, fields: Table) -> None:
+        """Publish an event. `fields` become headers with RabbitMQ's names; None values are
         omitted.
         """
         if not self.has_listeners():
@@ -94,7 +94,7 @@ class Events:
         vhost = self._broker.vhosts[EVENT_VHOST]
         exchange = vhost.exchanges[EVENT_EXCHANGE]
         wall_ms = int(self._broker.wall_ms())
-        headers: Table = {key: value for key, value in facts.items() if value is not None}
+        headers: Table = {key: value for key, value in fields.items() if value is not None}
         headers["timestamp_in_ms"] = wall_ms
         header = encode_header(
             0,
@@ -117,7 +117,7 @@ class Events:
         return exchange is not None and exchange.has_bindings()
 
 
-def _binding(vhost: str, source: str, binding: Binding) -> Table:
+def _binding_fields(vhost: str, source: str, binding: Binding) -> Table:
     kind = "queue" if binding.destination.kind == QUEUE else "exchange"
     return {
         "source_name": source,

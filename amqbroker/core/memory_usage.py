@@ -45,7 +45,7 @@ class MemoryUsage:
         # Deduplication ids, and the queue whose ids use the most memory.
         self.ids: i64 = 0
         self.top_id_queue = ""
-        self._most_id_bytes: i64 = 0
+        self._top_id_bytes: i64 = 0
         self.queues: i64 = 0
         self.bindings: i64 = 0
         self.routes: i64 = 0
@@ -68,13 +68,13 @@ class MemoryUsage:
         self.consumers += consumers * CONSUMER_BYTES
         self.unacked += unacked * UNACKED_BYTES
 
-    def add_ids(self, seen: DeduplicationCache, queue: str, vhost: str) -> None:
+    def add_ids(self, cache: DeduplicationCache, queue: str, vhost: str) -> None:
         """Count one queue's deduplication ids, moving their log out of the `messages` total."""
-        size = seen.log_bytes + seen.index_bytes()
-        self.messages -= seen.log_bytes
+        size = cache.log_bytes + cache.index_bytes()
+        self.messages -= cache.log_bytes
         self.ids += size
-        if size > self._most_id_bytes:
-            self._most_id_bytes = size
+        if size > self._top_id_bytes:
+            self._top_id_bytes = size
             self.top_id_queue = queue_resource(queue, vhost)
 
     def parts(self) -> dict[str, int]:

@@ -1,4 +1,4 @@
-"""Keeps new features and nodes of older releases from meeting in one cluster.
+"""Prevents a cluster from using features that one of its nodes is too old to support.
 
 A node ignores features that its release does not support, so it could lead a queue without
 enforcing one of its rules. A feature is therefore refused while such a node is a member, and such a
@@ -57,9 +57,9 @@ def _unsupported_reason(cluster: ClusterApi | None, release: int) -> str:
     return cluster.why_unsupported(release) if cluster is not None and release > 0 else ""
 
 
-def first_unsupported_definition(found: Iterable[tuple[bytes, bytes]], release: int) -> str:
+def first_unsupported_definition(stored: Iterable[tuple[bytes, bytes]], release: int) -> str:
     """Describe the first of these definitions that `release` does not support; "" if none."""
-    for key, value in found:
+    for key, value in stored:
         if _FIELD in value:
             needed = decode_table(value, 0).get(NEEDS)
             if isinstance(needed, int) and needed > release:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.line import Line
 
 # The maximum number of bytes paged out per batch.
-STORE_BYTES: Final = 8 * 1024 * 1024
+BATCH_BYTES_MAX: Final = 8 * 1024 * 1024
 
 
 def reduce_memory(broker: Broker) -> None:
@@ -47,18 +47,18 @@ def _evict_stored(broker: Broker, can_write: bool) -> i64:
     """
     memory = broker.memory
     before = memory.bytes
-    to_be_stored: i64 = 0
-    for entries in _loaded(_evictable_holders(broker)).values():
+    unwritten_bytes: i64 = 0
+    for entries in _loaded_by_line(_evictable_holders(broker)).values():
         line = entries[0].line
         # Check a limited number of entries here; the rest are checked while batches are prepared.
-        left: i64 = memory.unacked_scan_max if can_write else len(entries)
+        budget: i64 = memory.unacked_scan_max if can_write else len(entries)
         for entry in entries:
-            if left <= 0 or not line.unload(entry):
-                to_be_stored += entry.message.cost + ENTRY_OVERHEAD_BYTES
-            left -= 1
-    if to_be_stored > 0 and can_write:
+            if budget <= 0 or not line.unload(entry):
+                unwritten_bytes += entry.message.cost + ENTRY_OVERHEAD_BYTES
+            budget -= 1
+    if unwritten_bytes > 0 and can_write:
         memory.unloading = True
-        return before - memory.bytes + to_be_stored
+        return before - memory.bytes + unwritten_bytes
     return before - memory.bytes
 
 
@@ -67,9 +67,9 @@ def page_out_unacked(broker: Broker) -> None:
     memory = broker.memory
     before = memory.bytes
     held_indexes = _held_indexes(broker, list(broker.internal_channels))
-    left = min(STORE_BYTES, memory.disk_budget)
+    budget = min(BATCH_BYTES_MAX, memory.disk_budget)
     stored: i64 = 0
-    for line_id, entries in _loaded(_evictable_holders(broker)).items():
+    for line_id, entries in _loaded_by_line(_evictable_holders(broker)).items():
         line = entries[0].line
         candidates: list[Entry] = []
         skipped = held_indexes.get(line_id, [])
@@ -80,12 +80,12 @@ def page_out_unacked(broker: Broker) -> None:
                 candidates.append(entry)
             else:
                 skipped.append(int(entry.index))
-        if candidates and left > stored and memory.excess() > 0:
+        if candidates and budget > stored and memory.excess() > 0:
             candidates.sort(key=index_of)
             last = candidates[-1].index
             unchecked = entries[memory.unacked_scan_max :]
             skipped.extend([int(entry.index) for entry in unchecked if entry.index < last])
-            stored += line.page_out_unacked(candidates, skipped, left - stored)
+            stored += line.page_out_unacked(candidates, skipped, budget - stored)
     if (stored == 0 and memory.bytes >= before) or memory.excess() <= 0:
         memory.unloading = False
         memory.end_paging_round()
@@ -96,28 +96,28 @@ def _evictable_holders(broker: Broker) -> list[Holder]:
     return [holder for holder in broker.holders() if holder not in broker.internal_channels]
 
 
-def _loaded(holders: list[Holder]) -> dict[int, list[QueueEntry]]:
+def _loaded_by_line(holders: list[Holder]) -> dict[int, list[QueueEntry]]:
     """Return the holders' in-memory entries by line id, unordered."""
-    found: dict[int, list[QueueEntry]] = {}
+    by_line: dict[int, list[QueueEntry]] = {}
     line: Line | None = None
     entries: list[QueueEntry] = []
     for holder in holders:
         for entry in holder.loaded():
             if entry.line is not line:
                 line = entry.line
-                entries = [] if line.queue.deleted else found.setdefault(int(line.id), [])
+                entries = [] if line.queue.deleted else by_line.setdefault(int(line.id), [])
             entries.append(entry)
-    return found
+    return by_line
 
 
 def _held_indexes(broker: Broker, holders: list[Holder]) -> dict[int, list[int]]:
     """Return, by line id, the indexes of in-memory entries that are held or being dead-lettered."""
-    found: dict[int, list[int]] = {}
+    by_line: dict[int, list[int]] = {}
     entries = broker.dead_letters.entries()
     for queue in broker.all_queues():
         entries.extend(queue.loading_dead_letters())
-    for loaded in _loaded(holders).values():
+    for loaded in _loaded_by_line(holders).values():
         entries.extend(loaded)
     for entry in entries:
-        found.setdefault(int(entry.line.id), []).append(int(entry.index))
-    return found
+        by_line.setdefault(int(entry.line.id), []).append(int(entry.index))
+    return by_line

@@ -43,7 +43,7 @@ def check_partitions(
     resource = exchange_resource(exchange.name, vhost.name)
     if exchange.auto_delete:
         raise precondition_failed(f"invalid property 'auto-delete' for partitioned {resource}")
-    missing = _missing(vhost, exchange)
+    missing = _missing_partitions(vhost, exchange)
     if missing and len(missing[-1].encode(errors="surrogateescape")) > NAME_BYTES_MAX:
         raise precondition_failed(
             f"the queues of partitioned {resource} would have names of more than "
@@ -58,7 +58,7 @@ def check_partitions(
             )
         user.check(permissions.CONFIGURE, permissions.QUEUE, name, vhost.name)
         user.check(permissions.WRITE, permissions.QUEUE, name, vhost.name)
-        arguments = _arguments(vhost, exchange)
+        arguments = _partition_arguments(vhost, exchange)
         check_new_queue(cluster, user, vhost, name, exchange.durable, False, False, arguments)
     if missing:
         check_queue_limit(vhost, missing[-1], len(missing))
@@ -70,10 +70,10 @@ def make_partitions(broker: Broker, vhost: VirtualHost, exchange: Exchange) -> i
     An unrelated queue that has a partition's name is left unchanged.
     """
     position = 0
-    for name in _missing(vhost, exchange):
+    for name in _missing_partitions(vhost, exchange):
         if name in vhost.queues:
             continue
-        arguments = _arguments(vhost, exchange)
+        arguments = _partition_arguments(vhost, exchange)
         _, created = broker.create_queue(vhost, name, exchange.durable, False, 0, arguments)
         bound = vhost.bind(exchange, Binding(Destination(QUEUE, name), WEIGHT, {}))
         position = max(position, created, bound)
@@ -82,21 +82,21 @@ def make_partitions(broker: Broker, vhost: VirtualHost, exchange: Exchange) -> i
 
 def partitions_of(vhost: VirtualHost, exchange: Exchange) -> list[Queue]:
     """Return the existing partitions of this exchange."""
-    found: list[Queue] = []
+    partitions: list[Queue] = []
     for name in partition_names(exchange):
         queue = vhost.queues.get(name)
         if queue is not None and queue.arguments.get(PARTITION_OF) == exchange.name:
-            found.append(queue)
-    return found
+            partitions.append(queue)
+    return partitions
 
 
 def in_use(vhost: VirtualHost, exchange: Exchange) -> bool:
     """Return whether the exchange has bindings besides its partitions, or these have consumers."""
     if not exchange.partitions:
         return exchange.has_bindings()
-    own = {queue.name: True for queue in partitions_of(vhost, exchange)}
+    names = {queue.name: True for queue in partitions_of(vhost, exchange)}
     for binding in exchange.bindings():
-        if binding.destination.kind != QUEUE or binding.destination.name not in own:
+        if binding.destination.kind != QUEUE or binding.destination.name not in names:
             return True
     return any(queue.consumers.all for queue in partitions_of(vhost, exchange))
 
@@ -124,13 +124,13 @@ def partition_number(queue: Queue) -> int:
     return int(number) if number.isascii() and number.isdigit() else -1
 
 
-def _arguments(vhost: VirtualHost, exchange: Exchange) -> Table:
+def _partition_arguments(vhost: VirtualHost, exchange: Exchange) -> Table:
     arguments: Table = dict(exchange.partition_arguments)
     add_queue_type(vhost, arguments, exchange.durable, False, False)
     arguments[PARTITION_OF] = exchange.name
     return arguments
 
 
-def _missing(vhost: VirtualHost, exchange: Exchange) -> list[str]:
+def _missing_partitions(vhost: VirtualHost, exchange: Exchange) -> list[str]:
     existing = {queue.name: True for queue in partitions_of(vhost, exchange)}
     return [name for name in partition_names(exchange) if name not in existing]

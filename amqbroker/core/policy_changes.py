@@ -34,7 +34,7 @@ def set_policy(broker: Broker, vhost: VirtualHost, policy: Policy, operator: boo
     replaced = _policies(vhost, operator).put(policy)
     PolicyChange(broker, vhost, policy, replaced, operator).begin()
     vhost.apply_alternates()
-    facts: Table = {
+    fields: Table = {
         "name": policy.name,
         "vhost": vhost.name,
         "pattern": policy.pattern,
@@ -42,7 +42,7 @@ def set_policy(broker: Broker, vhost: VirtualHost, policy: Policy, operator: boo
         "priority": int(policy.priority),
         "definition": dict(policy.definition),
     }
-    broker.events.emit("operator_policy.set" if operator else "policy.set", facts)
+    broker.events.emit("operator_policy.set" if operator else "policy.set", fields)
     return broker.journal.define(
         definitions.policy_key(vhost.name, policy.name, operator), definitions.policy_value(policy)
     )
@@ -115,19 +115,19 @@ class PolicyChange(Work):
         rules = queue.rules
         current = rules.operator_policy if self._operator else rules.policy
         if current is not None and current is self._removed:
-            found = _policies(self._vhost, self._operator).for_queue(queue.name, queue.type)
+            effective = _policies(self._vhost, self._operator).for_queue(queue.name, queue.type)
         elif (
             policy is not None
             and (current is None or policy.precedes(current))
             and policy.matches_queue(queue.name, queue.type)
         ):
-            found = policy
+            effective = policy
         else:
             return
         if self._operator:
-            changed = Rules(queue.arguments, rules.policy, found)
+            changed = Rules(queue.arguments, rules.policy, effective)
         else:
-            changed = Rules(queue.arguments, found, rules.operator_policy)
+            changed = Rules(queue.arguments, effective, rules.operator_policy)
         self._broker.change_rules(self._vhost, queue, changed)
 
 

@@ -75,10 +75,12 @@ def _recover_orphans(broker: Broker, recovered: Recovered, queues: list[Queue]) 
     deleted: list[tuple[int, int]] = []
     for key, value in recovered.superseded:
         if key[:1] == definitions.QUEUE_KIND:
-            gone = read_queue(broker, "", dict(decode_table(value, 0)))
-            deleted.append((gone.id, gone.id + gone.id_count()))
+            deleted_queue = read_queue(broker, "", dict(decode_table(value, 0)))
+            deleted.append((deleted_queue.id, deleted_queue.id + deleted_queue.id_count()))
     states = broker.journal.queue_states
-    for queue_id in sorted([each for each in states if states[each].live or states[each].segments]):
+    for queue_id in sorted(
+        [line_id for line_id, state in states.items() if state.live or state.segments]
+    ):
         if queue_id < recovered.snapshot_queue_id or any(
             first <= queue_id < end for first, end in deleted
         ):
@@ -204,7 +206,7 @@ def _restore_queue(broker: Broker, vhost: VirtualHost, name: str, table: Table) 
 
 
 def _restore_messages(line: Line, entries: list[Entry], next_index: i64) -> None:
-    found: list[QueueEntry] = []
+    recovered: list[QueueEntry] = []
     for entry in entries:
         restored = QueueEntry(entry.message, line, entry.index)
         restored.expires_at = entry.expires_at
@@ -213,8 +215,8 @@ def _restore_messages(line: Line, entries: list[Entry], next_index: i64) -> None
         restored.file = entry.file
         restored.redelivered = entry.redelivered
         line.memory.hold(entry.message)
-        found.append(restored)
-    restore_ready(line, found)
+        recovered.append(restored)
+    restore_ready(line, recovered)
     line.next_index = next_index
     line.offered_index = next_index
     if line.queue.has_rules:

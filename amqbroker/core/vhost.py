@@ -138,17 +138,17 @@ class VirtualHost(QueueHost):
 
     def exchange(self, name: str) -> Exchange:
         """Return the named exchange, or raise 404."""
-        found = self.exchanges.get(name)
-        if found is None:
+        exchange = self.exchanges.get(name)
+        if exchange is None:
             raise not_found(f"no {exchange_resource(name, self.name)}")
-        return found
+        return exchange
 
     def queue(self, name: str) -> Queue:
         """Return the named queue, or raise 404."""
-        found = self.queues.get(name)
-        if found is None:
+        queue = self.queues.get(name)
+        if queue is None:
             raise not_found(f"no {queue_resource(name, self.name)}")
-        return found
+        return queue
 
     def add_exchange(self, exchange: Exchange) -> int:
         """Add a new exchange, and return the journal position to wait for (0 if none)."""
@@ -168,14 +168,14 @@ class VirtualHost(QueueHost):
         """Remove an exchange and its bindings, and return the journal position to wait for."""
         return self._remove_exchanges([exchange])
 
-    def _remove_exchanges(self, doomed: list[Exchange]) -> int:
+    def _remove_exchanges(self, to_remove: list[Exchange]) -> int:
         """Remove exchanges, and any auto-delete exchanges that lose their last binding as a result.
 
         This is iterative, because a client can build a chain deep enough to overflow the stack.
         """
         position = 0
-        while doomed:
-            exchange = doomed.pop()
+        while to_remove:
+            exchange = to_remove.pop()
             if exchange.name not in self.exchanges:
                 continue
             for binding in exchange.bindings():
@@ -184,7 +184,7 @@ class VirtualHost(QueueHost):
             self.traffic.routed += exchange.traffic.routed
             destination = Destination(EXCHANGE, exchange.name)
             position = max(
-                position, self._remove_bindings_to(destination, exchange.durable, doomed)
+                position, self._remove_bindings_to(destination, exchange.durable, to_remove)
             )
             self.invalidate_routes()
             if exchange.delays:
@@ -235,7 +235,7 @@ class VirtualHost(QueueHost):
             queue.set_rules(self.rules_for(queue))
         self.queues[queue.name] = queue
         queue.vhost = self
-        self._forget_queue_route(queue.name)
+        self._invalidate_queue_route(queue.name)
         if self.journal is None:
             return 0
         if queue.durable:
@@ -248,10 +248,12 @@ class VirtualHost(QueueHost):
     def remove_queue(self, queue: Queue) -> int:
         """Remove a queue and its bindings, and return the journal position to wait for."""
         del self.queues[queue.name]
-        self._forget_queue_route(queue.name)
-        doomed: list[Exchange] = []
-        position = self._remove_bindings_to(Destination(QUEUE, queue.name), queue.durable, doomed)
-        position = max(position, self._remove_exchanges(doomed))
+        self._invalidate_queue_route(queue.name)
+        to_remove: list[Exchange] = []
+        position = self._remove_bindings_to(
+            Destination(QUEUE, queue.name), queue.durable, to_remove
+        )
+        position = max(position, self._remove_exchanges(to_remove))
         if self.journal is not None and (queue.durable or self.journal.replicates_definitions):
             key = definitions.queue_key(self.name, queue.name)
             position = self.journal.undefine(key, queue.durable)
@@ -335,11 +337,11 @@ class VirtualHost(QueueHost):
         raise TurnExhausted
 
     def _remove_bindings_to(
-        self, destination: Destination, durable: bool, doomed: list[Exchange]
+        self, destination: Destination, durable: bool, to_remove: list[Exchange]
     ) -> int:
         """Remove all bindings to a deleted destination; return the journal position to wait for.
 
-        Auto-delete exchanges that lose their last binding are added to `doomed`.
+        Auto-delete exchanges that lose their last binding are added to `to_remove`.
         """
         sources = self._sources.pop(destination, None)
         if sources is None:
@@ -360,7 +362,7 @@ class VirtualHost(QueueHost):
                         )
             source.unbind_destination(destination)
             if _should_auto_delete(source):
-                doomed.append(source)
+                to_remove.append(source)
         self.invalidate_routes()
         if self._events is not None:
             # Emit events last, so that none is routed to the deleted destination.
@@ -428,8 +430,8 @@ class VirtualHost(QueueHost):
         if isinstance(declared, str):
             return declared
         policy = self.policies.for_exchange(exchange.name)
-        named = None if policy is None else policy.definition.get(ALTERNATE_EXCHANGE)
-        return named if isinstance(named, str) else None
+        from_policy = None if policy is None else policy.definition.get(ALTERNATE_EXCHANGE)
+        return from_policy if isinstance(from_policy, str) else None
 
     def bindings_to(self, destination: Destination) -> list[tuple[str, Binding]]:
         """Return all bindings to this destination, each with the name of its source exchange."""
@@ -453,7 +455,7 @@ class VirtualHost(QueueHost):
         """Make channels recheck their cached routes after a permission change."""
         self.version += 1
 
-    def _forget_queue_route(self, name: str) -> None:
+    def _invalidate_queue_route(self, name: str) -> None:
         """Invalidate the default exchange's route to a queue that was created or deleted."""
         self.routes.pop(b"\0" + definitions.short(name), None)
         self.version += 1
@@ -475,9 +477,9 @@ class VirtualHost(QueueHost):
         end: i64 = 1 + i64(address[0])
         exchange = self.exchange(address[1:end].decode("utf-8", "surrogateescape"))
         routing_key = address[end + 1 :].decode("utf-8", "surrogateescape")
-        walk = self.find_queues(exchange, [routing_key], None)
-        by_headers = walk.by_headers or self.traced
-        queues = list(walk.queues.values())
+        result = self.find_queues(exchange, [routing_key], None)
+        by_headers = result.by_headers or self.traced
+        queues = list(result.queues.values())
         return Route(address, exchange, routing_key, queues, by_headers, is_reply_address(address))
 
     def find_queues(
@@ -491,40 +493,40 @@ class VirtualHost(QueueHost):
 
         `header` is the message's content header, for exchanges that route by a property.
         """
-        found = RoutingResult()
+        result = RoutingResult()
         if exchange.name == DEFAULT_EXCHANGE:
             for name in routing_keys:
                 queue = self.queues.get(name)
                 if queue is not None:
-                    found.queues[name] = queue
-            return found
-        seen = {exchange.name: True}
-        work = [exchange]
-        while work:
-            current = work.pop()
+                    result.queues[name] = queue
+            return result
+        visited = {exchange.name: True}
+        to_visit = [exchange]
+        while to_visit:
+            current = to_visit.pop()
             if current.delays and headers is not None:
-                found.delay_ms = delay_ms(headers)
-                if found.delay_ms > 0:
-                    found.delaying.append(current)
+                result.delay_ms = delay_ms(headers)
+                if result.delay_ms > 0:
+                    result.delaying.append(current)
                     continue
             text: str | None = None
             if current.needs_property and header is not None:
                 text = property_as_text(header, current.needs_property)
             destinations = current.route_all(routing_keys, headers, text)
-            found.by_headers = found.by_headers or current.needs_headers
+            result.by_headers = result.by_headers or current.needs_headers
             if not destinations:
                 alternate = current.alternate
                 if alternate is not None:
                     destinations = [Destination(EXCHANGE, alternate)]
             for destination in destinations:
                 if destination.kind == QUEUE:
-                    found.queues[destination.name] = self.queues[destination.name]
-                elif destination.name not in seen:
-                    seen[destination.name] = True
+                    result.queues[destination.name] = self.queues[destination.name]
+                elif destination.name not in visited:
+                    visited[destination.name] = True
                     target = self.exchanges.get(destination.name)
                     if target is not None:
-                        work.append(target)
-        return found
+                        to_visit.append(target)
+        return result
 
 
 def _should_auto_delete(source: Exchange) -> bool:

@@ -1,7 +1,7 @@
 """Work that is spread over several turns.
 
 An incremental operation first calls `Turn.connection_work_limit` to learn its budget. A command
-that exhausts the budget raises the exception below and is called again in the next turn, where it
+that exhausts the budget raises `TurnExhausted` and is called again in the next turn, where it
 continues. Background work, for which no caller waits, subclasses `Work`.
 """
 

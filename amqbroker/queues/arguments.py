@@ -154,14 +154,14 @@ def _conflict(key: str, arguments: Table) -> tuple[str, str] | None:
     value = arguments[key]
     if key == "x-dead-letter-routing-key" and "x-dead-letter-exchange" not in arguments:
         return "routing_key_but_no_dlx_defined", f"{key} requires x-dead-letter-exchange"
-    shortest = arguments.get(RETRY_MIN)
-    if key == RETRY_TYPE and value != NO_RETRY and shortest is None:
+    min_delay = arguments.get(RETRY_MIN)
+    if key == RETRY_TYPE and value != NO_RETRY and min_delay is None:
         return "delayed_retry_type_but_no_min_defined", f"{key} requires {RETRY_MIN}"
     if (
         key == RETRY_MAX
         and isinstance(value, int)
-        and isinstance(shortest, int)
-        and value < shortest
+        and isinstance(min_delay, int)
+        and value < min_delay
     ):
         return "delayed_retry_max_below_min", f"{key} must not be less than {RETRY_MIN}"
     if key == GROUP_LIMIT and GROUP_HEADER not in arguments:
@@ -209,8 +209,8 @@ def check_equivalent_arguments(
 
 def are_equivalent(received: Table, current: Table) -> bool:
     """Return whether two declarations of a queue have equivalent arguments."""
-    known = type_of(current).arguments
-    return all(_is_equivalent(key, received.get(key), current.get(key)) for key in known)
+    keys = type_of(current).arguments
+    return all(_is_equivalent(key, received.get(key), current.get(key)) for key in keys)
 
 
 def _is_equivalent(key: str, new: object, old: object) -> bool:

@@ -31,29 +31,29 @@ class Backoff:
         self.min_ms: i64 = min(min_ms, TIME_MS_MAX)
         self.multiplier: i64 = multiplier
         # As in RabbitMQ, a linear delay stays constant unless a maximum is set.
-        longest = max_ms
-        if longest == 0:
-            longest = self.min_ms if multiplier == 0 else TIME_MS_MAX
-        self.max_ms: i64 = min(max(longest, self.min_ms), TIME_MS_MAX)
+        max_delay = max_ms
+        if max_delay == 0:
+            max_delay = self.min_ms if multiplier == 0 else TIME_MS_MAX
+        self.max_ms: i64 = min(max(max_delay, self.min_ms), TIME_MS_MAX)
 
-    def delay_ms(self, returns: i64, failed: bool) -> i64:
-        """Return the delay for a message that has been requeued `returns` times, or 0 for no
+    def delay_ms(self, requeues: i64, failed: bool) -> i64:
+        """Return the delay for a message that has been requeued `requeues` times, or 0 for no
         delay.
         """
         if not (self.delays_failed if failed else self.delays_returned):
             return 0
-        longest = self.max_ms
-        wait = self.min_ms
+        max_delay = self.max_ms
+        delay = self.min_ms
         if self.multiplier == 0:
-            return longest if returns > longest // wait else wait * returns
+            return max_delay if requeues > max_delay // delay else delay * requeues
         if self.multiplier == 1:
-            return wait
-        while returns > 1 and wait < longest:
-            if wait > longest // self.multiplier:
-                return longest
-            wait *= self.multiplier
-            returns -= 1
-        return wait
+            return delay
+        while requeues > 1 and delay < max_delay:
+            if delay > max_delay // self.multiplier:
+                return max_delay
+            delay *= self.multiplier
+            requeues -= 1
+        return delay
 
 
 def read_backoff(arguments: Table, definition: Table) -> Backoff | None:
@@ -64,16 +64,16 @@ def read_backoff(arguments: Table, definition: Table) -> Backoff | None:
     wins.
     """
     kind = definition.get(RETRY_TYPE.removeprefix("x-"), arguments.get(RETRY_TYPE))
-    shortest = min(_positive_values(arguments, definition, RETRY_MIN), default=0)
+    min_delay = min(_positive_values(arguments, definition, RETRY_MIN), default=0)
     kinds = ARGUMENTS[RETRY_TYPE].values.choices
-    if not isinstance(kind, str) or kind not in kinds or kind == NO_RETRY or shortest == 0:
+    if not isinstance(kind, str) or kind not in kinds or kind == NO_RETRY or min_delay == 0:
         return None
-    longest = min(_positive_values(arguments, definition, RETRY_MAX), default=0)
+    max_delay = min(_positive_values(arguments, definition, RETRY_MAX), default=0)
     multipliers = _positive_values(arguments, definition, "x-delayed-retry-multiplier")
-    return Backoff(kind, shortest, longest, multipliers[0] if multipliers else 0)
+    return Backoff(kind, min_delay, max_delay, multipliers[0] if multipliers else 0)
 
 
 def _positive_values(arguments: Table, definition: Table, name: str) -> list[int]:
     """Return the positive values that the argument and the policy set, in that order."""
-    given = (arguments.get(name), definition.get(name.removeprefix("x-")))
-    return [each for each in given if type(each) is int and each > 0]
+    values = (arguments.get(name), definition.get(name.removeprefix("x-")))
+    return [value for value in values if type(value) is int and value > 0]

@@ -146,7 +146,9 @@ class WaitingGet:
 
 @final
 class PriorityGroup:
-    """The unblocked consumers of one priority, served round-robin. `turn` indexes the next one."""
+    """The unblocked consumers of one priority, served round-robin. `cursor` indexes the next
+    one.
+    """
 
     __slots__ = ("cursor", "priority", "waiting")
 
@@ -204,8 +206,8 @@ class Consumers:
     __slots__ = (
         "_capacity",
         "_groups",
-        "_sole",
-        "_waiting",
+        "_only_consumer",
+        "_unblocked",
         "active",
         "all",
         "had_consumer",
@@ -222,10 +224,10 @@ class Consumers:
         self.active: Consumer | None = None
         # The unblocked consumers by priority, highest first. `_groups` is the same list, except
         # that it is empty while the queue is paused.
-        self._waiting: list[PriorityGroup] = []
-        self._groups: list[PriorityGroup] = [] if is_paused else self._waiting
+        self._unblocked: list[PriorityGroup] = []
+        self._groups: list[PriorityGroup] = [] if is_paused else self._unblocked
         # Fast path: the only unblocked consumer, if there is exactly one.
-        self._sole: Consumer | None = None
+        self._only_consumer: Consumer | None = None
         # Created when all consumers are busy for the first time.
         self._capacity: CapacityMeter | None = None
         # An auto-delete queue is deleted only after it has had a consumer.
@@ -238,8 +240,8 @@ class Consumers:
     def pause(self, is_paused: bool) -> None:
         """Pause deliveries, or resume them at the same point in the rotation."""
         self.is_paused = is_paused
-        self._groups = [] if is_paused else self._waiting
-        self._find_sole()
+        self._groups = [] if is_paused else self._unblocked
+        self._update_only_consumer()
 
     def add(self, consumer: Consumer) -> None:
         """Add a consumer. The first consumer of a single-active queue becomes the active one."""
@@ -253,7 +255,7 @@ class Consumers:
         priority.
         """
         self.all.remove(consumer)
-        self._leave(consumer)
+        self._remove_from_rotation(consumer)
         # Settling its remaining deliveries calls `unblock`, which must not add it again.
         consumer.blocked = False
         if self.active is consumer:
@@ -268,20 +270,20 @@ class Consumers:
             return self.active is not None and not self.active.blocked and not self.is_paused
         return bool(self._groups)
 
-    def available_credit(self, wanted: i64) -> i64:
-        """Return how many messages the consumers can accept now, up to `wanted`."""
+    def available_credit(self, count_max: i64) -> i64:
+        """Return how many messages the consumers can accept now, up to `count_max`."""
         if self.single_active:
             active = self.active
             if active is None or active.blocked or self.is_paused:
                 return 0
-            return min(wanted, active.available_credit())
-        room: i64 = 0
+            return min(count_max, active.available_credit())
+        credit: i64 = 0
         for group in self._groups:
             for consumer in group.waiting:
-                room += consumer.available_credit()
-                if room >= wanted:
-                    return wanted
-        return room
+                credit += consumer.available_credit()
+                if credit >= count_max:
+                    return count_max
+        return credit
 
     def mark_busy(self, turn: Turn) -> None:
         """Record that a message is waiting and no consumer can accept it."""
@@ -311,9 +313,9 @@ class Consumers:
         """Return the next consumer in the rotation, or None if none can accept a message. Consumers
         found to have no capacity are marked as blocked.
         """
-        sole = self._sole
-        if sole is not None and sole.can_take():
-            return sole
+        only = self._only_consumer
+        if only is not None and only.can_take():
+            return only
         if self.single_active:
             active = self.active
             if active is None or active.blocked or self.is_paused:
@@ -336,19 +338,19 @@ class Consumers:
 
     def rotate(self) -> None:
         """Advance the rotation past the consumer that `next_consumer` returned."""
-        if self._sole is None and not self.single_active:
+        if self._only_consumer is None and not self.single_active:
             self._groups[0].cursor += 1
 
     def add_to_rotation(self, consumer: Consumer) -> None:
         """Add a consumer at the end of the rotation for its priority."""
         if self._capacity is not None:
             self._capacity.end_busy(consumer.queue.turn.now)
-        self._join(consumer)
-        self._find_sole()
+        self._insert_into_rotation(consumer)
+        self._update_only_consumer()
 
-    def _join(self, consumer: Consumer) -> None:
+    def _insert_into_rotation(self, consumer: Consumer) -> None:
         position = 0
-        for group in self._waiting:
+        for group in self._unblocked:
             if group.priority == consumer.priority:
                 # The list is circular, so its end is just before the next consumer to be served.
                 group.waiting.insert(group.cursor, consumer)
@@ -359,15 +361,15 @@ class Consumers:
             position += 1
         group = PriorityGroup(consumer.priority)
         group.waiting.append(consumer)
-        self._waiting.insert(position, group)
+        self._unblocked.insert(position, group)
 
     def _block(self, consumer: Consumer) -> None:
         consumer.blocked = True
         consumer.became_blocked()
-        self._leave(consumer)
+        self._remove_from_rotation(consumer)
 
-    def _leave(self, consumer: Consumer) -> None:
-        for group in self._waiting:
+    def _remove_from_rotation(self, consumer: Consumer) -> None:
+        for group in self._unblocked:
             if group.priority != consumer.priority:
                 continue
             if consumer in group.waiting:
@@ -376,14 +378,14 @@ class Consumers:
                 if position < group.cursor:
                     group.cursor -= 1
                 if not group.waiting:
-                    self._waiting.remove(group)
-            self._find_sole()
+                    self._unblocked.remove(group)
+            self._update_only_consumer()
             return
 
-    def _find_sole(self) -> None:
-        self._sole = None
+    def _update_only_consumer(self) -> None:
+        self._only_consumer = None
         if len(self._groups) == 1 and len(self._groups[0].waiting) == 1 and not self.single_active:
-            self._sole = self._groups[0].waiting[0]
+            self._only_consumer = self._groups[0].waiting[0]
 
 
 def consumer_tag_of(consumer: Consumer) -> str:

@@ -13,7 +13,8 @@ have died in hundreds of queues and only the table for the current queue needs d
 Publishers may send their own `x-death`, usually when they republish a message they received. As in
 RabbitMQ 3.13 it is trusted by default, because clients use it to limit retries. If the broker is
 configured to ignore it, clients cannot forge a history: a dead letter created by the broker has
-MARK as its first header, and a published message is never stored with MARK in that position.
+MARKER_HEADER as its first header, and a published message is never stored with that header in that
+position.
 
 Source: RabbitMQ 3.13's `mc:record_death`, `mc:is_death_cycle`, `mc_amqpl` (`death_table`).
 """
@@ -72,16 +73,16 @@ class DeathHistory:
         and move it to the front instead.
         """
         queue = death["queue"]
-        octets = queue.encode() if isinstance(queue, str) else queue
-        assert isinstance(octets, bytes)
+        encoded_name = queue.encode() if isinstance(queue, str) else queue
+        assert isinstance(encoded_name, bytes)
         for position, entry in enumerate(self.entries):
-            if octets in entry:
-                known = decode_checked_table(entry, 1)
-                if known.get("queue") == queue and known.get("reason") == death["reason"]:
-                    count = known.get("count")
+            if encoded_name in entry:
+                existing = decode_checked_table(entry, 1)
+                if existing.get("queue") == queue and existing.get("reason") == death["reason"]:
+                    count = existing.get("count")
                     # The count may come from a publisher, so it can have any type or value.
-                    known["count"] = min(count, COUNT_MAX) + 1 if isinstance(count, int) else 1
-                    death = known
+                    existing["count"] = min(count, COUNT_MAX) + 1 if isinstance(count, int) else 1
+                    death = existing
                     del self.entries[position]
                     break
         self.entries.insert(0, bytes([TABLE]) + encode_table(death))
@@ -91,10 +92,10 @@ class DeathHistory:
         since.
         """
         queue = name_to_field(queue_name)
-        octets = queue_name.encode("utf-8", "surrogateescape")
+        encoded_name = queue_name.encode("utf-8", "surrogateescape")
         rejected = REJECTED_REASON.encode()
         for entry in self.entries:
-            if octets not in entry and rejected not in entry:
+            if encoded_name not in entry and rejected not in entry:
                 continue
             table = decode_checked_table(entry, 1)
             if table.get("reason") == REJECTED_REASON:
@@ -185,9 +186,9 @@ class Death:
         )
 
 
-def build_dead_letter(message: Message, circumstances: Death) -> DeadLetter:
+def build_dead_letter(message: Message, details: Death) -> DeadLetter:
     """Build the dead letter for a message."""
-    reason = circumstances.reason
+    reason = details.reason
     header = message.header
     source, own_key = split_address(message.address)
     own_keys = [own_key, *extra_routing_keys(header, CC_FIELD)]
@@ -197,37 +198,37 @@ def build_dead_letter(message: Message, circumstances: Death) -> DeadLetter:
     if expiration is not None:
         death["original-expiration"] = expiration
         header = properties.without_property(header, properties.EXPIRATION)
-    name = name_to_field(circumstances.queue)
+    name = name_to_field(details.queue)
     from_exchange = name_to_field(source)
     death["count"] = 1
     death["reason"] = reason
     death["queue"] = name
-    death["time"] = EPOCH + timedelta(seconds=int(circumstances.seconds))
+    death["time"] = EPOCH + timedelta(seconds=int(details.seconds))
     death["exchange"] = from_exchange
-    death["routing-keys"] = [name_to_field(each) for each in own_keys]
-    deaths = DeathHistory(history_of(header, circumstances.trust_publisher))
-    written: FieldTable = {
+    death["routing-keys"] = [name_to_field(key) for key in own_keys]
+    deaths = DeathHistory(history_of(header, details.trust_publisher))
+    new_headers: FieldTable = {
         MARKER_HEADER: reason,
         "x-last-death-queue": name,
         "x-last-death-exchange": from_exchange,
     }
     removed = [X_DEATH, *LAST_HEADERS]
     if not deaths.entries:
-        written["x-first-death-reason"] = reason
-        written["x-first-death-queue"] = name
-        written["x-first-death-exchange"] = from_exchange
+        new_headers["x-first-death-reason"] = reason
+        new_headers["x-first-death-queue"] = name
+        new_headers["x-first-death-exchange"] = from_exchange
         removed.extend(FIRST_HEADERS)
     deaths.record(death)
     keys = own_keys + bcc_keys
-    if circumstances.key is not None:
-        keys = [circumstances.key]
+    if details.key is not None:
+        keys = [details.key]
         # The configured key replaces CC and BCC, for later deaths too.
         removed.extend(("CC", "BCC"))
-    first = encode_table(written)[4:] + deaths.encode()
+    first = encode_table(new_headers)[4:] + deaths.encode()
     header = properties.with_first_entries(header, first, removed)
-    address = encode_address(circumstances.exchange, keys[0])
+    address = encode_address(details.exchange, keys[0])
     letter = Message(0, address, 0, header, message.body, message.persistent)
-    return DeadLetter(letter, keys, deaths, bool(bcc_keys) and circumstances.key is None)
+    return DeadLetter(letter, keys, deaths, bool(bcc_keys) and details.key is None)
 
 
 @final
@@ -284,8 +285,8 @@ def extra_routing_keys(header: bytes, field: bytes) -> list[str]:
     """Return the routing keys in the CC or BCC header."""
     if not properties.may_contain_field(header, field):
         return []
-    copies = (properties.headers_of(header) or {}).get(field[1:].decode())
-    return [each for each in copies if isinstance(each, str)] if isinstance(copies, list) else []
+    keys = (properties.headers_of(header) or {}).get(field[1:].decode())
+    return [key for key in keys if isinstance(key, str)] if isinstance(keys, list) else []
 
 
 def has_bcc(header: bytes) -> bool:
@@ -307,10 +308,10 @@ def has_dead_letter_marker(header: bytes) -> bool:
 
 
 def demote_marker(header: bytes) -> bytes:
-    """Move MARK to the end of a published message's headers, so that it does not pass for a dead
-    letter.
+    """Move MARKER_HEADER to the end of a published message's headers, so that it does not pass for
+    a dead letter.
 
-    If MARK is the only header it stays first, which is harmless because there is no `x-death`.
+    If it is the only header it stays first, which is harmless because there is no `x-death`.
     """
     return properties.with_last_entries(header, [MARKER_HEADER])
 
@@ -323,14 +324,14 @@ def history_of(header: bytes, trust_publisher: bool) -> list[bytes]:
     """
     if has_dead_letter_marker(header):
         return x_death_entries(header)
-    found: dict[tuple[object, str], bytes] = {}
+    entries: dict[tuple[object, str], bytes] = {}
     for entry in x_death_entries(header) if trust_publisher else []:
         death = decode_checked_table(entry, 1)
         queue, reason = death.get("queue"), death.get("reason")
-        is_name = isinstance(queue, (str, bytes)) and isinstance(reason, str)
-        if is_name and isinstance(death.get("count"), int):
-            found.setdefault((queue, str(reason)), entry)
-    return list(found.values())
+        is_well_formed = isinstance(queue, (str, bytes)) and isinstance(reason, str)
+        if is_well_formed and isinstance(death.get("count"), int):
+            entries.setdefault((queue, str(reason)), entry)
+    return list(entries.values())
 
 
 def origin_of(header: bytes) -> Origin | None:
@@ -352,19 +353,19 @@ def origin_of(header: bytes) -> Origin | None:
 
 def x_death_entries(header: bytes) -> list[bytes]:
     """Return the encoded tables in the `x-death` array, skipping values of other types."""
-    found: list[bytes] = []
+    entries: list[bytes] = []
     position = properties.find_header(header, X_DEATH)
     if position < 0 or i64(header[position]) != ARRAY:
-        return found
+        return entries
     position += 1
     end: i64 = position + 4 + (i64(read_i32_be(header, position)) & 0xFFFFFFFF)
     position += 4
     while position < end:
         entry_end = checked_value_end(header, position)
         if i64(header[position]) == TABLE:
-            found.append(header[position:entry_end])
+            entries.append(header[position:entry_end])
         position = entry_end
-    return found
+    return entries
 
 
 def split_address(address: bytes) -> tuple[str, str]:
@@ -397,5 +398,5 @@ def _short_string(name: str) -> bytes:
     """Encode a name as a short string, truncating it because a configured routing key may be too
     long.
     """
-    octets = name.encode("utf-8", "surrogateescape")[:SHORT_STRING_MAX]
-    return bytes([len(octets)]) + octets
+    encoded_name = name.encode("utf-8", "surrogateescape")[:SHORT_STRING_MAX]
+    return bytes([len(encoded_name)]) + encoded_name

@@ -78,13 +78,13 @@ HEADER: Final = b"\0\x3c" + bytes(12)
 
 def create_deduplication_cache(queue: Queue, journal: Journal | None) -> DeduplicationCache | None:
     """Create the deduplication cache of a queue, or return None if deduplication is off."""
-    wanted = queue.rules.deduplication_header
-    if wanted is None:
+    header_names = queue.rules.deduplication_header
+    if header_names is None:
         return None
-    seen = DeduplicationCache(queue, wanted)
+    cache = DeduplicationCache(queue, header_names)
     if journal is not None:
-        seen.open_log(journal)
-    return seen
+        cache.open_log(journal)
+    return cache
 
 
 @final
@@ -118,10 +118,10 @@ class DeduplicationCache(TimerTarget):
         "log_bytes",
     )
 
-    def __init__(self, queue: Queue, wanted: list[str]) -> None:
+    def __init__(self, queue: Queue, header_names: list[str]) -> None:
         """Create an empty cache for ids formed from the given headers."""
         self._queue = queue
-        self._header_names = wanted
+        self._header_names = header_names
         self._log: QueueLog | None = None
         # Maps each digest to its deadline, sharded by the digest's first byte.
         self._deadlines: list[dict[bytes, int]] = [{} for _ in range(SHARD_COUNT)]
@@ -164,14 +164,14 @@ class DeduplicationCache(TimerTarget):
 
     def count(self) -> int:
         """Return the number of cached ids."""
-        return sum([len(part) for part in self._deadlines])
+        return sum([len(shard) for shard in self._deadlines])
 
     def index_bytes(self) -> i64:
         """Return the memory used by the lookup tables, which `log_bytes` does not include."""
         size: i64 = 0
-        for part in [*self._deadlines, *self._old_deadlines]:
-            if part:
-                size += part.__sizeof__() + len(part) * ID_OBJECTS_BYTES
+        for shard in [*self._deadlines, *self._old_deadlines]:
+            if shard:
+                size += shard.__sizeof__() + len(shard) * ID_OBJECTS_BYTES
         return size
 
     def entries(self) -> list[Entry]:
@@ -301,12 +301,12 @@ class DeduplicationCache(TimerTarget):
 
     def _merge(self) -> None:
         """Merge the newest entries into one for persistent and one for transient messages."""
-        kept: list[Entry] = []
+        persistent: list[Entry] = []
         transient: list[Entry] = []
         for _ in range(MERGE_COUNT):
             entry = self._entries.pop()
-            (kept if entry.message.persistent else transient).append(entry)
-        for part in (transient, kept):
+            (persistent if entry.message.persistent else transient).append(entry)
+        for part in (transient, persistent):
             part.reverse()
             self._replace(part, b"".join([entry.message.body for entry in part]))
         self._unmerged = 0
@@ -377,9 +377,9 @@ class DeduplicationCache(TimerTarget):
         """Evict expired ids and shrink sparse shards."""
         self._timer = None
         self._evict_batch()
-        for number, part in enumerate(self._deadlines):
-            if part.__sizeof__() > (len(part) + 1) * SPARSE_BYTES:
-                self._deadlines[number] = dict(part.items())
+        for number, shard in enumerate(self._deadlines):
+            if shard.__sizeof__() > (len(shard) + 1) * SPARSE_BYTES:
+                self._deadlines[number] = dict(shard.items())
 
     def rules_changed(self) -> None:
         """Schedule an eviction if the cache exceeds the queue's new size limit."""
@@ -399,18 +399,18 @@ class DeduplicationCache(TimerTarget):
     def _evict_batch(self) -> None:
         """Evict a batch of the oldest ids that have expired or exceed the size limit."""
         wall_ms = self._queue.turn.wall_ms()
-        surplus = self.count() - self._queue.rules.cache_size
-        left = EVICTION_BATCH_SIZE
-        while self._entries and left > 0:
+        excess = self.count() - self._queue.rules.cache_size
+        budget = EVICTION_BATCH_SIZE
+        while self._entries and budget > 0:
             deadline = read_i64_be(self._entries[0].message.body, self._offset)
             if deadline > wall_ms:
-                if surplus <= 0:
+                if excess <= 0:
                     break
                 self._warn_full()
             if self._evict_oldest(deadline):
-                surplus -= 1
-            left -= 1
-        if self._entries and left == 0:
+                excess -= 1
+            budget -= 1
+        if self._entries and budget == 0:
             self._set_timer(EVICTION_PAUSE_S)
         elif self._entries and self._timer is None:
             wait_ms = read_i64_be(self._entries[0].message.body, self._offset) - wall_ms
@@ -423,16 +423,16 @@ class DeduplicationCache(TimerTarget):
         entry = self._entries[0]
         body = entry.message.body
         digest = body[self._offset + DIGEST_OFFSET : self._offset + RECORD_BYTES]
-        known = self._deadlines[digest[0] % SHARD_COUNT]
-        is_last = known.get(digest) == deadline
-        if is_last:
-            del known[digest]
+        shard = self._deadlines[digest[0] % SHARD_COUNT]
+        is_newest = shard.get(digest) == deadline
+        if is_newest:
+            del shard[digest]
         self._offset += RECORD_BYTES
         if self._offset == len(body):
             self._offset = 0
             self._entries.popleft()
             self._settle(entry)
-        return is_last
+        return is_newest
 
     def _warn_full(self) -> None:
         if not self._has_warned_full:
@@ -453,12 +453,12 @@ class DeduplicationCache(TimerTarget):
         """Return the parts of these index ranges that have no cached id at this priority."""
         self.write()
         wanted = _ranges_of(ranges)
-        found = Ranges()
+        cached = Ranges()
         for entry in self._entries:
             for offset in _record_offsets(entry.message.body, priority, wanted):
                 index = read_i64_be(entry.message.body, offset + INDEX_OFFSET)
-                found.add(index, index)
-        return wanted.without(found)
+                cached.add(index, index)
+        return wanted.without(cached)
 
     def remove_range(self, priority: i64, first: i64, last: i64) -> None:
         """Remove the ids of this priority's messages with indexes from `first` to `last`."""
@@ -477,7 +477,7 @@ class DeduplicationCache(TimerTarget):
         digests: dict[bytes, bool] = {}
         # The affected entries, each with its surviving records.
         changed: list[tuple[Entry, list[bytes]]] = []
-        others: deque[Entry] = deque()
+        unchanged: deque[Entry] = deque()
         start = self._offset
         for entry in self._entries:
             body = entry.message.body
@@ -486,15 +486,17 @@ class DeduplicationCache(TimerTarget):
                 for offset in offsets:
                     indexes.append(read_i64_be(body, offset + INDEX_OFFSET))
                     digests[body[offset + DIGEST_OFFSET : offset + RECORD_BYTES]] = True
-                left = [at for at in range(start, len(body), RECORD_BYTES) if at not in offsets]
-                changed.append((entry, [body[at : at + RECORD_BYTES] for at in left]))
-                if not others:
+                surviving = [
+                    at for at in range(start, len(body), RECORD_BYTES) if at not in offsets
+                ]
+                changed.append((entry, [body[at : at + RECORD_BYTES] for at in surviving]))
+                if not unchanged:
                     self._offset = 0
             else:
-                others.append(entry)
+                unchanged.append(entry)
             start = 0
         if changed:
-            self._entries = others
+            self._entries = unchanged
             self._rewrite(changed, digests)
         return indexes
 
@@ -515,7 +517,7 @@ class DeduplicationCache(TimerTarget):
         for entry, records in changed:
             # Rewritten records move to the end of the log, and recovery uses the last record of
             # each id, so superseded ones must be left out.
-            current = [each for each in records if self._is_current(each)]
+            current = [record for record in records if self._is_current(record)]
             self._replace([entry], b"".join(current))
         if self._log is not None:
             self._log.journal.make_atomic()
@@ -530,8 +532,8 @@ class DeduplicationCache(TimerTarget):
 
     def _is_current(self, record: bytes) -> bool:
         """Return whether this record has the current deadline of its id."""
-        known = self._deadlines[record[DIGEST_OFFSET] % SHARD_COUNT]
-        return known.get(record[DIGEST_OFFSET:], 0) == read_i64_be(record, 0)
+        shard = self._deadlines[record[DIGEST_OFFSET] % SHARD_COUNT]
+        return shard.get(record[DIGEST_OFFSET:], 0) == read_i64_be(record, 0)
 
     def records(self) -> list[bytes]:
         """Return all records in chunks, for sending to another node."""
@@ -591,23 +593,23 @@ def _is_exempt(message: Message) -> bool:
 
 
 def _ranges_of(ranges: list[tuple[int, int]]) -> Ranges:
-    found = Ranges()
+    result = Ranges()
     for first, last in ranges:
-        found.add(first, last)
-    return found
+        result.add(first, last)
+    return result
 
 
 def _record_offsets(records: bytes, priority: i64, indexes: Ranges) -> list[int]:
     """Return the offsets of the records with this priority and these indexes."""
-    found: list[int] = []
+    offsets: list[int] = []
     if indexes.total == 0:
-        return found
+        return offsets
     lowest = indexes.first()
     offset: i64 = 0
     while offset < len(records):
         index = read_i64_be(records, offset + INDEX_OFFSET)
         is_wanted = index >= lowest and i64(records[offset + PRIORITY_OFFSET]) == priority
         if is_wanted and indexes.contains(index):
-            found.append(offset)
+            offsets.append(offset)
         offset += RECORD_BYTES
-    return found
+    return offsets

@@ -34,16 +34,16 @@ if TYPE_CHECKING:
 DEADLINE_HEADER: Final = "x-delayed-until"
 
 
-def round_delay(left_ms: int) -> int:
+def round_delay(remaining_ms: int) -> int:
     """Return the TTL of the queue for a message with this remaining delay."""
-    upper_bound = with_jitter_margin(left_ms)
+    upper_bound = with_jitter_margin(remaining_ms)
     power = int("1" + "0" * (len(str(upper_bound)) - 1))
     return upper_bound // power * power
 
 
-def with_jitter_margin(left_ms: int) -> int:
+def with_jitter_margin(remaining_ms: int) -> int:
     """Add a small margin to a delay, so that timing jitter does not cause extra hops."""
-    return left_ms + left_ms // 64 + 1
+    return remaining_ms + remaining_ms // 64 + 1
 
 
 def enqueue(queue: Queue, message: Message) -> i64:

@@ -79,8 +79,8 @@ class QueueEntry(Entry):
         if queue.has_bcc:
             header = without_bcc(header)
         if self.deliveries != 0 and queue.rules.counts_deliveries:
-            returns = int(self.deliveries)
-            counts: FieldTable = {DELIVERY_COUNT: returns, ACQUIRED_COUNT: returns}
+            requeues = int(self.deliveries)
+            counts: FieldTable = {DELIVERY_COUNT: requeues, ACQUIRED_COUNT: requeues}
             header = with_edited_headers(header, counts, [])
         if header is message.header:
             return message

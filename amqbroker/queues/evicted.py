@@ -87,7 +87,7 @@ class EvictedMessages:
         ]
         needs_more = reader.needed_bytes > self._length and len(data) > 0
         is_stuck = reader.offset == self._offset and not needs_more
-        is_passed = self._last >= self._index and self._index not in self._messages
-        self._has_failed = is_stuck or is_passed
+        was_skipped = self._last >= self._index and self._index not in self._messages
+        self._has_failed = is_stuck or was_skipped
         self._offset = reader.offset
         self._length = max(reader.needed_bytes, SMALL_READ_BYTES)

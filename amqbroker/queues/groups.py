@@ -208,12 +208,12 @@ class MessageGroups(WaitingMessages):
         """Bring the next deliverable message to the head for a get request. Return False if that
         needs more than one turn.
         """
-        left: i64 = BLOCK_BATCH_SIZE
-        while left > 0 and self._queue.catch_up():
-            work = self.block_busy_heads(left)
+        budget: i64 = BLOCK_BATCH_SIZE
+        while budget > 0 and self._queue.catch_up():
+            work = self.block_busy_heads(budget)
             if work == 0:
                 return True
-            left -= work
+            budget -= work
         return False
 
     def release_oldest(self) -> None:

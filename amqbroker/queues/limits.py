@@ -126,17 +126,17 @@ def has_capacity_for(queue: Queue, messages: list[Message]) -> bool:
     # The first messages go to waiting consumers, unless their groups block them.
     groups = queue.groups
     claimed: dict[bytes, int] = {}
-    room: i64 = 0
+    credit: i64 = 0
     if count == (0 if groups is None else groups.entries.count) and not queue.is_suspended:
-        room = queue.consumers.available_credit(deliverable + len(messages)) - deliverable
+        credit = queue.consumers.available_credit(deliverable + len(messages)) - deliverable
     for message in messages:
         body_bytes: i64 = len(message.body)
         if rules.max_length != NO_LIMIT and count >= rules.max_length:
             return False
         if rules.max_length_bytes != NO_LIMIT and size + body_bytes > rules.max_length_bytes:
             return False
-        if room > 0 and (groups is None or groups.claim_slot(message, claimed)):
-            room -= 1
+        if credit > 0 and (groups is None or groups.claim_slot(message, claimed)):
+            credit -= 1
         else:
             count += 1
             size += body_bytes
@@ -203,8 +203,8 @@ def drop_surplus(queue: Queue, drops_max: i64) -> i64:
     return drops
 
 
-def _at_least_limit(wanted: i64, limit: i64) -> i64:
-    return NO_LIMIT if limit == NO_LIMIT else max(wanted, limit)
+def _at_least_limit(value: i64, limit: i64) -> i64:
+    return NO_LIMIT if limit == NO_LIMIT else max(value, limit)
 
 
 def _drop_down_to(
@@ -260,8 +260,8 @@ def _discard_displaced(queue: Queue, dropped: list[QueueEntry], reason: int) -> 
     log.journal.is_replacing = False
 
 
-def _excess(present: i64, limit: i64) -> i64:
-    return 0 if limit == NO_LIMIT or present <= limit else present - limit
+def _excess(amount: i64, limit: i64) -> i64:
+    return 0 if limit == NO_LIMIT or amount <= limit else amount - limit
 
 
 def _drop_whole_segment(queue: Queue, line: Line, excess: i64, excess_bytes: i64) -> bool:

@@ -47,8 +47,8 @@ if TYPE_CHECKING:
     from amqbroker.queues.memory import Memory
     from amqbroker.queues.queue import Queue
 
-# Queueing latency is sampled one message at a time: the `timed_index` while no message is being
-# timed, and the minimum interval between samples.
+# Queueing latency is sampled by timing one message at a time. `Line.timed_index` is NOT_TIMED
+# between samples, which start at least LATENCY_SAMPLE_INTERVAL_S apart.
 NOT_TIMED: Final = -1
 LATENCY_SAMPLE_INTERVAL_S: Final = 1.0
 # The number of messages at the head that stay in memory when a line with consumers is paged out.
@@ -203,8 +203,8 @@ class Line:
         ready = self.ready
         if ready.count == 0:
             return self.next_index
-        found = ready.first(1)
-        first = found[0].index if found else self.next_index
+        entries = ready.first(1)
+        first = entries[0].index if entries else self.next_index
         return min(first, ready.disk_next) if ready.on_disk > 0 else first
 
     def settle(self, entry: QueueEntry) -> None:
@@ -267,26 +267,26 @@ class Line:
         """
         if self.queue.groups is not None:
             self.queue.groups.mark_requeued(entries)
-        absent = [entry for entry in entries if entry.message.is_evicted()]
-        if not absent:
+        paged_out = [entry for entry in entries if entry.message.is_evicted()]
+        if not paged_out:
             self.ready.put_back(entries)
             return
-        if len(absent) < len(entries):
+        if len(paged_out) < len(entries):
             self.ready.put_back([entry for entry in entries if not entry.message.is_evicted()])
-        absent.sort(key=index_of)
+        paged_out.sort(key=index_of)
         backlog = self._ensure_backlog()
         # Close the open segment, whose index range must not grow to cover messages that were
         # delivered from memory.
         backlog.seal()
-        left = backlog.evict([cast("Entry", entry) for entry in absent])
-        assert not left, left[0].index
-        for entry in absent:
+        not_evicted = backlog.evict([cast("Entry", entry) for entry in paged_out])
+        assert not not_evicted, not_evicted[0].index
+        for entry in paged_out:
             if entry.state == VOLATILE:
                 if self.queue.rules.counts_deliveries:
                     self.requeue_counts[entry.index] = entry.deliveries
                 backlog.adjust_unacked_transient(entry.index, -1)
-        self.memory.unloaded -= len(absent)
-        self.ready.add_paged_out(len(absent), backlog.next_index, absent[-1].index)
+        self.memory.unloaded -= len(paged_out)
+        self.ready.add_paged_out(len(paged_out), backlog.next_index, paged_out[-1].index)
 
     def purge(self) -> None:
         """Drop every ready message."""
@@ -317,9 +317,9 @@ class Line:
 
     def _notify_unread_settled(self, segment: Segment) -> None:
         """Notify the log's observer that the unread messages of a segment are settled."""
-        witness = None if self.log is None else self.log.observer
-        if witness is not None and segment.read_to <= segment.last:
-            witness.settled(segment.read_to, segment.last)
+        observer = None if self.log is None else self.log.observer
+        if observer is not None and segment.read_to <= segment.last:
+            observer.settled(segment.read_to, segment.last)
 
     def _settle_dropped(self, backlog: Backlog) -> None:
         """Settle dropped messages that had been read and then paged out again."""
@@ -342,22 +342,23 @@ class Line:
     def spill(self, extra_max: i64, count_max: i64) -> i64:
         """Page out the oldest messages of the tail with the next batch.
 
-        Return the extra bytes that this adds to the batch, or NOTHING if paging is finished.
-        Messages already pending in the journal are not extra; `extra_max` limits the others.
+        Return the extra bytes that this adds to the batch, or NOTHING_TO_SPILL if paging is
+        finished. Messages already pending in the journal are not extra; `extra_max` limits the
+        others.
         """
         ready = self.ready
         # Keep the oldest messages in memory if there are consumers, which will need them next.
         keep: i64 = KEPT_FOR_CONSUMERS if self.queue.consumers.all and not ready.paged else 0
         if ready.tail_count() <= keep:
             return NOTHING_TO_SPILL
-        left = ready.tail_cost() - self.spill_down_to
-        if left <= 0:
+        excess = ready.tail_cost() - self.spill_down_to
+        if excess <= 0:
             return NOTHING_TO_SPILL
         if not ready.paged:
             # Close the open segment, whose index range must not grow to cover messages that were
             # delivered from memory.
             self._ensure_backlog().seal()
-        entries = ready.cut_tail(keep, left, extra_max, count_max)
+        entries = ready.cut_tail(keep, excess, extra_max, count_max)
         extra: i64 = 0
         for entry in entries:
             if entry.state != PENDING:
@@ -373,8 +374,8 @@ class Line:
         """
         ready = self.ready
         cost = ready.tail_cost()
-        has_room = cost + self.memory.writing_bytes <= self.memory.disk_budget
-        if has_room and ready.paged and cost > 0 and self.is_far_behind():
+        fits_on_disk = cost + self.memory.writing_bytes <= self.memory.disk_budget
+        if fits_on_disk and ready.paged and cost > 0 and self.is_far_behind():
             self._append_to_backlog(ready.cut_tail(0, cost, cost, ready.tail_count()))
 
     def _append_to_backlog(self, entries: list[Entry]) -> None:
@@ -399,21 +400,21 @@ class Line:
         message that a client holds.
         """
         count = len(entries)
-        before = entries[0].index
-        if entries[count - 1].index - before + 1 == count:
+        previous = entries[0].index
+        if entries[count - 1].index - previous + 1 == count:
             return count
-        witness = None if self.log is None else self.log.observer
+        observer = None if self.log is None else self.log.observer
         for position in range(1, count):
             index = entries[position].index
-            if index >> TERM_BITS != before >> TERM_BITS:
+            if index >> TERM_BITS != previous >> TERM_BITS:
                 return position
             if (
-                index > before + 1
-                and witness is not None
-                and witness.has_any(before + 1, index - 1)
+                index > previous + 1
+                and observer is not None
+                and observer.has_any(previous + 1, index - 1)
             ):
                 return position
-            before = index
+            previous = index
         return count
 
     def _release_messages(self, entries: list[Entry]) -> None:
@@ -441,17 +442,17 @@ class Line:
         self.read_window = SMALL_READ_BYTES
         before = ready.head_cost()
         taken = ready.cut_head()
-        left = backlog.evict(taken)
-        counts = self.queue.rules.counts_deliveries
+        not_evicted = backlog.evict(taken)
+        counts_deliveries = self.queue.rules.counts_deliveries
         position: i64 = 0
         for entry in taken:
-            if position < len(left) and entry is left[position]:
+            if position < len(not_evicted) and entry is not_evicted[position]:
                 position += 1
             else:
-                if counts and entry.deliveries > 0 and entry.state == VOLATILE:
+                if counts_deliveries and entry.deliveries > 0 and entry.state == VOLATILE:
                     self.requeue_counts[entry.index] = entry.deliveries
                 self.memory.release(entry.message)
-        kept = self._page_out_requeued(left, bounds) if can_write else left
+        kept = self._page_out_requeued(not_evicted, bounds) if can_write else not_evicted
         ready.keep(kept, backlog.next_index)
         return before - ready.head_cost()
 
@@ -462,18 +463,18 @@ class Line:
         limits = sorted(bounds + self.ready.indexes())
         start: i64 = 0
         while start < len(entries):
-            group = self.segment_run(entries, start, limits)
-            start += len(group)
-            if len(group) < self.memory.segment_count_min:
-                kept.extend(group)
+            run = self.segment_run(entries, start, limits)
+            start += len(run)
+            if len(run) < self.memory.segment_count_min:
+                kept.extend(run)
                 continue
-            holes = backlog.insert(self.memory.writer, group)
+            holes = backlog.insert(self.memory.writer, run)
             size = self.memory.writer.size
             if self.log is not None:
-                self.log.moved_to_segment(group)
+                self.log.moved_to_segment(run)
                 self.log.settle_ranges(holes)
             self.memory.add_to_next_batch(self, size)
-            self._release_messages(group)
+            self._release_messages(run)
         return kept
 
     def segment_run(self, entries: list[Entry], start: i64, limits: list[int]) -> list[Entry]:
@@ -527,51 +528,51 @@ class Line:
         """
         backlog = self._ensure_backlog()
         limits = sorted(bounds + self.ready.indexes())
-        stored: i64 = 0
+        written_bytes: i64 = 0
         start: i64 = 0
-        while start < len(entries) and stored < bytes_max:
-            group = self.segment_run(entries, start, limits)
-            start += len(group)
-            if len(group) < self.memory.segment_count_min:
+        while start < len(entries) and written_bytes < bytes_max:
+            run = self.segment_run(entries, start, limits)
+            start += len(run)
+            if len(run) < self.memory.segment_count_min:
                 continue
-            holes = backlog.insert_unacked(self.memory.writer, group)
+            holes = backlog.insert_unacked(self.memory.writer, run)
             if self.log is not None:
-                self.log.moved_to_segment(group)
+                self.log.moved_to_segment(run)
                 self.log.settle_ranges(holes)
             self.memory.add_to_next_batch(self, self.memory.writer.size)
-            for entry in group:
+            for entry in run:
                 # The log has settled only the journal's copy; the entry is still live in its
                 # segment.
                 if entry.state == SETTLED:
                     entry.state = WRITTEN
                 entry.file = IN_SEGMENT
                 self.unacked_writing.append(cast("QueueEntry", entry))
-                stored += entry.message.cost + ENTRY_OVERHEAD_BYTES
-        self.unacked_writing_bytes += stored
-        self.memory.unacked_writing_bytes += stored
-        return stored
+                written_bytes += entry.message.cost + ENTRY_OVERHEAD_BYTES
+        self.unacked_writing_bytes += written_bytes
+        self.memory.unacked_writing_bytes += written_bytes
+        return written_bytes
 
     def finish_unacked_writes(self) -> None:
         """Evict the outstanding messages whose segment write has completed."""
-        out = self._take_pending_writes()
+        entries = self._take_pending_writes()
         if self.queue.deleted:
             return
         backlog = self._ensure_backlog()
-        for entry in out:
+        for entry in entries:
             # On a full disk, the message may have been written and evicted ahead of its batch.
             if entry.outstanding and not entry.message.is_evicted():
                 self.unload(entry)
-        for entry in out:
+        for entry in entries:
             if entry.state == VOLATILE:
                 # Delete the segment if none of its messages is needed any more.
                 backlog.adjust_unacked_transient(entry.index, 0)
 
     def _take_pending_writes(self) -> list[QueueEntry]:
-        out = self.unacked_writing
+        entries = self.unacked_writing
         self.unacked_writing = []
         self.memory.unacked_writing_bytes -= self.unacked_writing_bytes
         self.unacked_writing_bytes = 0
-        return out
+        return entries
 
     def _ensure_backlog(self) -> Backlog:
         backlog = self.backlog

@@ -176,13 +176,13 @@ class Memory:
         """
         message = entry.message
         size: i64 = len(message.body)
-        absent = self._placeholders.get(size)
-        if absent is None:
-            absent = evicted_message(size)
+        placeholder = self._placeholders.get(size)
+        if placeholder is None:
+            placeholder = evicted_message(size)
             if size <= SHARED_SIZE_MAX:
-                self._placeholders[size] = absent
+                self._placeholders[size] = placeholder
         self.release(message)
-        entry.message = absent
+        entry.message = placeholder
         self.unloaded += 1
 
     # Choosing what to page out.
@@ -204,13 +204,13 @@ class Memory:
             if ready.paged and line.is_far_behind():
                 self.backlogged_lines.append(line)
 
-    def spill(self, line: Line, left_bytes: i64) -> None:
-        """Schedule a line's tail to be paged out until at most `left_bytes` remain."""
+    def spill(self, line: Line, keep_bytes: i64) -> None:
+        """Schedule a line's tail to be paged out until at most `keep_bytes` remain."""
         if line.spill_down_to < 0:
             self.spilling.append(line)
-            line.spill_down_to = left_bytes
-        elif left_bytes < line.spill_down_to:
-            line.spill_down_to = left_bytes
+            line.spill_down_to = keep_bytes
+        elif keep_bytes < line.spill_down_to:
+            line.spill_down_to = keep_bytes
 
     def _resident_bytes(self) -> i64:
         """Return the size of the messages that are not being written to segments."""
@@ -272,24 +272,24 @@ class Memory:
     def write_spills(self) -> None:
         """Add scheduled tails to the next batch, within its budget."""
         resident = self._resident_bytes()
-        left = max(SPILL_BYTES, (resident - self.bytes_max) // SPARE_DIVISOR)
-        left = min(left, self.disk_budget)
+        budget = max(SPILL_BYTES, (resident - self.bytes_max) // SPARE_DIVISOR)
+        budget = min(budget, self.disk_budget)
         writes = SPILL_WRITES_MAX
         count: i64 = SPILL_COUNT_MAX
         for line in self.next_batch_lines:
             line.write_tail()
-        while self.spilling and left > 0 and writes > 0 and count > 0:
+        while self.spilling and budget > 0 and writes > 0 and count > 0:
             line = self.spilling[0]
             extra: i64 = NOTHING_TO_SPILL
             if not line.queue.deleted:
                 before = line.ready.on_disk
-                extra = line.spill(min(left, SPILL_BYTES), count)
+                extra = line.spill(min(budget, SPILL_BYTES), count)
                 count -= line.ready.on_disk - before
             if extra == NOTHING_TO_SPILL:
                 line.spill_down_to = -1
                 del self.spilling[0]
             else:
-                left -= extra
+                budget -= extra
                 writes -= 1
 
     def write_backlogged_tails(self, can_write: bool) -> None:
@@ -330,9 +330,9 @@ class Memory:
         else:
             self.batch_taken()
         self.writing_bytes = self.next_batch_bytes
-        stored = self.writing_lines
+        written_lines = self.writing_lines
         self.writing_lines = []
-        for line in stored:
+        for line in written_lines:
             line.finish_unacked_writes()
             line.queue.wake()
 

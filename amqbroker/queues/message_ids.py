@@ -95,7 +95,7 @@ def other_widths(number: bytes, types: bytes) -> list[bytes]:
     """Encode a number in each of these other types that can hold it exactly. Integers never equal
     floating-point numbers."""
     formats = _INTEGERS if number[0] in _INTEGERS else _FLOATS
-    found: list[bytes] = []
+    encodings: list[bytes] = []
     for kind in types:
         if kind == number[0] or kind not in formats:
             continue
@@ -105,5 +105,5 @@ def other_widths(number: bytes, types: bytes) -> list[bytes]:
         except (struct.error, OverflowError):
             continue
         if struct.unpack(formats[kind], encoded) == value:
-            found.append(bytes([kind]) + encoded)
-    return found
+            encodings.append(bytes([kind]) + encoded)
+    return encodings

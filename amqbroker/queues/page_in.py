@@ -52,7 +52,9 @@ class DeadLetterLoader(ReadHandler):
 
     def entries(self) -> list[QueueEntry]:
         """Return all waiting entries in order."""
-        return [entry for each in self._discards for entry in each.entries[each.position :]]
+        return [
+            entry for discard in self._discards for entry in discard.entries[discard.position :]
+        ]
 
     def resume(self) -> None:
         """Schedule loaded entries for routing and request the next read, until the backlog is

@@ -75,7 +75,7 @@ def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: 
     else:
         lost = backlog.read_failed()
         line.ready.load([], 0, 0, lost, backlog.next_index)
-        _report(turn, queue, request.name, request.offset, reason)
+        _log_problem(turn, queue, request.name, request.offset, reason)
         _count_lost(turn, queue, request.name, lost)
     queue.wake()
 
@@ -91,19 +91,19 @@ def _load(turn: Turn, line: Line, name: str, data: bytes) -> None:
     counts = line.log.counts if line.log is not None else None
     if counts is not None and not counts.in_segments:
         counts = None
-    came_back = line.requeue_counts
-    is_counted = counts is not None or bool(came_back)
+    requeue_counts = line.requeue_counts
+    has_requeue_counts = counts is not None or bool(requeue_counts)
     entries: list[QueueEntry | None] = []
     size: i64 = 0
     body_bytes: i64 = 0
-    kept: i64 = 0
+    durable_count: i64 = 0
     # Consecutive messages usually share one header object, which is checked for BCC only once.
     header = b""
     while reader.next_block():
         if not backlog.wants_block(reader):
             continue
         wanted_flags = backlog.wanted_flags
-        is_cut_up = backlog.is_partial_block
+        is_partial_block = backlog.is_partial_block
         # Usually all messages in a block are redelivered or none are, which avoids per-index
         # lookups.
         some_redelivered = redelivered.overlaps(reader.first, reader.last)
@@ -114,19 +114,21 @@ def _load(turn: Turn, line: Line, name: str, data: bytes) -> None:
                 break
             index = reader.index
             flags = reader.flags
-            if flags & wanted_flags != wanted_flags or (is_cut_up and not backlog.wants(index)):
+            if flags & wanted_flags != wanted_flags or (
+                is_partial_block and not backlog.wants(index)
+            ):
                 continue
             entry = QueueEntry(message, line, index)
             entry.file = IN_SEGMENT
             entry.expires_at = reader.expires_at
             entry.deliveries = reader.deliveries
-            if is_counted:
+            if has_requeue_counts:
                 if counts is not None:
                     entry.deliveries = counts.current_count(index, entry.deliveries)
-                entry.deliveries = came_back.pop(index, entry.deliveries)
+                entry.deliveries = requeue_counts.pop(index, entry.deliveries)
             if flags & FLAG_DURABLE != 0:
                 entry.state = WRITTEN
-                kept += 1
+                durable_count += 1
             entry.redelivered = (
                 flags & FLAG_REDELIVERED != 0
                 or all_redelivered
@@ -141,14 +143,14 @@ def _load(turn: Turn, line: Line, name: str, data: bytes) -> None:
             body_bytes += len(message.body)
             entries.append(entry)
     memory.bytes += size + len(entries) * ENTRY_OVERHEAD_BYTES
-    lost = backlog.end_read(reader, len(data), len(entries), kept, body_bytes)
+    lost = backlog.end_read(reader, len(data), len(entries), durable_count, body_bytes)
     line.ready.load(entries, size, body_bytes, lost, backlog.next_index)
     for offset, problem in reader.problems:
-        _report(turn, queue, name, offset, problem)
+        _log_problem(turn, queue, name, offset, problem)
     _count_lost(turn, queue, name, lost)
 
 
-def _report(turn: Turn, queue: Queue, name: str, offset: int, problem: str) -> None:
+def _log_problem(turn: Turn, queue: Queue, name: str, offset: int, problem: str) -> None:
     turn.log(
         log.ERROR, f"queue '{queue.name}': {name}, offset {offset}: {problem}", queue=queue.name
     )

@@ -115,4 +115,4 @@ def _number(value: object) -> int:
 
 def _strings(value: object) -> list[str]:
     assert isinstance(value, list), value
-    return [str(each) for each in value]
+    return [str(item) for item in value]

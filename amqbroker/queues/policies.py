@@ -145,14 +145,14 @@ def effective_definition(policy: Policy | None, operator_policy: Policy | None) 
         return operator_policy.definition
     merged: Table = dict(policy.definition)
     for key, value in operator_policy.definition.items():
-        given = merged.get(key)
+        policy_value = merged.get(key)
         option = OPERATOR_POLICY_KEYS.get(key)
         rule = OPERATOR if option is None else option.operator_merge
-        if rule == SMALLER and isinstance(given, int) and isinstance(value, int):
-            merged[key] = _stricter_limit(given, value)
-        elif rule == LARGER and isinstance(given, int) and isinstance(value, int):
-            merged[key] = max(given, value)
-        elif rule != SAFER or given != OPTIONS[key].values.choices[-1]:
+        if rule == SMALLER and isinstance(policy_value, int) and isinstance(value, int):
+            merged[key] = _stricter_limit(policy_value, value)
+        elif rule == LARGER and isinstance(policy_value, int) and isinstance(value, int):
+            merged[key] = max(policy_value, value)
+        elif rule != SAFER or policy_value != OPTIONS[key].values.choices[-1]:
             merged[key] = value
     return merged
 

@@ -206,11 +206,11 @@ class Queue:
         """
         if self.retries is not None and is_shorter(rules.backoff, self.rules.backoff):
             self.retries.make_all_due()
-        is_same_id = rules.deduplication_header == self.rules.deduplication_header
+        has_same_headers = rules.deduplication_header == self.rules.deduplication_header
         self.rules = rules
         self.groups = groups_for(self, self.groups)
         self.rewrites_headers = rules.counts_deliveries or self.has_bcc
-        if not is_same_id:
+        if not has_same_headers:
             if self.deduplication is not None:
                 self.deduplication.close()
             self.deduplication = create_deduplication_cache(self, self._journal())
@@ -225,8 +225,8 @@ class Queue:
 
     def settings(self) -> Settings:
         """Return the settings that an administrator can change."""
-        last = self._settings
-        return Settings(self.arguments, last.declared, self.consumers.is_paused, last.history)
+        current = self._settings
+        return Settings(self.arguments, current.declared, self.consumers.is_paused, current.history)
 
     def set_settings(self, settings: Settings) -> None:
         """Apply new settings. If the arguments changed, the caller must then call `set_rules`."""
@@ -234,17 +234,19 @@ class Queue:
         self.consumers.single_active = is_single_active(settings.arguments)
         self.consumers.pause(settings.is_paused)
         # A replicated queue also persists its transient messages.
-        keeps_all = type_of(settings.arguments).stores_transient or self.placement is not None
+        stores_transient = (
+            type_of(settings.arguments).stores_transient or self.placement is not None
+        )
         for line in self.lines():
-            line.stores_transient = keeps_all
+            line.stores_transient = stores_transient
 
     def expect_expiry(self) -> None:
         """Enable expiry checks, because a message with a deadline has arrived or was recovered."""
         self.has_rules = True
 
     def expect_bcc(self) -> None:
-        """Enable BCC stripping, because a message that may have BCC keys has arrived or was read
-        from disk.
+        """Enable BCC stripping, because a message that may have BCC keys has arrived or was loaded
+        from disk. from disk.
         """
         self.has_bcc = True
         self.rewrites_headers = True
@@ -275,11 +277,11 @@ class Queue:
 
     def line_for_priority(self, priority: i64) -> Line:
         """Return the line for this priority, creating it on first use."""
-        levels = self.priority_lines
-        assert levels is not None, self.name
+        lines = self.priority_lines
+        assert lines is not None, self.name
         line_id = self.id + priority
         position = 0
-        for line in levels:
+        for line in lines:
             if line.id == line_id:
                 return line
             if line.id < line_id:
@@ -292,7 +294,7 @@ class Queue:
             new_line.log = journal.open_queue(line_id)
         if self.replicator is not None:
             self.replicator.line_created(new_line)
-        levels.insert(position, new_line)
+        lines.insert(position, new_line)
         return new_line
 
     def first_line(self) -> Line:
@@ -466,13 +468,13 @@ class Queue:
     def _serve(self) -> bool:
         """Run one pass of the delivery loop. Return whether work remains."""
         line = self.line
-        has_levels = self.priority_lines is not None
+        has_priorities = self.priority_lines is not None
         consumers = self.consumers
         groups = self.groups
         # A delivery can be rejected, so none is made while the dead-letter backlog is full.
         backlog = self.dead_letters
-        holds_back = self.is_suspended or (backlog is not None and backlog.is_full())
-        limit: i64 = 0 if holds_back else DELIVERIES_PER_TURN
+        is_held_back = self.is_suspended or (backlog is not None and backlog.is_full())
+        limit: i64 = 0 if is_held_back else DELIVERIES_PER_TURN
         self.serving = True
         if self.pruner is not None:
             self.pruner.wants_head = self.pruner.is_overdue = False
@@ -501,7 +503,7 @@ class Queue:
                         continue
                     if not groups.is_head_deliverable:
                         break
-            if has_levels:
+            if has_priorities:
                 line = self.first_line()
             ready = line.ready
             if ready.count == 0 or line.is_head_uncommitted():
@@ -594,12 +596,12 @@ class Queue:
         """
         if not self.has_unclaimed():
             return True
-        is_served = self._find_next(ignore_group_limits)
+        is_caught_up = self._find_next(ignore_group_limits)
         line = self.first_line()
         if self.watermark is not None and ignore_group_limits and line.is_head_uncommitted():
             # Only administrators wait here. Clients wait in sessions/commit_wait.py.
             return not self.watermark.is_pending()
-        return is_served and line.is_loaded()
+        return is_caught_up and line.is_loaded()
 
     def _find_next(self, ignore_group_limits: bool) -> bool:
         """Bring the message that `take` should return to the head of the ready list. Return False
@@ -608,12 +610,12 @@ class Queue:
         groups = self.groups
         if groups is not None and not ignore_group_limits:
             return groups.find_next()
-        is_served = self.catch_up()
-        while is_served and self.restore_skipped():
-            is_served = self.catch_up()
+        is_caught_up = self.catch_up()
+        while is_caught_up and self.restore_skipped():
+            is_caught_up = self.catch_up()
         if groups is not None:
             groups.release_oldest()
-        return is_served
+        return is_caught_up
 
     def take(self, ignore_group_limits: bool = False) -> QueueEntry | None:
         """Remove and return the next message for a get request, or None if there is none."""
@@ -753,14 +755,14 @@ class Queue:
 
     def take_waiting(self) -> list[QueueEntry]:
         """Remove and return all delayed, blocked and skipped messages."""
-        found: list[QueueEntry] = []
+        entries: list[QueueEntry] = []
         if self.retries is not None:
-            found = self.retries.take_all()
+            entries = self.retries.take_all()
         if self.groups is not None:
-            found.extend(self.groups.take_all())
+            entries.extend(self.groups.take_all())
         if self.skipped is not None:
-            found.extend(self.skipped.take_all())
-        return found
+            entries.extend(self.skipped.take_all())
+        return entries
 
     def _drop_waiting(self) -> None:
         for entry in self.take_waiting():

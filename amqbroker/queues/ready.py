@@ -101,10 +101,10 @@ class ReadyList:
         if self._unsorted:
             self._sort_requeued()
         if self._requeued and self._requeued_is_first():
-            returned = self._requeued.pop()
-            self.body_bytes -= len(returned.message.body)
-            self._requeued_bytes -= returned.message.cost
-            return returned
+            requeued = self._requeued.pop()
+            self.body_bytes -= len(requeued.message.body)
+            self._requeued_bytes -= requeued.message.cost
+            return requeued
         entry = self._entries[head]
         assert entry is not None, head
         message = entry.message
@@ -167,23 +167,23 @@ class ReadyList:
         """Remove and return the entry with this index, if it is in memory."""
         if self._unsorted:
             self._sort_requeued()
-        place = self._insertion_point(index)
-        if place < len(self._requeued) and self._requeued[place].index == index:
-            found = self._requeued.pop(place)
-            self._requeued_bytes -= found.message.cost
+        offset = self._insertion_point(index)
+        if offset < len(self._requeued) and self._requeued[offset].index == index:
+            picked = self._requeued.pop(offset)
+            self._requeued_bytes -= picked.message.cost
         else:
             position = _find(self._entries, self._head, index)
             entry = self._entries[position] if position >= 0 else None
             if entry is None:
                 return None
-            found = entry
+            picked = entry
             del self._entries[position]
-            self._front_bytes -= found.message.cost
+            self._front_bytes -= picked.message.cost
             if self.paged and self.on_disk == 0 and self._head == len(self._entries):
                 self._end_paging()
         self.count -= 1
-        self.body_bytes -= len(found.message.body)
-        return found
+        self.body_bytes -= len(picked.message.body)
+        return picked
 
     def _sort_requeued(self) -> None:
         """Merge the newly requeued entries into the sorted list."""
@@ -327,7 +327,7 @@ class ReadyList:
 
         Such entries exist only if a message was removed out of order by `pick` and then requeued.
         """
-        place = 0
+        offset = 0
         for entry in self._tail:
             assert entry is not None
             if entry.index > index:
@@ -335,9 +335,9 @@ class ReadyList:
             self._requeued.append(entry)
             self._requeued_bytes += entry.message.cost
             self._tail_bytes -= entry.message.cost
-            place += 1
-        if place > 0:
-            del self._tail[:place]
+            offset += 1
+        if offset > 0:
+            del self._tail[:offset]
             self._requeued.sort(key=index_of, reverse=True)
 
     def indexes(self) -> list[int]:
@@ -346,17 +346,17 @@ class ReadyList:
 
         These are the in-memory indexes that a new segment of older messages must not span.
         """
-        found: list[int] = [entry.index for entry in self._requeued]
-        found.extend([entry.index for entry in self._unsorted])
+        indexes: list[int] = [entry.index for entry in self._requeued]
+        indexes.extend([entry.index for entry in self._unsorted])
         if self._head < len(self._entries):
             entry = self._entries[self._head]
             assert entry is not None, self._head
-            found.append(entry.index)
+            indexes.append(entry.index)
         if self.paged and self._tail:
             first = self._tail[0]
             assert first is not None
-            found.append(first.index)
-        return found
+            indexes.append(first.index)
+        return indexes
 
     def load(
         self,
@@ -413,7 +413,7 @@ class ReadyList:
 
     def take_all(self) -> list[QueueEntry]:
         """Empty the list, and return the entries that were in memory, in index order."""
-        everything = self.entries()
+        entries = self.entries()
         self._entries = []
         self._tail = self._entries
         self._head = 0
@@ -426,41 +426,41 @@ class ReadyList:
         self.count = 0
         self.on_disk = 0
         self.paged = False
-        return everything
+        return entries
 
     def first(self, count: i64) -> list[QueueEntry]:
         """Return, in index order, at least those of the first `count` entries that are in memory,
         without removing them.
         """
-        found: list[QueueEntry] = []
+        entries: list[QueueEntry] = []
         if self._unsorted:
             self._sort_requeued()
         if count < i64(len(self._requeued)):
-            found.extend(self._requeued[len(self._requeued) - count :])
+            entries.extend(self._requeued[len(self._requeued) - count :])
         else:
-            found.extend(self._requeued)
-        found.extend(_first_entries(self._entries, self._head, count))
+            entries.extend(self._requeued)
+        entries.extend(_first_entries(self._entries, self._head, count))
         if self.paged:
-            found.extend(_first_entries(self._tail, 0, count))
-        found.sort(key=index_of)
-        return found
+            entries.extend(_first_entries(self._tail, 0, count))
+        entries.sort(key=index_of)
+        return entries
 
     def entries(self) -> list[QueueEntry]:
         """Return all entries that are in memory, in index order, without removing them."""
         if self._unsorted:
             self._sort_requeued()
-        found = self._requeued[::-1]
+        entries = self._requeued[::-1]
         for entry in self._entries[self._head :]:
             if entry is not None:
-                found.append(entry)
+                entries.append(entry)
         if self.paged:
             for entry in self._tail:
                 if entry is not None:
-                    found.append(entry)
+                    entries.append(entry)
         if self._requeued:
             # Requeued entries may be interleaved with those read from disk.
-            found.sort(key=index_of)
-        return found
+            entries.sort(key=index_of)
+        return entries
 
 
 def _find(entries: list[QueueEntry | None], start: i64, index: i64) -> i64:
@@ -477,16 +477,16 @@ def _find(entries: list[QueueEntry | None], start: i64, index: i64) -> i64:
             low = middle + 1
         else:
             high = middle
-    found = entries[low] if low < len(entries) else None
-    return low if found is not None and found.index == index else -1
+    candidate = entries[low] if low < len(entries) else None
+    return low if candidate is not None and candidate.index == index else -1
 
 
 def _first_entries(entries: list[QueueEntry | None], start: i64, count: i64) -> list[QueueEntry]:
-    found: list[QueueEntry] = []
-    place = start
-    while place < i64(len(entries)) and i64(len(found)) < count:
-        entry = entries[place]
+    first: list[QueueEntry] = []
+    offset = start
+    while offset < i64(len(entries)) and i64(len(first)) < count:
+        entry = entries[offset]
         if entry is not None:
-            found.append(entry)
-        place += 1
-    return found
+            first.append(entry)
+        offset += 1
+    return first

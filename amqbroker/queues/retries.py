@@ -39,7 +39,7 @@ PAUSE_S: Final = 0.001
 MICROSECONDS: Final = 1_000_000
 # The requeue counts at which two backoffs are compared. An exponential backoff reaches its maximum
 # by 64, and a linear one by the last value.
-COMPARED_RETURNS: Final = (*range(1, 65), 1 << 40)
+COMPARED_REQUEUE_COUNTS: Final = (*range(1, 65), 1 << 40)
 
 
 def record_requeues(queue: Queue, entries: list[QueueEntry], failed: bool) -> list[QueueEntry]:
@@ -50,20 +50,20 @@ def record_requeues(queue: Queue, entries: list[QueueEntry], failed: bool) -> li
     for `Queue.requeue`.
     """
     limit = queue.rules.delivery_limit
-    kept: list[QueueEntry] = []
+    within_limit: list[QueueEntry] = []
     over_limit: list[QueueEntry] = []
     for entry in entries:
         if limit != NO_LIMIT and entry.deliveries > limit:
             over_limit.append(entry)
             continue
-        kept.append(entry)
+        within_limit.append(entry)
         log = entry.line.log
         if log is not None:
             log.record_requeue(entry)
     if over_limit:
         queue.discard(over_limit, DELIVERY_LIMIT)
     backoff = queue.rules.backoff
-    return kept if backoff is None else _apply_backoff(queue, kept, backoff, failed)
+    return within_limit if backoff is None else _apply_backoff(queue, within_limit, backoff, failed)
 
 
 def _apply_backoff(
@@ -74,12 +74,12 @@ def _apply_backoff(
     groups = queue.groups
     immediate: list[QueueEntry] = []
     for entry in entries:
-        wait_ms = backoff.delay_ms(entry.deliveries, failed)
+        delay_ms = backoff.delay_ms(entry.deliveries, failed)
         if entry.expires_at != 0:
             # An already expired message is delayed for 1 ms, and then discarded by the retry timer.
-            wait_ms = min(wait_ms, max(entry.expires_at + 1 - queue.turn.wall_ms(), 1))
-        if wait_ms > 0 and (groups is None or groups.retain_slot(entry)):
-            retries.add(entry, queue.turn.now + wait_ms / 1000)
+            delay_ms = min(delay_ms, max(entry.expires_at + 1 - queue.turn.wall_ms(), 1))
+        if delay_ms > 0 and (groups is None or groups.retain_slot(entry)):
+            retries.add(entry, queue.turn.now + delay_ms / 1000)
         else:
             immediate.append(entry)
     retries.update_timer()
@@ -93,8 +93,8 @@ def is_shorter(new: Backoff | None, old: Backoff | None) -> bool:
     if old is None or new is None:
         return old is not None
     return any(
-        new.delay_ms(returns, failed) < old.delay_ms(returns, failed)
-        for returns in COMPARED_RETURNS
+        new.delay_ms(requeues, failed) < old.delay_ms(requeues, failed)
+        for requeues in COMPARED_REQUEUE_COUNTS
         for failed in (False, True)
     )
 
@@ -110,15 +110,15 @@ def delay_again(queue: Queue, entry: QueueEntry, due_at: float) -> None:
 class Retries(WaitingMessages):
     """The delayed messages of one queue. `queue.retries` is None while there are none."""
 
-    __slots__ = ("_ahead_s", "_by_time", "_has_warned", "_queue", "_timer", "is_full")
+    __slots__ = ("_by_due_time", "_clock_offset_s", "_has_warned", "_queue", "_timer", "is_full")
 
     def __init__(self, queue: Queue) -> None:
         super().__init__()
         self._queue = queue
         # An entry's `delivery_tag` holds its due time in microseconds, on a clock that is
-        # `_ahead_s` seconds ahead of the monotonic clock.
-        self._by_time = SortedEntries(BY_TAG)
-        self._ahead_s = 0.0
+        # `_clock_offset_s` seconds ahead of the monotonic clock.
+        self._by_due_time = SortedEntries(BY_TAG)
+        self._clock_offset_s = 0.0
         self._timer: Timer | None = None
         # Whether deliveries are suspended because too many messages are delayed.
         self.is_full = False
@@ -126,21 +126,21 @@ class Retries(WaitingMessages):
 
     def add(self, entry: QueueEntry, due_at: float) -> None:
         """Delay a message until this monotonic time. The caller must then update the timer."""
-        entry.delivery_tag = int((due_at + self._ahead_s) * MICROSECONDS)
+        entry.delivery_tag = int((due_at + self._clock_offset_s) * MICROSECONDS)
         self.add_entry(entry)
-        self._by_time.add(entry)
+        self._by_due_time.add(entry)
         self._queue.turn.delayed_quota.count += 1
 
     def due_at(self, entry: QueueEntry) -> float:
         """Return the monotonic time at which a message's delay ends."""
-        return float(entry.delivery_tag) / MICROSECONDS - self._ahead_s
+        return float(entry.delivery_tag) / MICROSECONDS - self._clock_offset_s
 
     def update_timer(self, not_before: float = 0.0) -> None:
         """Set the timer for the next due message, or detach from the queue if there is none."""
         queue = self._queue
         timer = self._timer
         self.check_full()
-        first = self._by_time.first()
+        first = self._by_due_time.first()
         if first is None:
             queue.retries = None
             queue.turn.retries.pop(queue.id, None)
@@ -192,7 +192,7 @@ class Retries(WaitingMessages):
         due: list[QueueEntry] = []
         expired: list[QueueEntry] = []
         for _ in range(REQUEUE_BATCH_SIZE):
-            entry = self._by_time.first()
+            entry = self._by_due_time.first()
             if entry is None or self.due_at(entry) > now + 1 / MICROSECONDS:
                 break
             self._remove(entry)
@@ -204,7 +204,7 @@ class Retries(WaitingMessages):
 
     def advance_clock(self, seconds: float) -> None:
         """Shorten all delays, because the wall clock has jumped forward."""
-        self._ahead_s += seconds
+        self._clock_offset_s += seconds
         self.requeue_due(self._queue.turn.now)
 
     def make_all_due(self) -> None:
@@ -236,11 +236,11 @@ class Retries(WaitingMessages):
 
     def _remove(self, entry: QueueEntry) -> None:
         self.remove_entry(entry)
-        self._by_time.remove(entry)
+        self._by_due_time.remove(entry)
         self._queue.turn.delayed_quota.release(1)
 
     def _clear(self) -> list[QueueEntry]:
-        self._by_time = SortedEntries(BY_TAG)
+        self._by_due_time = SortedEntries(BY_TAG)
         self._queue.turn.delayed_quota.release(self.entries.count)
         return self.remove_all_entries()
 

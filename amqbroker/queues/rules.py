@@ -120,6 +120,10 @@ class Rules:
         self.cache_ttl_ms: i64 = options.number("cache-ttl", DEFAULT_CACHE_TTL_MS)
         self.cache_size: i64 = options.number("cache-size", DEFAULT_CACHE_SIZE)
 
+    def has_length_limit(self) -> bool:
+        """Return whether the number or the total size of ready messages is limited."""
+        return self.max_length != NO_LIMIT or self.max_length_bytes != NO_LIMIT
+
     def needs_message_checks(self) -> bool:
         """Return whether each published message needs a check: for a TTL, a length limit, its
         group, or deduplication."""
@@ -127,8 +131,7 @@ class Rules:
             self.deduplication_header is not None
             or self.group_header != ""
             or self.message_ttl_ms != NO_LIMIT
-            or self.max_length != NO_LIMIT
-            or self.max_length_bytes != NO_LIMIT
+            or self.has_length_limit()
         )
 
 

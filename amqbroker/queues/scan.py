@@ -106,16 +106,16 @@ class QueueScan(ReadHandler):
             return AGAIN
         return self._set_found(entry, entry.message, READY)
 
-    def take(self, found: ScannedMessage) -> None:
+    def take(self, scanned: ScannedMessage) -> None:
         """Remove the current message from the queue's waiting messages, and count it as
         unacknowledged.
         """
-        queue, entry = self._queue, found.entry
-        if found.state == DELAYED:
+        queue, entry = self._queue, scanned.entry
+        if scanned.state == DELAYED:
             assert queue.retries is not None, queue.name
-            found.due_at = queue.retries.due_at(entry)
+            scanned.due_at = queue.retries.due_at(entry)
             queue.retries.pick(entry.queue_id, entry.index)
-        elif found.state == BLOCKED:
+        elif scanned.state == BLOCKED:
             assert queue.groups is not None, queue.name
             queue.groups.take(entry)
         else:
@@ -128,22 +128,22 @@ class QueueScan(ReadHandler):
         queue.add_unacked(entry)
         queue.wake()
 
-    def leave(self, found: ScannedMessage) -> None:
+    def leave(self, scanned: ScannedMessage) -> None:
         """Leave the current message in the queue."""
-        if found.state == READY:
-            skip(self._queue, found.entry.line.ready.take())
+        if scanned.state == READY:
+            skip(self._queue, scanned.entry.line.ready.take())
 
     def put_back(self, taken: list[ScannedMessage]) -> None:
         """Put taken messages back, and rewind the scan to visit them again. The caller must already
         have stopped counting them as unacknowledged.
         """
         ready: list[QueueEntry] = []
-        for each in taken:
-            entry = each.entry
+        for scanned in taken:
+            entry = scanned.entry
             if precedes(entry, self._line_id, self._index):
                 self._line_id, self._index = entry.queue_id, entry.index
-            if each.state == DELAYED:
-                delay_again(self._queue, entry, each.due_at)
+            if scanned.state == DELAYED:
+                delay_again(self._queue, entry, scanned.due_at)
             else:
                 ready.append(entry)
         if ready:

@@ -47,13 +47,13 @@ class Settings:
 
     def with_arguments(self, arguments: Table) -> Settings:
         """Return a copy with new arguments, recording the current ones in the history."""
-        first = self.arguments if self.declared is None else self.declared
+        original = self.arguments if self.declared is None else self.declared
         history = [
-            each
-            for each in [*self.history, self.arguments]
-            if not same_value(each, first) and not same_value(each, arguments)
+            previous
+            for previous in [*self.history, self.arguments]
+            if not same_value(previous, original) and not same_value(previous, arguments)
         ]
-        declared = None if same_value(arguments, first) else first
+        declared = None if same_value(arguments, original) else original
         return Settings(arguments, declared, self.is_paused, tuple(history[-HISTORY_MAX:]))
 
     def is_same(self, other: Settings) -> bool:
@@ -88,22 +88,18 @@ class Settings:
         return table
 
 
-# Placeholder settings for a queue whose arguments were never changed.
-UNCHANGED: Final = Settings({})
-
-
 def read_settings(table: Table) -> Settings:
     """Decode the settings in a queue's definition."""
     arguments, declared, release = table["arguments"], table.get("declared"), table.get("needs", 0)
     assert isinstance(arguments, dict), arguments
     assert isinstance(release, int), release
-    known = _supported_by(release, arguments)
-    if len(known) < len(arguments) and not isinstance(declared, dict):
+    supported = _supported_by(release, arguments)
+    if len(supported) < len(arguments) and not isinstance(declared, dict):
         declared = arguments
     history = table.get("history", [])
     assert isinstance(history, list), history
     return Settings(
-        known,
+        supported,
         declared if isinstance(declared, dict) else None,
         table.get("paused") is True,
         tuple(history),

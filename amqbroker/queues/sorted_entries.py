@@ -52,55 +52,55 @@ class SortedEntries:
             else:
                 chunks.append([entry])
             return
-        number = self._find_chunk(rank, line_id, next_index)
-        chunk = chunks[number]
+        chunk_index = self._find_chunk(rank, line_id, next_index)
+        chunk = chunks[chunk_index]
         chunk.insert(self._find_position(chunk, rank, line_id, next_index), entry)
         if len(chunk) > CHUNK_MAX:
-            chunks.insert(number + 1, chunk[CHUNK_MAX // 2 :])
+            chunks.insert(chunk_index + 1, chunk[CHUNK_MAX // 2 :])
             del chunk[CHUNK_MAX // 2 :]
 
     def remove(self, entry: QueueEntry) -> None:
         """Remove an entry that is in the list."""
         chunks = self._chunks
-        number: i64 = 0
+        chunk_index: i64 = 0
         position: i64 = 0
         if chunks[0][0] is not entry:
             rank = self._rank(entry)
-            number = self._find_chunk(rank, entry.queue_id, entry.index)
-            position = self._find_position(chunks[number], rank, entry.queue_id, entry.index)
+            chunk_index = self._find_chunk(rank, entry.queue_id, entry.index)
+            position = self._find_position(chunks[chunk_index], rank, entry.queue_id, entry.index)
             # Refused publishes that are dead-lettered can share an index, so compare by identity.
-            while chunks[number][position] is not entry:
+            while chunks[chunk_index][position] is not entry:
                 position += 1
-                if position == len(chunks[number]):
-                    number += 1
+                if position == len(chunks[chunk_index]):
+                    chunk_index += 1
                     position = 0
-        del chunks[number][position]
-        if not chunks[number]:
-            del chunks[number]
+        del chunks[chunk_index][position]
+        if not chunks[chunk_index]:
+            del chunks[chunk_index]
         self.count -= 1
 
     def first(self) -> QueueEntry | None:
-        """Return the first entry."""
+        """Return the first entry, or None if the list is empty."""
         return self._chunks[0][0] if self._chunks else None
 
     def first_from(self, line_id: i64, index: i64) -> QueueEntry | None:
         """Return the first entry at or after this line id and index. The list must be in delivery
         order.
         """
-        number = self._find_chunk(0, line_id, index)
-        if number == len(self._chunks):
+        chunk_index = self._find_chunk(0, line_id, index)
+        if chunk_index == len(self._chunks):
             return None
-        chunk = self._chunks[number]
+        chunk = self._chunks[chunk_index]
         return chunk[self._find_position(chunk, 0, line_id, index)]
 
     def first_n(self, count_max: i64) -> list[QueueEntry]:
         """Return the first `count_max` entries."""
-        found: list[QueueEntry] = []
+        entries: list[QueueEntry] = []
         for chunk in self._chunks:
-            if len(found) >= count_max:
+            if len(entries) >= count_max:
                 break
-            found.extend(chunk[: count_max - len(found)])
-        return found
+            entries.extend(chunk[: count_max - len(entries)])
+        return entries
 
     def entries(self) -> list[QueueEntry]:
         """Return all entries in order."""
@@ -112,8 +112,8 @@ class SortedEntries:
         return entry.expires_at if self._order == BY_EXPIRY else entry.delivery_tag
 
     def _is_before(self, entry: QueueEntry, rank: i64, line_id: i64, index: i64) -> bool:
-        own = self._rank(entry)
-        return own < rank or (own == rank and precedes(entry, line_id, index))
+        entry_rank = self._rank(entry)
+        return entry_rank < rank or (entry_rank == rank and precedes(entry, line_id, index))
 
     def _find_chunk(self, rank: i64, line_id: i64, index: i64) -> i64:
         """Find the first chunk whose last entry is not before this key."""

@@ -48,7 +48,7 @@ def count_in(queue: Queue, state: str) -> int:
         return int(queue.ready_count()) - count_in(queue, BLOCKED)
     if state == UNACKNOWLEDGED:
         return int(queue.unacked_count)
-    return sum([int(entries.count) for entries in _lists(queue, state)])
+    return sum([int(entries.count) for entries in _entry_lists(queue, state)])
 
 
 def bytes_in(queue: Queue, state: str) -> int:
@@ -59,7 +59,7 @@ def bytes_in(queue: Queue, state: str) -> int:
         return sum([int(line.unacked_bytes) for line in queue.lines()])
     if state == DEAD_LETTERING:
         return sum([int(line.dead_letter_bytes) for line in queue.lines()])
-    waiting = _waiting(queue, state)
+    waiting = _waiting_messages(queue, state)
     return 0 if waiting is None else int(waiting.body_bytes)
 
 
@@ -77,13 +77,13 @@ def entries_in(queue: Queue, state: str, count_max: int = ALL) -> list[QueueEntr
     """
     if state == UNACKNOWLEDGED:
         holders = queue.turn.holders() if queue.unacked_count > 0 else []
-        held = [entry for holder in holders for entry in unacknowledged_of(holder)]
-        own = [entry for entry in held if entry.line.queue is queue]
-        return heapq.nsmallest(count_max, own, key=_delivery_order)
-    found: list[QueueEntry] = []
-    for entries in _lists(queue, state):
-        found.extend(entries.first_n(count_max - len(found)))
-    return found
+        unacked = [entry for holder in holders for entry in unacknowledged_of(holder)]
+        of_queue = [entry for entry in unacked if entry.line.queue is queue]
+        return heapq.nsmallest(count_max, of_queue, key=_delivery_order)
+    result: list[QueueEntry] = []
+    for entries in _entry_lists(queue, state):
+        result.extend(entries.first_n(count_max - len(result)))
+    return result
 
 
 def unacknowledged_of(holder: Holder) -> list[QueueEntry]:
@@ -110,14 +110,14 @@ def _oldest_index(line: Line, state: str) -> i64:
     if state == UNACKNOWLEDGED:
         return line.oldest_unacked if line.queue.unacked_count > 0 else line.next_index
     oldest = line.first_index() if state == READY else line.next_index
-    for entries in _lists(line.queue, state):
+    for entries in _entry_lists(line.queue, state):
         entry = entries.first_from(line.id, 0)
         if entry is not None and entry.line is line:
             oldest = min(oldest, entry.index)
     return oldest
 
 
-def _waiting(queue: Queue, state: str) -> WaitingMessages | None:
+def _waiting_messages(queue: Queue, state: str) -> WaitingMessages | None:
     if state == READY:
         return queue.skipped
     if state == BLOCKED:
@@ -126,13 +126,13 @@ def _waiting(queue: Queue, state: str) -> WaitingMessages | None:
     return queue.retries
 
 
-def _lists(queue: Queue, state: str) -> list[SortedEntries]:
+def _entry_lists(queue: Queue, state: str) -> list[SortedEntries]:
     """Return the sorted lists that hold a queue's entries in this state, excluding the ready
     lists.
     """
     if state == DEAD_LETTERING:
         return [line.dead_letters for line in queue.lines() if line.dead_letters is not None]
-    waiting = _waiting(queue, state)
+    waiting = _waiting_messages(queue, state)
     return [] if waiting is None else [waiting.entries]
 
 

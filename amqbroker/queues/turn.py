@@ -76,8 +76,8 @@ class Turn:
         self.forwarder: Forwarder | None = None
         # The monotonic time of the last input, in seconds.
         self.now = 0.0
-        # Deliveries are suspended, because the rest of the cluster may have failed over from this
-        # node.
+        # Whether this node is cut off from the cluster. Deliveries are then suspended, because
+        # other nodes may have taken over its queues.
         self.is_cut_off = False
         # The queues that need a delivery pass.
         self.queues: list[Queue] = []

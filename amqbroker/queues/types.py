@@ -1,8 +1,8 @@
 """Queue types, and the registry that resolves `x-queue-type`.
 
-Code that depends on a queue's type reads an attribute of `queue.type` and never compares names.
-The type is resolved when a queue is declared, recovered or changed. The per-message path reads only
-flags derived from it, such as `Line.keeps_all`.
+Code that depends on a queue's type reads an attribute of `queue.type` and never compares names. The
+type is resolved when a queue is declared, recovered or changed. The per-message path reads only
+flags derived from it, such as `Line.stores_transient`.
 
 To add a type, instantiate or subclass `QueueType` in its own package, and `register` it before the
 broker recovers its queues. queue_options.py lists the options of each type by its name.
@@ -181,7 +181,10 @@ QUORUM_TYPE: Final[QueueType] = _QuorumType(
 )
 
 # The registered types by name.
-TYPES: Final[dict[str, QueueType]] = {each.name: each for each in (CLASSIC_TYPE, QUORUM_TYPE)}
+TYPES: Final[dict[str, QueueType]] = {
+    CLASSIC_TYPE.name: CLASSIC_TYPE,
+    QUORUM_TYPE.name: QUORUM_TYPE,
+}
 
 
 def register(queue_type: QueueType) -> None:

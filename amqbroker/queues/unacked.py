@@ -203,10 +203,10 @@ class Unacked:
             return low
         while low <= high:
             middle: i64 = (low + high) // 2
-            found = self._entries[middle].delivery_tag
-            if found == delivery_tag:
+            tag = self._entries[middle].delivery_tag
+            if tag == delivery_tag:
                 return middle if self._entries[middle].outstanding else -1
-            if found < delivery_tag:
+            if tag < delivery_tag:
                 low = middle + 1
             else:
                 high = middle - 1

@@ -45,13 +45,13 @@ class WaitingMessages(Holder):
         self.body_bytes: i64 = 0
 
     def add_entry(self, entry: QueueEntry) -> None:
-        """Add an entry to the list."""
+        """Add an entry and mark it as outstanding."""
         entry.outstanding = True
         self.entries.add(entry)
         self.body_bytes += entry.message.body_bytes()
 
     def remove_entry(self, entry: QueueEntry) -> None:
-        """Remove an entry from the list."""
+        """Remove an entry and clear its `outstanding` flag."""
         entry.outstanding = False
         self.entries.remove(entry)
         self.body_bytes -= entry.message.body_bytes()
@@ -88,15 +88,15 @@ class Quota:
         self.count_max = watermark_bytes // WATERMARK_DIVISOR // WAITING_BYTES
         self._resume()
 
-    def allows(self, queue: Queue, present: i64) -> bool:
-        """Return whether a queue with `present` messages in this state may add another.
+    def allows(self, queue: Queue, queue_count: i64) -> bool:
+        """Return whether a queue with `queue_count` messages in this state may add another.
 
         If the node-wide limit is the obstacle, the queue is woken when capacity is freed.
         """
-        if present >= queue.turn.waiting_per_queue_max:
+        if queue_count >= queue.turn.waiting_per_queue_max:
             return False
         limit = self.count_max
-        if present >= SMALL_BACKLOG_MAX:
+        if queue_count >= SMALL_BACKLOG_MAX:
             limit -= limit // RESERVE_DIVISOR
         if self.count < limit:
             return True

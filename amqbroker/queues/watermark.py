@@ -179,9 +179,9 @@ class Watermark:
             self._queue.turn.uncommitted.append(self)
 
     def _is_committed(self, position: i64) -> bool:
-        copier = self._queue.replicator
+        replicator = self._queue.replicator
         return position <= self._journal.synced_position and (
-            copier is None or copier.has_stored(position)
+            replicator is None or replicator.has_stored(position)
         )
 
     def _release(self, run: Run) -> None:

@@ -116,14 +116,14 @@ class AckWatch(TimerTarget):
         needed.
         """
         self.stop()
-        allowed_ms = timeout_ms(self.channel, self.queue, self.consumer)
+        limit_ms = timeout_ms(self.channel, self.queue, self.consumer)
         broker = self.channel.client.broker
-        if allowed_ms == NO_LIMIT or self._is_idle():
+        if limit_ms == NO_LIMIT or self._is_idle():
             self.channel.ack_watches.remove(self)
             return
         self._times.append(broker.now)
         self._tags.append(self.channel.next_delivery_tag)
-        interval_s = max(allowed_ms / 1000 / CHECKPOINTS_PER_TIMEOUT, INTERVAL_S_MIN)
+        interval_s = max(limit_ms / 1000 / CHECKPOINTS_PER_TIMEOUT, INTERVAL_S_MIN)
         self._timer = broker.timers.set(broker.now + interval_s, self, 0)
 
     def stop(self) -> None:
@@ -134,12 +134,12 @@ class AckWatch(TimerTarget):
     def on_timer(self, kind: int, now: float) -> None:
         """Requeue overdue deliveries and record the next checkpoint."""
         self._timer = None
-        allowed_ms = timeout_ms(self.channel, self.queue, self.consumer)
-        if allowed_ms != NO_LIMIT:
+        limit_ms = timeout_ms(self.channel, self.queue, self.consumer)
+        if limit_ms != NO_LIMIT:
             overdue = self._take_overdue(
-                (self.channel.client.pending.input_time or now) - allowed_ms / 1000 + TOLERANCE_S
+                (self.channel.client.pending.input_time or now) - limit_ms / 1000 + TOLERANCE_S
             )
-            if overdue and not self._handle_timeout(overdue, allowed_ms):
+            if overdue and not self._handle_timeout(overdue, limit_ms):
                 return
         self.checkpoint()
 
@@ -177,7 +177,7 @@ class AckWatch(TimerTarget):
             self.channel.unacked.take(entry.delivery_tag)
         return overdue
 
-    def _handle_timeout(self, overdue: list[QueueEntry], allowed_ms: i64) -> bool:
+    def _handle_timeout(self, overdue: list[QueueEntry], limit_ms: i64) -> bool:
         """Requeue overdue deliveries and cancel their consumer, or close the channel.
 
         Return whether the channel is still open.
@@ -198,7 +198,7 @@ class AckWatch(TimerTarget):
         client.broker.log(
             log.WARNING,
             f"connection {client.name}, channel {channel.number}: {subject} did not acknowledge "
-            f"its messages from queue '{self.queue.name}' within {allowed_ms} ms: {outcome}. "
+            f"its messages from queue '{self.queue.name}' within {limit_ms} ms: {outcome}. "
             "Raise the consumer timeout if it needs more time",
             connection=client.name,
             channel=int(channel.number),
@@ -208,15 +208,15 @@ class AckWatch(TimerTarget):
             channel.unacked.restore(overdue)
             error = precondition_failed(
                 f"delivery acknowledgement on channel {channel.number} timed out. Timeout value "
-                f"used: {allowed_ms} ms. This timeout value can be configured, see consumers doc "
+                f"used: {limit_ms} ms. This timeout value can be configured, see consumers doc "
                 "guide to learn more"
             )
             client.close_channel(channel, error)
             return False
         channel.mark_revoked(overdue)
-        others = client.broker.cluster
-        if others is not None and client.proxy_for:
-            others.revoke(client.proxy_for, client.id, int(channel.number), overdue)
+        cluster = client.broker.cluster
+        if cluster is not None and client.proxy_for:
+            cluster.revoke(client.proxy_for, client.id, int(channel.number), overdue)
         if consumer is not None and cancelled:
             del channel.consumers[consumer.tag]
             consumer.leave()

@@ -62,19 +62,21 @@ class PendingReplies:
         confirms = channel.confirms
         self._position = channel.waiting_position if channel.waiting_position != ON_DISK else 0
         self._remote_command = channel.remote_command
-        self._answered = -1
+        self._completed_confirms = -1
         if confirms is not None and confirms.has_pending():
-            self._answered = int(confirms.completed_count())
+            self._completed_confirms = int(confirms.completed_count())
 
     def is_waiting(self) -> bool:
         """Return whether the channel is waiting for a reply or a confirm."""
-        return self._position != 0 or self._answered >= 0
+        return self._position != 0 or self._completed_confirms >= 0
 
     def is_overdue(self, before: PendingReplies) -> bool:
         """Return whether the same reply or confirm was already pending in the snapshot `before`."""
         if self._position != 0 and self._position == before._position:
             return self._remote_command is before._remote_command
-        return self._answered >= 0 and self._answered == before._answered
+        return (
+            self._completed_confirms >= 0 and self._completed_confirms == before._completed_confirms
+        )
 
 
 @final
@@ -85,7 +87,7 @@ class AlarmNotifier(TimerTarget):
         self._broker = broker
         self._timer: Timer | None = None
         # Snapshots from the previous check, by connection id and channel number.
-        self._awaited: dict[tuple[int, int], PendingReplies] = {}
+        self._snapshots: dict[tuple[int, int], PendingReplies] = {}
         # Whether this node was cut off from the cluster at the previous check. No client is read in
         # that state.
         self._is_cut_off = False
@@ -108,7 +110,7 @@ class AlarmNotifier(TimerTarget):
         if self._check_clients() or self._broker.alarms.reason_to_wait():
             self._set_timer(now + CHECK_INTERVAL_S)
         else:
-            self._awaited = {}
+            self._snapshots = {}
 
     def _set_timer(self, at: float) -> None:
         timers = self._broker.timers
@@ -133,19 +135,19 @@ class AlarmNotifier(TimerTarget):
         """
         broker = self._broker
         reason = broker.alarms.reason_to_wait()
-        before = self._awaited
-        self._awaited = {}
+        before = self._snapshots
+        self._snapshots = {}
         was_cut_off = self._is_cut_off
         self._is_cut_off = broker.cluster is not None and broker.cluster.is_cut_off()
-        all_wait = was_cut_off and self._is_cut_off
+        is_still_cut_off = was_cut_off and self._is_cut_off
         any_blocked = False
         for client in broker.local_clients():
             if client.vhost is None:
                 # The connection is not open yet, or already closed.
                 continue
-            if self._has_overdue_reply(client, before) or all_wait:
+            if self._has_overdue_reply(client, before) or is_still_cut_off:
                 if reason:
-                    _notify_blocked(client, "it waits for an answer", reason)
+                    _notify_blocked(client, "it is waiting for a reply", reason)
             elif client.notified_blocked and not broker.alarm:
                 _notify_unblocked(client)
             any_blocked = any_blocked or client.notified_blocked
@@ -155,11 +157,11 @@ class AlarmNotifier(TimerTarget):
         self, client: Client, before: dict[tuple[int, int], PendingReplies]
     ) -> bool:
         """Snapshot the client's channels, and return whether any of them has an overdue reply."""
-        is_late = False
+        is_overdue = False
         for number, channel in client.channels.items():
-            awaited = PendingReplies(channel)
-            if awaited.is_waiting():
+            snapshot = PendingReplies(channel)
+            if snapshot.is_waiting():
                 key = (client.id, number)
-                self._awaited[key] = awaited
-                is_late = is_late or (key in before and awaited.is_overdue(before[key]))
-        return is_late
+                self._snapshots[key] = snapshot
+                is_overdue = is_overdue or (key in before and snapshot.is_overdue(before[key]))
+        return is_overdue

@@ -181,8 +181,8 @@ class Channel(Holder):
         nodes.
         """
         broker = self.client.broker
-        is_known = broker.cluster is None or broker.is_durable(position)
-        if not is_known and not broker.journal.broken:
+        is_replicated = broker.cluster is None or broker.is_durable(position)
+        if not is_replicated and not broker.journal.broken:
             self._wait(position, b"")
 
     def wait(self, position: i64) -> None:
@@ -361,16 +361,16 @@ class Channel(Holder):
             return
         self.unacked.replace(entries)
         if self.transaction is not None:
-            for settle in self.transaction.settlements:
-                settle.entries = [
-                    entries.get(int(entry.delivery_tag), entry) for entry in settle.entries
+            for settlement in self.transaction.settlements:
+                settlement.entries = [
+                    entries.get(int(entry.delivery_tag), entry) for entry in settlement.entries
                 ]
 
     def loaded(self) -> list[QueueEntry]:
         entries = self.unacked.loaded()
         if self.transaction is not None:
-            taken = self.transaction.settled_entries()
-            entries.extend([entry for entry in taken if not entry.message.is_evicted()])
+            settled = self.transaction.settled_entries()
+            entries.extend([entry for entry in settled if not entry.message.is_evicted()])
         return entries
 
     def release_entries(self) -> None:

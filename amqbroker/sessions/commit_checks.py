@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, final
 from pamqp.base import Frame
 
 from amqbroker.core.cluster_api import ClusterApi, CommitPart, Committer
-from amqbroker.errors import AmqpError, precondition_failed
+from amqbroker.errors import partial_commit_error, precondition_failed
 from amqbroker.message import ON_REMOTE_NODE, Message
 from amqbroker.queues.limits import has_capacity_for
 from amqbroker.queues.placement import ELSEWHERE
@@ -47,11 +47,6 @@ REVOKED_TEXT: Final = (
 )
 
 
-def partial_commit_error() -> AmqpError:
-    """Return RabbitMQ's error for a commit in which a queue rejects a message."""
-    return precondition_failed("partial tx completion")
-
-
 def check(channel: Channel, transaction: Transaction, frame: Frame) -> bool:
     """Return whether the commit can start now. Raises 406 if it must fail.
 
@@ -61,9 +56,9 @@ def check(channel: Channel, transaction: Transaction, frame: Frame) -> bool:
         raise precondition_failed(REVOKED_TEXT)
     if transaction.verdict == QUEUE_FULL:
         raise partial_commit_error()
-    outputs = _group_publishes(channel, transaction)
-    for output in outputs:
-        if output.queue.role != ELSEWHERE and not can_accept_all(output.queue, output.messages):
+    parts = _group_publishes(channel, transaction)
+    for part in parts:
+        if part.queue.role != ELSEWHERE and not can_accept_all(part.queue, part.messages):
             raise partial_commit_error()
     cluster = channel.client.broker.cluster
     if cluster is None or transaction.verdict == ACCEPTED:
@@ -71,7 +66,7 @@ def check(channel: Channel, transaction: Transaction, frame: Frame) -> bool:
     checks: list[CommitPart] = []
     # A node that is cut off may have stalled and not yet know that its deliveries were requeued.
     if not (transaction.settlements and cluster.is_cut_off()):
-        checks = _remote_checks(channel, transaction, cluster, outputs)
+        checks = _remote_checks(channel, transaction, cluster, parts)
         if not checks:
             transaction.verdict = ACCEPTED
             return True
@@ -87,11 +82,11 @@ def current_targets(channel: Channel, publish: BufferedPublish) -> list[Queue]:
 
     Queues are looked up by name again, because they may have been deleted or redeclared.
     """
-    present = channel.vhost.queues
+    queues = channel.vhost.queues
     return [
-        present.get(queue.name, queue)
+        queues.get(queue.name, queue)
         for queue in publish.queues
-        if queue.name in present or queue.is_delay_queue
+        if queue.name in queues or queue.is_delay_queue
     ]
 
 
@@ -99,14 +94,14 @@ def can_accept_all(queue: Queue, messages: list[Message]) -> bool:
     """Return whether a locally led queue can accept all the messages, ignoring duplicates."""
     if not messages or not _rejects_when_full(queue):
         return True
-    seen = queue.deduplication
-    if seen is None:
+    cache = queue.deduplication
+    if cache is None:
         return has_capacity_for(queue, messages)
     new: list[Message] = []
     ids: dict[bytes, bool] = {}
     for message in messages:
-        message_id = seen.id_of(message)
-        if not message_id or not (message_id in ids or seen.is_duplicate(message)):
+        message_id = cache.id_of(message)
+        if not message_id or not (message_id in ids or cache.is_duplicate(message)):
             ids[message_id] = True
             new.append(message)
     return has_capacity_for(queue, new)
@@ -115,8 +110,7 @@ def can_accept_all(queue: Queue, messages: list[Message]) -> bool:
 def _rejects_when_full(queue: Queue) -> bool:
     """Return whether the queue rejects publishes when it is full."""
     rules = queue.rules
-    has_limit = rules.max_length != NO_LIMIT or rules.max_length_bytes != NO_LIMIT
-    return has_limit and rules.overflow != DROP_HEAD
+    return rules.has_length_limit() and rules.overflow != DROP_HEAD
 
 
 def _group_publishes(channel: Channel, transaction: Transaction) -> list[CommitPart]:
@@ -124,42 +118,42 @@ def _group_publishes(channel: Channel, transaction: Transaction) -> list[CommitP
     by_queue: dict[int, CommitPart] = {}
     for publish in transaction.publishes:
         for queue in current_targets(channel, publish):
-            _check_for_queue(by_queue, queue).messages.append(publish.message)
+            _part_for_queue(by_queue, queue).messages.append(publish.message)
     return list(by_queue.values())
 
 
-def _check_for_queue(checks: dict[int, CommitPart], queue: Queue) -> CommitPart:
-    found = checks.get(queue.id)
-    if found is None:
-        found = CommitPart(queue)
-        checks[queue.id] = found
-    return found
+def _part_for_queue(checks: dict[int, CommitPart], queue: Queue) -> CommitPart:
+    part = checks.get(queue.id)
+    if part is None:
+        part = CommitPart(queue)
+        checks[queue.id] = part
+    return part
 
 
 def _remote_checks(
-    channel: Channel, transaction: Transaction, cluster: ClusterApi, outputs: list[CommitPart]
+    channel: Channel, transaction: Transaction, cluster: ClusterApi, parts: list[CommitPart]
 ) -> list[CommitPart]:
     """Return the checks that other nodes must perform.
 
     Raises 406 if a queue is not accepting publishes or a delivery is known to be revoked.
     """
     # A single message needs no check: if it is rejected, there is no partial commit.
-    is_single = len(outputs) == 1 and len(outputs[0].messages) == 1
-    if not is_single and not all(cluster.accepts_publishes(each.queue) for each in outputs):
+    is_single = len(parts) == 1 and len(parts[0].messages) == 1
+    if not is_single and not all(cluster.accepts_publishes(part.queue) for part in parts):
         raise partial_commit_error()
-    doubtful = {
-        int(each.queue.id): each
-        for each in outputs
-        if each.queue.role == ELSEWHERE
-        and (_rejects_when_full(each.queue) or not cluster.is_up(each.queue.leader))
+    uncertain = {
+        int(part.queue.id): part
+        for part in parts
+        if part.queue.role == ELSEWHERE
+        and (_rejects_when_full(part.queue) or not cluster.is_up(part.queue.leader))
     }
-    can_ask = not cluster.why_unsupported(CHECKS_SINCE)
-    checks = doubtful if can_ask and not is_single else {}
-    transaction.capacity_checked = len(checks) == len(doubtful)
-    for settle in transaction.settlements:
-        if settle.outcome not in (ACK, REJECT):
+    supports_checks = not cluster.why_unsupported(CHECKS_SINCE)
+    checks = uncertain if supports_checks and not is_single else {}
+    transaction.capacity_checked = len(checks) == len(uncertain)
+    for settlement in transaction.settlements:
+        if settlement.outcome not in (ACK, REJECT):
             continue
-        for entry in settle.entries:
+        for entry in settlement.entries:
             queue = entry.line.queue
             if entry.file != ON_REMOTE_NODE or queue.deleted:
                 continue
@@ -171,8 +165,8 @@ def _remote_checks(
                 raise precondition_failed(REVOKED_TEXT)
             consumer = entry.consumer if isinstance(entry.consumer, ChannelConsumer) else None
             is_in_doubt = was_interrupted or timeout_ms(channel, queue, consumer) != NO_LIMIT
-            if is_in_doubt and can_ask and cluster.can_have_leader(queue):
-                _check_for_queue(checks, queue).deliveries.append(entry)
+            if is_in_doubt and supports_checks and cluster.can_have_leader(queue):
+                _part_for_queue(checks, queue).deliveries.append(entry)
     return list(checks.values())
 
 
@@ -182,9 +176,9 @@ def exempt_from_timeout(channel: Channel, tags: list[int]) -> bool:
     Return False if any of them has already timed out.
     """
     outstanding = {int(entry.delivery_tag): True for entry in channel.unacked.entries()}
-    spared = dict.fromkeys(tags, True)
+    exempt = dict.fromkeys(tags, True)
     for watch in channel.ack_watches:
-        watch.exempt_tags = spared
+        watch.exempt_tags = exempt
     return all(tag in outstanding for tag in tags)
 
 

@@ -26,8 +26,8 @@ def defer_until_committed(channel: Channel, queue: Queue | None, frame: Frame) -
     A deferred command is later executed from the beginning. It waits only once, so that a steady
     flow of publishes cannot starve it. Administrative commands have no connection and never wait.
     """
-    waited = channel.waiting_get
-    if isinstance(waited, CommitWait) and waited.frame is frame:
+    previous_wait = channel.waiting_get
+    if isinstance(previous_wait, CommitWait) and previous_wait.frame is frame:
         return False
     watermark = None if queue is None else queue.watermark
     if watermark is None or not watermark.is_pending() or channel.client.id == 0:

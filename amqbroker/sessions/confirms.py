@@ -48,7 +48,8 @@ class Confirms:
         # All publishes up to this sequence number have been acked or nacked, except held ones.
         self._confirmed: i64 = 0
         # `_held` maps each held publish to the number of queues it is waiting for. `_late` maps
-        # formerly held publishes that are ready to be sent to True (ack) or False (nack).
+        # each formerly held publish whose result has not been sent yet to True (ack) or False
+        # (nack).
         self._held: dict[int, int] = {}
         self._late: dict[int, bool] = {}
         self._runs: list[Run] = []
@@ -113,11 +114,11 @@ class Confirms:
 
     def completed_count(self) -> i64:
         """Return the number of publishes that have been acked or nacked."""
-        owed: i64 = len(self._late)
+        unsent: i64 = len(self._late)
         for seq in self._held:
             if seq <= self._confirmed:
-                owed += 1
-        return self._confirmed - owed
+                unsent += 1
+        return self._confirmed - unsent
 
     def pending_count(self) -> i64:
         """Return the number of unconfirmed publishes."""

@@ -125,8 +125,10 @@ def _complete_login(client: Client, credentials: Credentials, check: PasswordChe
     elif check.source == INTERNAL:
         _login_refused(client, credentials, f"user '{credentials.user}' was deleted")
     else:
-        why = f"the user from back end '{check.source}' was deleted or has an internal user's name"
-        _login_refused(client, credentials, why)
+        reason = (
+            f"the user from back end '{check.source}' was deleted or has an internal user's name"
+        )
+        _login_refused(client, credentials, reason)
 
 
 def _login_accepted(client: Client, user: User) -> None:
@@ -135,14 +137,14 @@ def _login_accepted(client: Client, user: User) -> None:
     client.send(0, client.handshake.authenticated())
 
 
-def _login_refused(client: Client, credentials: Credentials, why: str) -> None:
+def _login_refused(client: Client, credentials: Credentials, reason: str) -> None:
     """Refuse a login, sending 403 if the client supports it and nothing otherwise."""
-    introduction = client.introduction
-    assert introduction is not None
-    client.log_refusal(f"login with {introduction.mechanism} refused: {why}")
-    events.login(client, credentials.user, why)
-    if introduction.authentication_failure_close:
-        error = handshake.login_refused(introduction.mechanism)
+    hello = client.introduction
+    assert hello is not None
+    client.log_refusal(f"login with {hello.mechanism} refused: {reason}")
+    events.login(client, credentials.user, reason)
+    if hello.authentication_failure_close:
+        error = handshake.login_refused(hello.mechanism)
         client.send(0, m.ConnectionClose(error.code, error.reply_text, 0, 0))
     client.drop_silently()
 
@@ -161,14 +163,14 @@ def _open(client: Client, frame: Frame) -> None:
         raise
     client.on_opened(vhost)
     client.send(0, m.ConnectionOpenOk())
-    introduction = client.introduction
-    assert introduction is not None
+    hello = client.introduction
+    assert hello is not None
     fields = {} if client.tls is None else {"tls": client.tls.version, "cipher": client.tls.cipher}
     client.broker.log(
         log.INFO,
         f"connection {client.name} opened: user '{client.user.name}', vhost '{vhost.name}', "
-        f"client {introduction.product or 'unknown'} {introduction.version}".rstrip()
-        + (f", name '{introduction.connection_name}'" if introduction.connection_name else "")
+        f"client {hello.product or 'unknown'} {hello.version}".rstrip()
+        + (f", name '{hello.connection_name}'" if hello.connection_name else "")
         + (f", {client.tls.version} with {client.tls.cipher}" if client.tls else ""),
         connection=client.name,
         user=client.user.name,

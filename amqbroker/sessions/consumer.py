@@ -69,11 +69,11 @@ class ChannelConsumer(Consumer):
         """Return how many messages can be sent now if the channel's other consumers receive
         none.
         """
-        room = super().available_credit()
+        credit = super().available_credit()
         channel = self.channel
         if channel.prefetch_global != 0:
-            room = min(room, channel.prefetch_global - channel.unacked_global)
-        return room
+            credit = min(credit, channel.prefetch_global - channel.unacked_global)
+        return credit
 
     def must_wait(self, publisher: int) -> bool:
         """Return whether delivery of a newly published message must wait until the end of the turn.

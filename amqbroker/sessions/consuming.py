@@ -185,10 +185,10 @@ def get(channel: Channel, frame: Frame) -> None:
     client.broker.queue_used(vhost, queue)
     # Connection id 0 marks an administrative command.
     if not queue.is_head_known(client.id == 0):
-        held = PendingGet(channel, queue, method.no_ack)
-        channel.waiting_get = held
+        request = PendingGet(channel, queue, method.no_ack)
+        channel.waiting_get = request
         channel.waiting_position = ON_DISK
-        queue.consumers.waiting_gets.append(held)
+        queue.consumers.waiting_gets.append(request)
         queue.wake()
         return
     _reply_to_get(channel, queue, method.no_ack)

@@ -61,26 +61,26 @@ def release_queue(broker: Broker, queue: Queue) -> list[QueueEntry]:
     Local clients keep placeholders for their deliveries. Proxies and administrative commands lose
     their consumers and deliveries of the queue.
     """
-    found: list[QueueEntry] = []
+    entries: list[QueueEntry] = []
     for client in broker.clients.values():
         for channel in client.channels.values():
-            _detach_channel(channel, queue, bool(client.proxy_for), found)
+            _detach_channel(channel, queue, bool(client.proxy_for), entries)
     for channel in [*broker.internal_channels, *broker.closing_channels.values()]:
-        _detach_channel(channel, queue, True, found)
-    for leases in broker.lenders:
-        found.extend(leases.surrender(queue))
-    found.extend(queue.take_waiting())
+        _detach_channel(channel, queue, True, entries)
+    for holder in broker.lenders:
+        entries.extend(holder.surrender(queue))
+    entries.extend(queue.take_waiting())
     for get in queue.consumers.waiting_gets:
         if get.is_active():
             get.abandon()
     queue.consumers.waiting_gets = []
     queue.consumers = Consumers(queue.consumers.single_active, queue.consumers.is_paused)
     queue.unacked_count = 0
-    return found
+    return entries
 
 
 def _detach_channel(
-    channel: Channel, queue: Queue, is_proxy: bool, found: list[QueueEntry]
+    channel: Channel, queue: Queue, is_proxy: bool, entries: list[QueueEntry]
 ) -> None:
     for tag, consumer in list(channel.consumers.items()):
         if consumer.queue is queue:
@@ -94,20 +94,22 @@ def _detach_channel(
         if watch.queue is queue:
             watch.stop()
             channel.ack_watches.remove(watch)
-    held = [
+    deliveries = [
         entry
         for entry in channel.held()
         if entry.line.queue is queue and entry.file != ON_REMOTE_NODE
     ]
-    found.extend(held)
+    entries.extend(deliveries)
     if not is_proxy:
-        channel.replace({int(entry.delivery_tag): create_placeholder(entry) for entry in held})
+        channel.replace(
+            {int(entry.delivery_tag): create_placeholder(entry) for entry in deliveries}
+        )
         return
-    for entry in held:
+    for entry in deliveries:
         channel.unacked.take(entry.delivery_tag)
         entry.outstanding = False
     # Ignore late settlements: the client's own node now reports them to the new leader.
-    channel.mark_revoked(held)
+    channel.mark_revoked(deliveries)
 
 
 def collect_claims(broker: Broker, queues: dict[int, Queue], *, is_failover: bool) -> list[Claim]:
@@ -138,7 +140,7 @@ def _collect_channel_claims(
             if consumer.queue.id in queues:
                 del remote.consumers[tag]
                 channel.detached[tag] = consumer
-    found: dict[tuple[int, str], Claim] = {}
+    claims: dict[tuple[int, str], Claim] = {}
     for tag, consumer in list(channel.detached.items()):
         queue = consumer.queue
         if queue.id not in queues:
@@ -147,7 +149,7 @@ def _collect_channel_claims(
         if is_failover and consumer.arguments.get(CANCEL_ON_FAILOVER) is True:
             channel.client.cancels.notify(channel, tag)
         else:
-            found[(int(queue.id), tag)] = Claim(channel, queue, consumer)
+            claims[(int(queue.id), tag)] = Claim(channel, queue, consumer)
     for entry in channel.held():
         queue = entry.line.queue
         if entry.file != ON_REMOTE_NODE or queue.id not in queues:
@@ -155,11 +157,11 @@ def _collect_channel_claims(
         # The delivery's tag on the old leader is no longer valid.
         entry.deliveries = 0
         tag = "" if entry.consumer is None else entry.consumer.tag
-        claim = found.get((int(queue.id), tag))
+        claim = claims.get((int(queue.id), tag))
         if claim is None:
-            claim = found.setdefault((int(queue.id), ""), Claim(channel, queue, None))
+            claim = claims.setdefault((int(queue.id), ""), Claim(channel, queue, None))
         claim.deliveries.append(entry)
-    return list(found.values())
+    return list(claims.values())
 
 
 def restore_claim(claim: Claim, delivered: dict[tuple[int, int], QueueEntry]) -> None:
@@ -177,16 +179,16 @@ def restore_claim(claim: Claim, delivered: dict[tuple[int, int], QueueEntry]) ->
         claim.queue.consumers.had_consumer = True
         claim.queue.consumers.add(consumer)
     restored: dict[int, QueueEntry] = {}
-    for held in claim.deliveries:
-        entry = delivered.pop((int(held.queue_id), int(held.index)), None)
+    for placeholder in claim.deliveries:
+        entry = delivered.pop((int(placeholder.queue_id), int(placeholder.index)), None)
         if entry is not None:
-            entry.delivery_tag = held.delivery_tag
-            entry.counts_in_global_prefetch = held.counts_in_global_prefetch
-            entry.outstanding = held.outstanding
+            entry.delivery_tag = placeholder.delivery_tag
+            entry.counts_in_global_prefetch = placeholder.counts_in_global_prefetch
+            entry.outstanding = placeholder.outstanding
             entry.consumer = consumer
-            restored[int(held.delivery_tag)] = entry
+            restored[int(placeholder.delivery_tag)] = entry
             if claim.queue.groups is not None:
-                claim.queue.groups.assign_slot(entry, held.message.address)
+                claim.queue.groups.assign_slot(entry, placeholder.message.address)
             claim.queue.add_unacked(entry)
     if consumer is not None:
         consumer.unacked += len(restored)

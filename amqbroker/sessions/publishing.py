@@ -100,12 +100,12 @@ def deliver(channel: Channel, message: Message, queues: list[Queue]) -> i64:
         if queue.deleted:
             continue
         if queue.role != ALONE:
-            needed = remote_sessions.publish(channel, queue, message)
+            queue_position = remote_sessions.publish(channel, queue, message)
         else:
-            needed = queue.publish(message, client.id)
-        if needed > position:
-            position = needed
-        elif needed == REFUSED:
+            queue_position = queue.publish(message, client.id)
+        if queue_position > position:
+            position = queue_position
+        elif queue_position == REFUSED:
             refused = True
     if not queues:
         _handle_unroutable(channel, message)
@@ -194,8 +194,8 @@ def _route_by_headers(
     for key in keys[1:]:
         access.check_topic(channel.client, access.WRITE, route.exchange, key)
     header = without_bcc(message.header)
-    walk = channel.vhost.find_queues(route.exchange, keys, headers, header)
-    queues = channel.client.broker.targets(channel.vhost, walk)
+    result = channel.vhost.find_queues(route.exchange, keys, headers, header)
+    queues = channel.client.broker.targets(channel.vhost, result)
     if "BCC" in headers:
         if not queues:
             message.header = header

@@ -141,7 +141,9 @@ def _check_equivalent(
     rules = queue.rules
     if effective_definition(rules.policy, rules.operator_policy).get(RELAXED_CHECKS) is True:
         return
-    if not any(are_equivalent(arguments, each) for each in queue.settings().previous_arguments()):
+    if not any(
+        are_equivalent(arguments, previous) for previous in queue.settings().previous_arguments()
+    ):
         check_equivalent_arguments(resource, arguments, queue.arguments, queue.type.arguments)
 
 
@@ -271,8 +273,8 @@ def delete(channel: Channel, frame: Frame) -> None:
     if method.if_unused and queue.consumers.all:
         raise precondition_failed(f"{resource} in use")
     client = channel.client
-    others = client.broker.cluster
-    if others is None or others.is_controller():
+    cluster = client.broker.cluster
+    if cluster is None or cluster.is_controller():
         vhost.unbind_queue_batch(queue)
     client.cancels.defer()
     try:

@@ -140,8 +140,8 @@ class ReadAhead(TimerTarget):
             client.take_output()
         if client.is_closing():
             return True
-        others = client.broker.cluster
-        return not client.must_hold_input() and (others is None or not others.is_cut_off())
+        cluster = client.broker.cluster
+        return not client.must_hold_input() and (cluster is None or not cluster.is_cut_off())
 
     def _run_next(self) -> None:
         client = self._client
@@ -218,21 +218,21 @@ class ReadAhead(TimerTarget):
     def start_drain(self) -> InputDrain:
         """Parse and filter the remaining input after the peer has stopped sending."""
         client = self._client
-        departure = InputDrain(client)
-        self.drain = departure
+        drain = InputDrain(client)
+        self.drain = drain
         chunks = [Chunk(b"", client.pending.commands, client.pending.input_time), *self._chunks]
         client.pending.commands = []
         self._chunks.clear()
         self._adjust_size(-self.size)
         for chunk in chunks:
-            commands = departure.filter_commands(
+            commands = drain.filter_commands(
                 client.parse(chunk.data) if chunk.data else chunk.commands
             )
             for start in range(0, len(commands), CHUNK_COMMANDS):
                 self._append(Chunk(b"", commands[start : start + CHUNK_COMMANDS], chunk.arrived_at))
-        departure.begin()
+        drain.begin()
         client.broker.deferred.append(ReadAheadJob(client))
-        return departure
+        return drain
 
 
 @final
@@ -265,7 +265,7 @@ class InputDrain:
         self._settled: dict[tuple[int, int], bool] = {}
         self._settled_until: dict[int, int] = {}
         # Each channel's next delivery tag at the time its deliveries were last requeued.
-        self._released: dict[int, int] = {}
+        self._requeued_until: dict[int, int] = {}
 
     def filter_commands(self, commands: list[object]) -> list[object]:
         """Return the commands that should still be executed, and record the tags they settle."""
@@ -280,7 +280,7 @@ class InputDrain:
                     multiple = isinstance(frame, m.BasicNack) and bool(frame.multiple)
                     self._record_settlement(int(command.channel), frame.delivery_tag or 0, multiple)
         return [
-            each for each in commands if not isinstance(each, Method) or self._should_execute(each)
+            item for item in commands if not isinstance(item, Method) or self._should_execute(item)
         ]
 
     def _record_settlement(self, number: int, tag: int, multiple: bool) -> None:
@@ -349,9 +349,9 @@ class InputDrain:
 
     def _requeue_deliveries(self, channel: Channel) -> None:
         number = int(channel.number)
-        if self._released.get(number, 0) == channel.next_delivery_tag:
+        if self._requeued_until.get(number, 0) == channel.next_delivery_tag:
             return
-        self._released[number] = channel.next_delivery_tag
+        self._requeued_until[number] = channel.next_delivery_tag
         until = self._settled_until.get(number, 0)
         entries: list[QueueEntry] = []
         for entry in channel.unacked.entries():
@@ -414,10 +414,10 @@ def on_input_closed(client: Client, *, has_socket: bool) -> bool:
             # memory.
             ensure_read_ahead(client).log_discard()
             return False
-        departure = ensure_read_ahead(client).start_drain()
+        drain = ensure_read_ahead(client).start_drain()
     else:
-        departure = buffer.drain
-    departure.has_socket = has_socket
+        drain = buffer.drain
+    drain.has_socket = has_socket
     return True
 
 
@@ -435,9 +435,9 @@ def flush_all(broker: Broker) -> None:
     """Execute all buffered input, ignoring publish limits, before the node closes its
     connections.
     """
-    limits_publishes = broker.has_publish_limits
+    had_limits = broker.has_publish_limits
     broker.has_publish_limits = False
     for client in broker.local_clients():
         if client.read_ahead is not None:
             client.read_ahead.flush()
-    broker.has_publish_limits = limits_publishes
+    broker.has_publish_limits = had_limits

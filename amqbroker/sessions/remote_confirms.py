@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, final
 from mypy_extensions import i64
 
 from amqbroker.core.cluster_api import Publisher
-from amqbroker.errors import precondition_failed
+from amqbroker.errors import partial_commit_error
 
 if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
@@ -44,6 +44,6 @@ class ChannelPublisher(Publisher):
                 channel.confirms.refuse(sequence)
                 channel.confirms_changed()
         elif channel.committing and channel.client.channels.get(int(channel.number)) is channel:
-            channel.client.close_channel(channel, precondition_failed("partial tx completion"))
+            channel.client.close_channel(channel, partial_commit_error())
         elif channel.transaction is not None and channel.transaction.commit_started:
             channel.transaction.refused = True

@@ -78,8 +78,8 @@ class RemoteCommand:
         queue = self.queue
         if queue is None or queue.leader != self.node:
             return queue is not None
-        takes = isinstance(self.method.frame, (m.BasicConsume, m.BasicGet))
-        return takes and term_of(queue) != self.term
+        takes_messages = isinstance(self.method.frame, (m.BasicConsume, m.BasicGet))
+        return takes_messages and term_of(queue) != self.term
 
 
 @final
@@ -104,7 +104,7 @@ class RemoteChannel:
         """Prevent these deliveries from being relayed to the client."""
         self.revoked.update(tags)
         self.held_back = deque(
-            [each for each in self.held_back if each.delivery_tag not in self.revoked]
+            [delivery for delivery in self.held_back if delivery.delivery_tag not in self.revoked]
         )
 
     def is_revoked(self, tag: int) -> bool:
@@ -112,9 +112,9 @@ class RemoteChannel:
 
         Tags arrive in ascending order, so the lower ones are no longer needed.
         """
-        found = tag in self.revoked
-        self.revoked = {each for each in self.revoked if each > tag}
-        return found
+        is_revoked = tag in self.revoked
+        self.revoked = {revoked_tag for revoked_tag in self.revoked if revoked_tag > tag}
+        return is_revoked
 
 
 @final
@@ -123,10 +123,10 @@ class RemoteSession:
 
     __slots__ = ("_acks", "channels", "client", "closing", "cluster", "node", "uncredited_bytes")
 
-    def __init__(self, client: Client, node: str, others: ClusterApi) -> None:
+    def __init__(self, client: Client, node: str, cluster: ClusterApi) -> None:
         self.client = client
         self.node = node
-        self.cluster = others
+        self.cluster = cluster
         self.channels: dict[int, RemoteChannel] = {}
         # The number of unanswered channel.close methods for each channel number. Frames with such a
         # number are ignored, even if the client has reopened the channel.
@@ -135,7 +135,7 @@ class RemoteSession:
         self._acks = BytesWriter()
         # Bytes received for which flow control credit has not been returned yet.
         self.uncredited_bytes: i64 = 0
-        others.open_session(
+        cluster.open_session(
             node,
             client.id,
             client.name,
@@ -170,7 +170,7 @@ class RemoteSession:
         frame = m.BasicQos(0, int(channel.prefetch_default), False)
         command = RemoteCommand(self.node, Method(channel.number, frame), None)
         remote.rejoining[tag] = command
-        remote.held_back = deque([each for each in remote.held_back if each.tag != tag])
+        remote.held_back = deque([delivery for delivery in remote.held_back if delivery.tag != tag])
         self.send_request(int(channel.number), frame, command)
 
     def send_request(self, number: int, frame: Frame, command: RemoteCommand | None) -> None:
@@ -291,8 +291,8 @@ class RemoteSession:
                 client.cancels.notify(channel, tag)
         elif remote.expected:
             command = remote.expected.popleft()
-            for tag, boundary in list(remote.rejoining.items()):
-                if boundary is command:
+            for tag, barrier in list(remote.rejoining.items()):
+                if barrier is command:
                     del remote.rejoining[tag]
             if command is None or channel.remote_command is not command:
                 return
@@ -313,13 +313,13 @@ class RemoteSession:
         On the controller, wait until all nodes have applied its changes. If the controller bounced
         the command, retry immediately. Otherwise forward it to the controller.
         """
-        others = self.cluster
-        if others.is_controller():
+        cluster = self.cluster
+        if cluster.is_controller():
             self.client.broker.awaiting_retry.append(channel)
-        elif self.node == others.controller():
+        elif self.node == cluster.controller():
             _retry_command(channel)
         else:
-            _dispatch(channel, RemoteCommand(others.controller(), command.method, command.queue))
+            _dispatch(channel, RemoteCommand(cluster.controller(), command.method, command.queue))
 
     def _relay_reply(
         self, channel: Channel, remote: RemoteChannel, command: RemoteCommand, frame: Frame
@@ -387,12 +387,12 @@ def _track_delivery(
     The placeholder's `deliveries` field stores the delivery tag on the remote node.
     """
     groups = queue.groups
-    left = (
+    placeholder = (
         RELEASED_MESSAGE
         if groups is None
         else key_placeholder(key_of(content.message, groups.header))
     )
-    entry = QueueEntry(left, queue.line, content.index)
+    entry = QueueEntry(placeholder, queue.line, content.index)
     entry.queue_id = content.line_id
     entry.deliveries = content.delivery_tag
     entry.delivery_tag = tag
@@ -419,9 +419,9 @@ def _resume_channel(channel: Channel) -> None:
 
 def _close_reason(close: Frame) -> tuple[int, str, int, int]:
     """Return the reply code, explanation, class id and method id of a close method."""
-    found = cast("m.ChannelClose", close)
-    _, _, explanation = found.reply_text.partition(" - ")
-    return found.reply_code or 0, explanation, found.class_id or 0, found.method_id or 0
+    method = cast("m.ChannelClose", close)
+    _, _, explanation = method.reply_text.partition(" - ")
+    return method.reply_code or 0, explanation, method.class_id or 0, method.method_id or 0
 
 
 # Entry points for connections and channels.
@@ -429,17 +429,17 @@ def _close_reason(close: Frame) -> tuple[int, str, int, int]:
 
 def forward_command(client: Client, method: Method, redirect: Redirect) -> None:
     """Forward a command to another node. Raises 404 if a durable queue's node is down."""
-    others = client.broker.cluster
+    cluster = client.broker.cluster
     channel = client.channels[int(method.channel)]
-    assert others is not None
+    assert cluster is not None
     if client.proxy_for:
         channel.reply_when_durable(int(client.broker.journal.position), m.ChannelFlow(False))
         return
     queue = redirect.queue
-    node = others.controller() if redirect.node == CONTROLLER else redirect.node
-    if queue is not None and queue.durable and not others.can_have_leader(queue):
+    node = cluster.controller() if redirect.node == CONTROLLER else redirect.node
+    if queue is not None and queue.durable and not cluster.can_have_leader(queue):
         raise not_found(
-            f"home node '{others.name_of(node)}' of durable "
+            f"home node '{cluster.name_of(node)}' of durable "
             f"{queue_resource(queue.name, channel.vhost.name)} is down or inaccessible"
         )
     _dispatch(channel, RemoteCommand(node, method, queue))
@@ -448,12 +448,12 @@ def forward_command(client: Client, method: Method, redirect: Redirect) -> None:
 def _dispatch(channel: Channel, command: RemoteCommand) -> None:
     """Send a command to its node and make the channel wait for the reply."""
     client = channel.client
-    others = client.broker.cluster
-    assert others is not None
+    cluster = client.broker.cluster
+    assert cluster is not None
     node = command.node
     channel.waiting_position = OTHER_NODE
     channel.remote_command = command
-    if not node or node == others.node_id or not others.is_up(node):
+    if not node or node == cluster.node_id or not cluster.is_up(node):
         client.broker.awaiting_remote.append(channel)
         return
     attach_channel(client, channel, node, None)
@@ -541,17 +541,17 @@ def attach_channel(
     client: Client, channel: Channel, node: str, consumer: ChannelConsumer | None
 ) -> None:
     """Open the channel's counterpart on `node`, and attach `consumer` to it if one is given."""
-    others = client.broker.cluster
-    assert others is not None
+    cluster = client.broker.cluster
+    assert cluster is not None
     session = client.remote_sessions.get(node)
     if session is None:
-        session = RemoteSession(client, node, others)
+        session = RemoteSession(client, node, cluster)
         client.remote_sessions[node] = session
-    is_known = int(channel.number) in session.channels
+    was_open = int(channel.number) in session.channels
     remote = session.remote_channel(channel)
     if consumer is not None:
         remote.consumers[consumer.tag] = consumer
-        if is_known:
+        if was_open:
             session.rejoin(channel, remote, consumer.tag)
 
 
@@ -606,11 +606,11 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
     """Forward the settlement of remote deliveries to their leaders, and return the local
     entries.
     """
-    own: list[QueueEntry] = []
+    local_entries: list[QueueEntry] = []
     released: i64 = 0
     for entry in entries:
         if entry.file != ON_REMOTE_NODE:
-            own.append(entry)
+            local_entries.append(entry)
             continue
         number = int(channel.number)
         queue = entry.line.queue
@@ -622,12 +622,12 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
         if entry.counts_in_global_prefetch:
             entry.counts_in_global_prefetch = False
             released += 1
-    if len(own) < len(entries):
+    if len(local_entries) < len(entries):
         for session in channel.client.remote_sessions.values():
             session.send_acks()
     if released > 0:
         channel.release(released)
-    return own
+    return local_entries
 
 
 def deliver_held_back(channel: Channel) -> None:
@@ -640,15 +640,13 @@ def deliver_held_back(channel: Channel) -> None:
 
 
 def publish(channel: Channel, queue: Queue, message: Message) -> i64:
-    """Publish to a replicated or remote queue. The result has the same meaning as
-    `Queue.publish`.
-    """
-    others = channel.client.broker.cluster
-    assert others is not None
+    """Publish to a replicated or remote queue. The result is as for `Queue.publish`."""
+    cluster = channel.client.broker.cluster
+    assert cluster is not None
     confirms = channel.confirms
     sequence: i64 = 0 if confirms is None else confirms.publish_seq + 1
     if queue.role == ELSEWHERE:
         channel.client.last_publish_node = queue.leader
     if channel.publisher is None:
         channel.publisher = ChannelPublisher(channel)
-    return others.publish(queue, message, channel.publisher, sequence)
+    return cluster.publish(queue, message, channel.publisher, sequence)

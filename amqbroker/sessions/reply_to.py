@@ -81,9 +81,9 @@ def reply(channel: Channel, exchange: str, keys: list[str], message: Message) ->
 
 def requester_node(broker: Broker, key: str) -> str:
     """Return the remote node that a reply key belongs to, or "" if it is local or unreachable."""
-    others = broker.cluster
+    cluster = broker.cluster
     node = key.partition(".")[0]
-    return node if others is not None and node != others.node_id and others.is_up(node) else ""
+    return node if cluster is not None and node != cluster.node_id and cluster.is_up(node) else ""
 
 
 def deliver_reply(consumer: ReplyConsumer, message: Message) -> None:

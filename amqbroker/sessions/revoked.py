@@ -27,33 +27,35 @@ def on_revoked(channel: Channel, queue: Queue, deliveries: list[tuple[int, int, 
     Each is given as (tag on the leader, line id, index). The tag is 0 for a claimed delivery.
     """
     missing = dict.fromkeys(deliveries, True)
-    found: list[QueueEntry] = []
+    revoked: list[QueueEntry] = []
     for entry in channel.held():
         key = (int(entry.deliveries), int(entry.queue_id), int(entry.index))
         if entry.file == ON_REMOTE_NODE and missing.pop(key, False):
-            found.append(entry)
+            revoked.append(entry)
     session = channel.client.remote_sessions.get(queue.leader)
     remote = None if session is None else session.channels.get(int(channel.number))
     if remote is not None:
         remote.revoke([tag for tag, _, _ in missing if tag != 0])
-    drop_deliveries(channel, found)
+    drop_deliveries(channel, revoked)
 
 
 def drop_deliveries(channel: Channel, entries: list[QueueEntry]) -> None:
     """Remove the deliveries from the channel and from its transaction."""
     if not entries:
         return
-    late = [entry for entry in entries if channel.unacked.take(entry.delivery_tag) is not None]
+    revoked = [entry for entry in entries if channel.unacked.take(entry.delivery_tag) is not None]
     transaction = channel.transaction
     if transaction is not None:
         tags = {int(entry.delivery_tag) for entry in entries}
-        for settle in transaction.settlements:
-            gone = [entry for entry in settle.entries if entry.delivery_tag in tags]
-            settle.entries = [entry for entry in settle.entries if entry.delivery_tag not in tags]
+        for settlement in transaction.settlements:
+            removed = [entry for entry in settlement.entries if entry.delivery_tag in tags]
+            settlement.entries = [
+                entry for entry in settlement.entries if entry.delivery_tag not in tags
+            ]
             # A commit that has passed its checks cannot be undone.
-            if gone and transaction.verdict != ACCEPTED:
-                late.extend(gone)
-                if settle.outcome in (ACK, REJECT):
+            if removed and transaction.verdict != ACCEPTED:
+                revoked.extend(removed)
+                if settlement.outcome in (ACK, REJECT):
                     transaction.verdict = DELIVERY_REVOKED
-    channel.mark_revoked(late)
+    channel.mark_revoked(revoked)
     channel.release(clear_global_prefetch_flags(entries))

@@ -47,15 +47,15 @@ class Sampling:
         turn = broker.turn
         turn.sample_number = max(turn.sample_number + 1, broker.wall_ms() // (SAMPLE_S * 1000))
         turn.sampled_at = broker.now
-        self._moment = turn.sample_number
+        self._sample_number = turn.sample_number
         self._queues = [queue for queue in broker.all_queues() if queue.role != ELSEWHERE]
         self._clients = list(broker.clients.values())
         self._holders = broker.holders()
         # The lowest unacknowledged index in each line, by line id.
         self._oldest_unacked: dict[int, int] = {}
-        self._sums: dict[str, _Sum] = {name: _Sum() for name in broker.vhosts}
+        self._totals: dict[str, _Totals] = {name: _Totals() for name in broker.vhosts}
         object_count = len(self._queues) + 2 * len(self._clients)
-        self._rows_max: i64 = samples_per_object(object_count)
+        self._samples_max: i64 = samples_per_object(object_count)
 
     def step(self) -> bool:
         """Sample the next batch of objects. Return False once the pass is complete."""
@@ -94,14 +94,14 @@ class Sampling:
             return
         ready = queue.ready_count()
         unacked = queue.unacked_count
-        figures = queue.traffic.counters()
-        figures.append(int(ready))
-        figures.append(int(unacked))
-        queue.traffic.history.add(self._moment, figures, self._rows_max)
+        values = queue.traffic.counters()
+        values.append(int(ready))
+        values.append(int(unacked))
+        queue.traffic.history.add(self._sample_number, values, self._samples_max)
         queue.consumers.sample(self._broker.now)
         for line in queue.lines():
             sample_ages(line, self._oldest_unacked.get(line.id, ALL))
-        totals = self._sums.get(queue.vhost.name)
+        totals = self._totals.get(queue.vhost.name)
         if totals is not None and not queue.is_delay_queue:
             totals.ready += ready
             totals.unacked += unacked
@@ -112,37 +112,41 @@ class Sampling:
         if client.proxy_for:
             # A proxied client's traffic is counted on its own node.
             return
-        octets = client.byte_counters
-        octets.history.add(self._moment, [int(octets.received), int(octets.sent)], self._rows_max)
-        totals = self._sums.get(client.vhost_name)
+        byte_counters = client.byte_counters
+        byte_counters.history.add(
+            self._sample_number,
+            [int(byte_counters.received), int(byte_counters.sent)],
+            self._samples_max,
+        )
+        totals = self._totals.get(client.vhost_name)
         for channel in client.channels.values():
             traffic = channel.current_traffic()
-            traffic.history.add(self._moment, traffic.counters(), self._rows_max)
+            traffic.history.add(self._sample_number, traffic.counters(), self._samples_max)
             if totals is not None:
                 totals.traffic.add(traffic)
 
     def _finish(self) -> None:
         """Record the totals for each virtual host and for the node."""
-        node_totals = _Sum()
-        for name, totals in self._sums.items():
+        node_totals = _Totals()
+        for name, totals in self._totals.items():
             vhost = self._broker.vhosts.get(name)
             if vhost is None:
                 continue
             totals.traffic.add(vhost.traffic)
             totals.traffic.routed += self._sample_exchanges(vhost)
-            vhost.traffic.history.add(self._moment, totals.figures(), SAMPLES_PER_HOUR)
+            vhost.traffic.history.add(self._sample_number, totals.figures(), SAMPLES_PER_HOUR)
             node_totals.traffic.add(totals.traffic)
             node_totals.ready += totals.ready
             node_totals.unacked += totals.unacked
-        figures = node_totals.figures()
-        figures.extend(self._broker.churn.counters())
-        figures.extend(self._broker.turn.deaths)
-        self._broker.history.add(self._moment, figures, SAMPLES_PER_HOUR)
+        values = node_totals.figures()
+        values.extend(self._broker.churn.counters())
+        values.extend(self._broker.turn.deaths)
+        self._broker.history.add(self._sample_number, values, SAMPLES_PER_HOUR)
         turn = self._broker.turn
-        minute = self._moment // SAMPLES_PER_MINUTE
+        minute = self._sample_number // SAMPLES_PER_MINUTE
         if minute != turn.minute:
             turn.minute = minute
-            turn.minutes.add(minute, figures, MINUTE_SAMPLES_MAX)
+            turn.minutes.add(minute, values, MINUTE_SAMPLES_MAX)
 
     def _sample_exchanges(self, vhost: VirtualHost) -> i64:
         """Sample the exchanges, and return the number of messages they have routed to queues."""
@@ -150,13 +154,13 @@ class Sampling:
         for exchange in vhost.exchanges.values():
             traffic = exchange.traffic
             if traffic.published > 0:
-                traffic.history.add(self._moment, traffic.counters(), self._rows_max)
+                traffic.history.add(self._sample_number, traffic.counters(), self._samples_max)
                 routed += traffic.routed
         return routed
 
 
 @final
-class _Sum:
+class _Totals:
     """The combined counters of several channels or queues."""
 
     def __init__(self) -> None:
@@ -165,7 +169,7 @@ class _Sum:
         self.unacked: i64 = 0
 
     def figures(self) -> list[int]:
-        figures = self.traffic.counters()
-        figures.append(int(self.ready))
-        figures.append(int(self.unacked))
-        return figures
+        values = self.traffic.counters()
+        values.append(int(self.ready))
+        values.append(int(self.unacked))
+        return values

@@ -107,7 +107,7 @@ def _forget_revoked_below(channel: Channel, delivery_tag: i64) -> None:
 def _settle_in_batches(channel: Channel, delivery_tag: i64, outcome: int) -> None:
     """Settle deliveries up to `delivery_tag` in batches, leaving the last batch to the caller.
 
-    Raises TurnOver if the turn's budget runs out.
+    Raises TurnExhausted if the turn's budget runs out.
     """
     turn = channel.client.broker.turn
     work_max = turn.connection_work_limit()
@@ -153,21 +153,21 @@ def _ack_by_consumer(channel: Channel, entries: list[QueueEntry]) -> None:
 
     As in RabbitMQ, each consumer is refilled before the next one's deliveries are acknowledged.
     """
-    parts: dict[tuple[str, str], list[QueueEntry]] = {}
+    by_consumer: dict[tuple[str, str], list[QueueEntry]] = {}
     for entry in entries:
         consumer = entry.consumer
         key = (entry.line.queue.name, "" if consumer is None else consumer.tag)
-        parts.setdefault(key, []).append(entry)
+        by_consumer.setdefault(key, []).append(entry)
     counted = clear_global_prefetch_flags(entries)
-    was_stopped = bool(channel.stalled_queues)
-    if not was_stopped:
+    was_stalled = bool(channel.stalled_queues)
+    if not was_stalled:
         channel.release(counted)
-    for key in sorted(parts):
-        for entry in parts[key]:
+    for key in sorted(by_consumer):
+        for entry in by_consumer[key]:
             entry.line.settle(entry)
             channel.release_delivery(entry)
-        parts[key][0].line.queue.serve()
-    if was_stopped:
+        by_consumer[key][0].line.queue.serve()
+    if was_stalled:
         channel.release(counted)
 
 

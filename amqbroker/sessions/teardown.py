@@ -43,8 +43,8 @@ class RequeueJob(Work):
         else:
             while channel.unacked.count > 0 and turn.work < work_max:
                 entries = channel.unacked.take_first(SETTLE_BATCH_SIZE)
-                own = [entry for entry in entries if entry.file != ON_REMOTE_NODE]
-                channel.requeue(own, True)
+                local_entries = [entry for entry in entries if entry.file != ON_REMOTE_NODE]
+                channel.requeue(local_entries, True)
         if channel.transaction is not None or channel.unacked.count > 0:
             broker.closing_channels[id(channel)] = channel
             broker.deferred.append(self)
@@ -70,7 +70,7 @@ class ExclusiveQueueCleanup(Work):
     def is_complete(self, owner: Client) -> bool:
         """Return whether the queues are deleted on all nodes. If not, the owner's close is retried.
 
-        Raises TurnOver while this node still has queues to delete.
+        Raises TurnExhausted while this node still has queues to delete.
         """
         if self.queues:
             raise TurnExhausted

@@ -16,7 +16,7 @@ from amqbroker.errors import AmqpError
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.registry import TRACE_EXCHANGE
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters import without_bcc
+from amqbroker.queues.dead_letters import split_address, without_bcc
 from amqbroker.wire.properties import HEADERS, decode_properties, encode_header, find
 from amqbroker.wire.tables import table_end
 
@@ -37,7 +37,7 @@ def trace_publish(channel: Channel, message: Message, queues: list[Queue]) -> No
     """Trace a message that was routed to these queues."""
     extra_headers = _client_headers(channel)
     extra_headers["routed_queues"] = [queue.name for queue in queues]
-    key = "publish." + _exchange_of(message)
+    key = "publish." + split_address(message.address)[0]
     _publish_copy(channel.client.broker, channel.vhost, message, key, extra_headers)
 
 
@@ -74,7 +74,7 @@ def _client_headers(channel: Channel) -> Table:
 def _publish_copy(
     broker: Broker, vhost: VirtualHost, message: Message, key: str, extra_headers: Table
 ) -> None:
-    exchange = _exchange_of(message)
+    exchange, routing_key = split_address(message.address)
     trace = vhost.exchanges.get(TRACE_EXCHANGE)
     if trace is None or exchange == TRACE_EXCHANGE or not trace.has_bindings():
         return
@@ -83,7 +83,7 @@ def _publish_copy(
     properties = decode_properties(without_bcc(message.header))
     headers: Table = {
         "exchange_name": exchange,
-        "routing_keys": [_key_of(message)],
+        "routing_keys": [routing_key],
         "properties": properties,
         "node": broker.config.server_properties.cluster_name,
         "vhost": vhost.name,
@@ -109,13 +109,3 @@ def _is_nested_too_deep(header: bytes) -> bool:
         except AmqpError:
             return True
     return False
-
-
-def _exchange_of(message: Message) -> str:
-    end = 1 + message.address[0]
-    return message.address[1:end].decode("utf-8", "surrogateescape")
-
-
-def _key_of(message: Message) -> str:
-    start = 2 + message.address[0]
-    return message.address[start:].decode("utf-8", "surrogateescape")

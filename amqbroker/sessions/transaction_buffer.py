@@ -87,4 +87,4 @@ class Transaction:
 
     def settled_entries(self) -> list[QueueEntry]:
         """Return all deliveries that the commit will settle."""
-        return [entry for settle in self.settlements for entry in settle.entries]
+        return [entry for settlement in self.settlements for entry in settlement.entries]

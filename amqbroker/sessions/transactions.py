@@ -27,11 +27,11 @@ from pamqp.base import Frame
 
 from amqbroker import log
 from amqbroker.core.work import TurnExhausted
-from amqbroker.errors import broken_journal, precondition_failed
+from amqbroker.errors import broken_journal, partial_commit_error, precondition_failed
 from amqbroker.queues.dead_letters import has_bcc
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.unacked import delivery_tag_of
-from amqbroker.sessions.commit_checks import check, current_targets, partial_commit_error
+from amqbroker.sessions.commit_checks import check, current_targets
 from amqbroker.sessions.publishing import deliver, expect_expiry
 from amqbroker.sessions.settling import SETTLE_BATCH_SIZE, apply_outcome
 from amqbroker.sessions.transaction_buffer import BufferedPublish, Transaction
@@ -57,7 +57,7 @@ def select(channel: Channel, frame: Frame) -> None:
 
 
 def commit(channel: Channel, frame: Frame) -> None:
-    """Handle tx.commit. Raises TurnOver, to be called again, until all the work is done."""
+    """Handle tx.commit. Raises TurnExhausted, to be called again, until all the work is done."""
     transaction = _require_transaction(channel)
     if not transaction.commit_started:
         if not check(channel, transaction, frame):
@@ -84,8 +84,8 @@ def _begin(channel: Channel, transaction: Transaction) -> None:
     """Prepare a commit that has passed its checks, and hold the journal if it is to be atomic."""
     broker = channel.client.broker
     count: i64 = len(transaction.publishes)
-    for settle in transaction.settlements:
-        count += len(settle.entries)
+    for settlement in transaction.settlements:
+        count += len(settlement.entries)
     size: i64 = 0
     for publish in transaction.publishes:
         size += len(publish.message.body)
@@ -101,14 +101,15 @@ def _begin(channel: Channel, transaction: Transaction) -> None:
         )
     transaction.commit_started = True
     transaction.publishes.reverse()
-    for settle in transaction.settlements:
-        settle.entries.sort(key=delivery_tag_of)
+    for settlement in transaction.settlements:
+        settlement.entries.sort(key=delivery_tag_of)
     if transaction.is_atomic:
         broker.journal.hold()
 
 
 def apply_commit(channel: Channel, transaction: Transaction) -> bool:
-    """Apply a commit's publishes and settlements. Raises TurnOver if the turn's budget runs out.
+    """Apply a commit's publishes and settlements. Raises TurnExhausted if the turn's budget runs
+    out.
 
     Return False, without settling, if a queue rejected a publish or the publishes have not yet
     reached all required nodes.
@@ -140,12 +141,12 @@ def apply_commit(channel: Channel, transaction: Transaction) -> bool:
 def _settle(channel: Channel, transaction: Transaction, work_max: i64) -> bool:
     """Apply settlements until the turn's budget is used up. Return whether all were applied."""
     while transaction.settlements:
-        settle = transaction.settlements[0]
-        entries = settle.entries[:SETTLE_BATCH_SIZE]
-        del settle.entries[:SETTLE_BATCH_SIZE]
-        if not settle.entries:
+        settlement = transaction.settlements[0]
+        entries = settlement.entries[:SETTLE_BATCH_SIZE]
+        del settlement.entries[:SETTLE_BATCH_SIZE]
+        if not settlement.entries:
             del transaction.settlements[0]
-        apply_outcome(channel, entries, settle.outcome)
+        apply_outcome(channel, entries, settlement.outcome)
         if channel.client.broker.turn.work >= work_max and transaction.settlements:
             return False
     return True
@@ -159,10 +160,10 @@ def _publish(channel: Channel, transaction: Transaction, publish: BufferedPublis
             queue.expect_bcc()
     turn = channel.client.broker.turn
     turn.limits_checked = transaction.capacity_checked
-    needed = deliver(channel, publish.message, queues)
+    position = deliver(channel, publish.message, queues)
     turn.limits_checked = False
-    transaction.position = max(transaction.position, needed)
-    if needed == REFUSED:
+    transaction.position = max(transaction.position, position)
+    if position == REFUSED:
         transaction.refused = True
         transaction.publishes = []
 

@@ -98,11 +98,11 @@ class Leases(ExternalHolder):
 
     def surrender(self, queue: Queue) -> list[QueueEntry]:
         """Abort the leases on a queue that this node no longer leads, and return their entries."""
-        found: list[QueueEntry] = []
+        entries: list[QueueEntry] = []
         for lease in list(self._leases.values()):
             if lease.queue is queue:
-                found.extend(lease.abort())
-        return found
+                entries.extend(lease.abort())
+        return entries
 
     def unregister(self, lease: Lease) -> None:
         """Unregister an empty lease, unless a newer lease has taken over its name."""
@@ -157,18 +157,20 @@ class Lease(TimerTarget):
             traffic.gets += 1
             if entry.redelivered:
                 traffic.redelivered += 1
-        lent = LeasedMessage(len(self.taken) + 1, entry)
+        leased = LeasedMessage(len(self.taken) + 1, entry)
         entry.consumer = None
         entry.outstanding = True
         queue.add_unacked(entry)
         self.bytes += entry.message.cost
-        self.entries[lent.number] = entry
-        self.taken.append(lent)
+        self.entries[leased.number] = entry
+        self.taken.append(leased)
         self._leases.leased_count += 1
-        if lent.number == 1:
+        if leased.number == 1:
             self._on_ready()
         if self.vhost.traced:
-            trace_lease(self._leases.broker, self.vhost, queue.name, lent.message, lent.redelivered)
+            trace_lease(
+                self._leases.broker, self.vhost, queue.name, leased.message, leased.redelivered
+            )
 
     def is_awaiting_page_in(self) -> bool:
         """Return whether the lease is empty only because the next message is still being paged
@@ -178,8 +180,8 @@ class Lease(TimerTarget):
         consumers = queue.consumers
         if self.taken or not self.is_waiting or consumers.is_paused or queue.ready_count() == 0:
             return False
-        is_served = not consumers.single_active or consumers.active is self.consumer
-        return is_served and not queue.first_line().is_loaded()
+        is_eligible = not consumers.single_active or consumers.active is self.consumer
+        return is_eligible and not queue.first_line().is_loaded()
 
     def start_expiry(self, seconds: float) -> list[LeasedMessage]:
         """Stop collecting, start the expiry timer, and return the unsettled messages."""
@@ -189,7 +191,7 @@ class Lease(TimerTarget):
             self._timer = broker.timers.set(broker.now + seconds, self, 0)
         else:
             self._leases.unregister(self)
-        return [lent for lent in self.taken if lent.number in self.entries]
+        return [leased for leased in self.taken if leased.number in self.entries]
 
     def settle(self, number: int, outcome: int) -> bool:
         """Settle one message. Return False if it is no longer outstanding."""

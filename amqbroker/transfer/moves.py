@@ -47,8 +47,8 @@ class InFlightMessage:
 
     __slots__ = ("awaits_confirm", "found", "is_refused", "position", "target")
 
-    def __init__(self, found: ScannedMessage, target: Queue) -> None:
-        self.found = found
+    def __init__(self, scanned: ScannedMessage, target: Queue) -> None:
+        self.found = scanned
         self.target = target
         self.position: i64 = 0
         self.is_refused = False
@@ -137,25 +137,28 @@ class Targets:
 
     def warnings(self) -> list[str]:
         """Return a warning for each target that has dropped messages or may have done so."""
-        found: list[str] = []
+        warnings: list[str] = []
         for target, _ in self._queues.values():
             rules = target.rules
             count = self._dropped.get(target.id, 0)
-            has_limit = rules.max_length != NO_LIMIT or rules.max_length_bytes != NO_LIMIT
             verb = "dropped" if rules.dead_letter_exchange is None else "dead-lettered"
             if count > 0:
-                found.append(f"queue '{target.name}' is full and {verb} {count} of its messages")
-            elif target.role == ELSEWHERE and has_limit and rules.overflow == DROP_HEAD:
-                found.append(
+                warnings.append(f"queue '{target.name}' is full and {verb} {count} of its messages")
+            elif (
+                target.role == ELSEWHERE
+                and rules.has_length_limit()
+                and rules.overflow == DROP_HEAD
+            ):
+                warnings.append(
                     f"queue '{target.name}' on another node has a length limit, and may have "
                     f"{verb} its oldest messages"
                 )
             if rules.message_ttl_ms == 0:
-                found.append(
+                warnings.append(
                     f"queue '{target.name}' has a time to live of 0, and {verb} the messages that "
                     "no consumer received immediately"
                 )
-        return found
+        return warnings
 
 
 def _pending_drops(queue: Queue) -> int:
@@ -241,11 +244,11 @@ class Move(ExternalHolder):
             self.queue.consumers.waiting_gets.append(HeadRequest(self))
             self.queue.wake()
         elif outcome == FOUND:
-            found = self.walk.found
-            assert found is not None, self.queue.name
-            if not self._send(found):
-                self.walk.leave(found)
-                if found.is_new:
+            scanned = self.walk.found
+            assert scanned is not None, self.queue.name
+            if not self._send(scanned):
+                self.walk.leave(scanned)
+                if scanned.is_new:
                     self.remaining -= 1
         return outcome in (FOUND, AGAIN)
 
@@ -265,25 +268,25 @@ class Move(ExternalHolder):
 
     def warning(self) -> str:
         """Return a warning about dropped or unreadable messages, or "" if there were none."""
-        found = self.targets.warnings()
+        warnings = self.targets.warnings()
         if self.walk.unreadable > 0:
-            found.append(f"{self.walk.unreadable} messages stayed because they are unreadable")
-        return "; ".join(found)
+            warnings.append(f"{self.walk.unreadable} messages are unreadable and were not moved")
+        return "; ".join(warnings)
 
-    def _send(self, found: ScannedMessage) -> bool:
+    def _send(self, scanned: ScannedMessage) -> bool:
         """Publish a message if it is selected and has a target. Return whether it was published."""
-        origin = origin_of(found.message.header)
-        if not self._selection.matches(found.message, origin):
+        origin = origin_of(scanned.message.header)
+        if not self._selection.matches(scanned.message, origin):
             return False
         if self.target is not None:
-            self._publish(found, self.target, encode_address("", self.target.name))
+            self._publish(scanned, self.target, encode_address("", self.target.name))
             return True
         original = None if origin is None else self._original_queue(origin)
         if origin is None or original is None:
-            if found.is_new:
+            if scanned.is_new:
                 self.skipped += 1
             return False
-        self._publish(found, original, encode_address(origin.exchange, origin.routing_key))
+        self._publish(scanned, original, encode_address(origin.exchange, origin.routing_key))
         return True
 
     def _original_queue(self, origin: Origin) -> Queue | None:
@@ -295,12 +298,12 @@ class Move(ExternalHolder):
             return None
         return queue
 
-    def _publish(self, found: ScannedMessage, target: Queue, address: bytes) -> None:
-        self.walk.take(found)
+    def _publish(self, scanned: ScannedMessage, target: Queue, address: bytes) -> None:
+        self.walk.take(scanned)
         self.targets.add(target)
-        known = found.message
-        message = Message(0, address, MOVED, known.header, known.body, known.persistent)
-        sent = InFlightMessage(found, target)
+        original = scanned.message
+        message = Message(0, address, MOVED, original.header, original.body, original.persistent)
+        sent = InFlightMessage(scanned, target)
         self._publisher.sent.append(sent)
         if target.deleted or target.id in self._publisher.full_targets:
             sent.is_refused = True
@@ -312,10 +315,10 @@ class Move(ExternalHolder):
         if target.role == ALONE:
             sent.position = target.publish(message, 0)
         else:
-            others = self._broker.cluster
-            assert others is not None, target.name
+            cluster = self._broker.cluster
+            assert cluster is not None, target.name
             number = len(self._publisher.sent)
-            sent.position = others.publish(target, message, self._publisher, number)
+            sent.position = cluster.publish(target, message, self._publisher, number)
         if sent.position == REFUSED:
             sent.is_refused = True
             self._publisher.full_targets.append(target.id)
@@ -363,7 +366,7 @@ class Move(ExternalHolder):
         self._broker.lenders.remove(self)
 
     def _put_back(self, taken: list[ScannedMessage]) -> None:
-        entries = [each.entry for each in taken]
+        entries = [scanned.entry for scanned in taken]
         self._release(entries)
         if self.queue.deleted:
             for entry in entries:
@@ -394,9 +397,9 @@ class Move(ExternalHolder):
         """
         if queue is not self.queue:
             return []
-        found = self.held()
-        for entry in found:
+        entries = self.held()
+        for entry in entries:
             entry.outstanding = False
         self.release_entries()
         self.lost_leadership = True
-        return found
+        return entries

@@ -131,7 +131,7 @@ def test_a_message_that_cannot_be_read_stays_and_is_reported():
     while move.walk.unreadable < 2:
         move.send_batch(1, 1)
         house.run()
-    assert "2 messages stayed" in move.warning()
+    assert "2 messages are unreadable" in move.warning()
     assert counts(house)[2] == 2
     move.end()
 

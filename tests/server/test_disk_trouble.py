@@ -322,7 +322,7 @@ def test_a_publisher_goes_on_when_the_disk_has_room(tmp_path: Path) -> None:
     heard: list[str] = []
 
     def make_room() -> None:
-        process.expect_log("is blocked: it waits for an answer while the broker is low on disk")
+        process.expect_log("is blocked: it is waiting for a reply while the broker is low on disk")
         ballast.unlink()
 
     with small_disk(tmp_path, "size=64m"):

@@ -43,7 +43,6 @@ from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replica import attach
 from amqbroker.queues.replicator import Replicator
-from amqbroker.queues.rules import NO_LIMIT
 from amqbroker.queues.watermark import update_watermark
 from amqbroker.store.ranges import difference
 
@@ -510,8 +509,7 @@ class QueueLeader(Replicator):
         With a length limit, this is delayed until the mirror has stored the newer messages. A full
         disk could otherwise reject those and still drop the old ones.
         """
-        rules = self.queue.rules
-        if rules.max_length == NO_LIMIT and rules.max_length_bytes == NO_LIMIT:
+        if not self.queue.rules.has_length_limit():
             self._send_settled([mirror.link], line_id, ranges)
         else:
             mirror.surplus[int(line_id)] = ranges
