@@ -133,7 +133,7 @@ class DeadLettering(TimerTarget):
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        self._letters = DeadLetterBuilder()
+        self._builder = DeadLetterBuilder()
         self._barrier = DeadLetterBarrier(broker)
         # Dead letters that wait for a full or unreachable target, by the id of that queue.
         self.blocked: dict[int, list[OutgoingLetter]] = {}
@@ -156,14 +156,16 @@ class DeadLettering(TimerTarget):
         """Route one turn's share of the discarded messages."""
         turn = self._broker.turn
         discards = turn.discards
-        left: i64 = DEAD_LETTERS_PER_TURN
+        budget: i64 = DEAD_LETTERS_PER_TURN
         if self.should_retry:
-            left -= self._retry_blocked(left)
+            budget -= self._retry_blocked(budget)
         done = 0
-        while left > 0 and not self.waits_for_disk():
+        while budget > 0 and not self.waits_for_disk():
             if self._overflowed:
-                held = self._overflowed.pop()
-                left -= self._send(held.target, held.message, MAXLEN, held.pending, held.may_wait)
+                letter = self._overflowed.pop()
+                budget -= self._send(
+                    letter.target, letter.message, MAXLEN, letter.pending, letter.may_wait
+                )
                 continue
             if done == len(discards):
                 break
@@ -176,7 +178,7 @@ class DeadLettering(TimerTarget):
             discard.queue.ensure_dead_letters().mark_routed(entry)
             pending = PendingDeadLetter(discard.queue, entry)
             may_wait = discard.reason != MAXLEN and not discard.queue.rules.at_most_once
-            left -= self._send(discard.queue, entry.message, discard.reason, pending, may_wait)
+            budget -= self._send(discard.queue, entry.message, discard.reason, pending, may_wait)
             if discard.position == len(discard.entries):
                 done += 1
         del discards[:done]
@@ -213,54 +215,56 @@ class DeadLettering(TimerTarget):
     def synced(self, position: i64) -> None:
         """Settle the entries whose dead letters are durable at this journal position."""
         done = 0
-        for needed, pending in self._unsynced:
-            if needed > position:
+        for required_position, pending in self._unsynced:
+            if required_position > position:
                 break
-            if pending.open == 0 and pending.position == needed:
+            if pending.open == 0 and pending.position == required_position:
                 self._settle_source(pending)
             done += 1
         del self._unsynced[:done]
 
     def entries(self) -> list[QueueEntry]:
         """Return the in-flight entries that still belong to their source queue; some may repeat."""
-        found = [pending.entry for _, pending in self._unsynced]
+        entries = [pending.entry for _, pending in self._unsynced]
         for discard in self._broker.turn.discards:
-            found.extend(discard.entries[discard.position :])
-        found.extend([held.pending.entry for held in self._overflowed])
+            entries.extend(discard.entries[discard.position :])
+        entries.extend([letter.pending.entry for letter in self._overflowed])
         for letters in self.blocked.values():
-            found.extend([held.pending.entry for held in letters])
-        return found
+            entries.extend([letter.pending.entry for letter in letters])
+        return entries
 
     def abandon(self, queue: Queue) -> list[QueueEntry]:
         """Cancel and return the in-flight entries of a queue that another node now leads.
 
         The new leader dead-letters them again.
         """
-        found: list[QueueEntry] = []
+        entries: list[QueueEntry] = []
         turn = self._broker.turn
         kept: list[Discard] = []
         for discard in turn.discards:
             if discard.queue is queue:
-                left = discard.entries[discard.position :]
-                turn.discarded -= len(left)
+                unrouted = discard.entries[discard.position :]
+                turn.discarded -= len(unrouted)
                 self._barrier.reset()
-                found.extend(left)
+                entries.extend(unrouted)
             else:
                 kept.append(discard)
         turn.discards = kept
         unsynced = self._unsynced
-        self._unsynced = [each for each in unsynced if each[1].queue is not queue]
+        self._unsynced = [item for item in unsynced if item[1].queue is not queue]
         for _, pending in unsynced:
             if pending.queue is queue:
-                found.append(pending.entry)
+                entries.append(pending.entry)
                 self._forget_sent(pending)
         for letters in [self._overflowed, *self.blocked.values()]:
-            found.extend([held.pending.entry for held in letters if held.pending.queue is queue])
-            letters[:] = [held for held in letters if held.pending.queue is not queue]
+            entries.extend(
+                [letter.pending.entry for letter in letters if letter.pending.queue is queue]
+            )
+            letters[:] = [letter for letter in letters if letter.pending.queue is not queue]
         self.blocked = {target: letters for target, letters in self.blocked.items() if letters}
-        found.extend(queue.loading_dead_letters())
+        entries.extend(queue.loading_dead_letters())
         # An entry appears once per target, so remove duplicates.
-        return list({id(entry): entry for entry in found}.values())
+        return list({id(entry): entry for entry in entries}.values())
 
     def release(self) -> None:
         """Drop all references to entries, so that a stopped broker can be garbage-collected."""
@@ -297,7 +301,7 @@ class DeadLettering(TimerTarget):
         vhost = queue.vhost
         name = queue.rules.dead_letter_exchange
         if not isinstance(vhost, VirtualHost) or name is None:
-            self._arrived(pending, 0)
+            self._copy_arrived(pending, 0)
             return 1
         exchange = vhost.exchanges.get(name)
         if exchange is None:
@@ -307,7 +311,7 @@ class DeadLettering(TimerTarget):
                 f"no {exchange_resource(name, vhost.name)}. Declare it, or change the queue's "
                 "dead-letter exchange",
             )
-            self._arrived(pending, 0)
+            self._copy_arrived(pending, 0)
             return 1
         broker = self._broker
         death = Death(
@@ -318,7 +322,7 @@ class DeadLettering(TimerTarget):
             queue.rules.dead_letter_key,
             broker.config.dead_letters.published_history == "believed",
         )
-        letter = self._letters.build(message, death)
+        letter = self._builder.build(message, death)
         targets = self._route(vhost, exchange, letter)
         if reason != REJECTED:
             targets = self._without_cycles(vhost, letter, targets)
@@ -327,7 +331,7 @@ class DeadLettering(TimerTarget):
             if letter.has_bcc:
                 target.expect_bcc()
             position = max(position, self._deliver(pending, letter.message, target, may_wait))
-        self._arrived(pending, position)
+        self._copy_arrived(pending, position)
         return max(len(targets), 1)
 
     def _send_delayed(self, queue: Queue, message: Message, pending: PendingDeadLetter) -> i64:
@@ -336,7 +340,7 @@ class DeadLettering(TimerTarget):
         position: i64 = 0
         for target in queues:
             position = max(position, self._deliver(pending, message, target, True))
-        self._arrived(pending, position)
+        self._copy_arrived(pending, position)
         return max(len(queues), 1)
 
     def _next_hop(self, queue: Queue, message: Message) -> tuple[Message, list[Queue]]:
@@ -346,9 +350,9 @@ class DeadLettering(TimerTarget):
         exchange = vhost.exchanges.get(queue.rules.dead_letter_exchange or "")
         if exchange is None or not exchange.delays:
             return message, []
-        left = remaining_delay_ms(message, int(self._broker.wall_ms()))
-        if left > 0:
-            return message, [delay_queue_for(self._broker, vhost, exchange, left)]
+        remaining_ms = remaining_delay_ms(message, int(self._broker.wall_ms()))
+        if remaining_ms > 0:
+            return message, [delay_queue_for(self._broker, vhost, exchange, remaining_ms)]
         message = without_deadline_header(message)
         return message, self._route_delayed(vhost, exchange, message)
 
@@ -359,8 +363,8 @@ class DeadLettering(TimerTarget):
         bcc = extra_routing_keys(header, BCC_FIELD)
         keys = [split_address(message.address)[1], *extra_routing_keys(header, CC_FIELD), *bcc]
         header = without_bcc(header)
-        walk = vhost.find_queues(exchange, keys, dict(headers_of(header) or {}), header)
-        queues = self._broker.targets(vhost, walk)
+        result = vhost.find_queues(exchange, keys, dict(headers_of(header) or {}), header)
+        queues = self._broker.targets(vhost, result)
         for queue in queues:
             if bcc:
                 queue.expect_bcc()
@@ -377,8 +381,8 @@ class DeadLettering(TimerTarget):
             if not route.by_headers:
                 return route.queues
         header = without_bcc(message.header)
-        walk = vhost.find_queues(exchange, letter.keys, dict(headers_of(header) or {}), header)
-        return self._broker.targets(vhost, walk)
+        result = vhost.find_queues(exchange, letter.keys, dict(headers_of(header) or {}), header)
+        return self._broker.targets(vhost, result)
 
     def _without_cycles(
         self, vhost: VirtualHost, letter: DeadLetter, targets: list[Queue]
@@ -386,10 +390,10 @@ class DeadLettering(TimerTarget):
         """Drop targets that have dead-lettered this message, unless a consumer rejected it
         since.
         """
-        found: list[Queue] = []
+        allowed: list[Queue] = []
         for target in targets:
             if not letter.deaths.is_cycle(target.name):
-                found.append(target)
+                allowed.append(target)
                 continue
             path = ", ".join([target.name, *letter.deaths.queues()])
             self._warn_once(
@@ -398,7 +402,7 @@ class DeadLettering(TimerTarget):
                 f"no consumer rejected them. Change the dead-letter exchange of one of these "
                 f"queues (most recent first): {path}",
             )
-        return found
+        return allowed
 
     def _deliver(
         self, pending: PendingDeadLetter, message: Message, target: Queue, may_wait: bool
@@ -424,7 +428,7 @@ class DeadLettering(TimerTarget):
                 # Delivering or expiring messages may free up capacity.
                 target.catch_up()
             if not self._refuses(target, message):
-                return self._put(letter)
+                return self._enqueue(letter)
         rules = target.rules
         dead_letters_overflow = (
             rules.overflow == REJECT_PUBLISH_DLX and rules.dead_letter_exchange is not None
@@ -458,7 +462,7 @@ class DeadLettering(TimerTarget):
             return True
         return target.refuses(message)
 
-    def _put(self, letter: OutgoingLetter) -> i64:
+    def _enqueue(self, letter: OutgoingLetter) -> i64:
         """Enqueue a dead letter in a target that has capacity, and return the journal position.
 
         It is marked as redelivered if a previous leader may also have sent it. In a cluster, a
@@ -486,7 +490,7 @@ class DeadLettering(TimerTarget):
         turn.may_be_duplicate = False
         return position
 
-    def _arrived(self, pending: PendingDeadLetter, position: i64) -> None:
+    def _copy_arrived(self, pending: PendingDeadLetter, position: i64) -> None:
         """Record that one copy has reached its target.
 
         After the last copy, the entry is settled in its source queue. The settlement never reaches
@@ -518,11 +522,11 @@ class DeadLettering(TimerTarget):
 
     def on_rejected(self, message: Message, target: Queue) -> None:
         """Hold a dead letter that a remote target has unexpectedly rejected, for a later retry."""
-        held = self._sent.pop((id(message), int(target.id)), None)
-        if held is not None and held.may_wait:
-            held.pending.open += 1
-            held.may_be_duplicate = True
-            self._warn_and_block(held)
+        letter = self._sent.pop((id(message), int(target.id)), None)
+        if letter is not None and letter.may_wait:
+            letter.pending.open += 1
+            letter.may_be_duplicate = True
+            self._warn_and_block(letter)
 
     # Rejected dead letters.
 
@@ -530,27 +534,27 @@ class DeadLettering(TimerTarget):
         """Log a warning after another node has reported that the target is full."""
         letters = self.blocked.get(target.id)
         if letters is not None:
-            self._warn_held(letters[0])
+            self._warn_blocked(letters[0])
 
-    def _warn_and_block(self, held: OutgoingLetter) -> None:
-        self._warn_held(held)
-        self._block(held)
+    def _warn_and_block(self, letter: OutgoingLetter) -> None:
+        self._warn_blocked(letter)
+        self._block(letter)
 
-    def _block(self, held: OutgoingLetter) -> None:
-        queue = held.pending.queue
-        target = held.target
+    def _block(self, letter: OutgoingLetter) -> None:
+        queue = letter.pending.queue
+        target = letter.target
         if queue.groups is not None:
             # The capacity that it waits for may be occupied by blocked messages of its own group.
-            queue.groups.free_slot(held.pending.entry)
-        queue.ensure_dead_letters().block(held.message)
-        if self._has_too_many(queue):
+            queue.groups.free_slot(letter.pending.entry)
+        queue.ensure_dead_letters().block(letter.message)
+        if self._must_suspend(queue):
             queue.is_suspended = True
-        self.blocked.setdefault(target.id, []).append(held)
+        self.blocked.setdefault(target.id, []).append(letter)
         self._set_timer()
 
-    def _warn_held(self, held: OutgoingLetter) -> None:
-        queue = held.pending.queue
-        target = held.target
+    def _warn_blocked(self, letter: OutgoingLetter) -> None:
+        queue = letter.pending.queue
+        target = letter.target
         assert target.vhost is not None
         self._warn_once(
             f"{queue.id} {target.id}",
@@ -559,7 +563,7 @@ class DeadLettering(TimerTarget):
             "Consume from that queue, raise its limit, or start the nodes of its replicas",
         )
 
-    def _has_too_many(self, queue: Queue) -> bool:
+    def _must_suspend(self, queue: Queue) -> bool:
         if queue.ensure_dead_letters().has_blocked(self.held_max, self.held_bytes_max):
             return True
         return queue.retries is not None and queue.retries.is_full
@@ -572,55 +576,55 @@ class DeadLettering(TimerTarget):
     def _retry_blocked(self, count_max: i64) -> i64:
         """Retry blocked dead letters in order, and return how many were delivered."""
         self.should_retry = False
-        given: i64 = 0
+        delivered: i64 = 0
         for target_id, letters in list(self.blocked.items()):
             target = letters[0].target
             under_replicated = self._is_under_replicated(target)
             allowed = -1
             done = 0
-            for held in letters:
+            for letter in letters:
                 if not target.deleted and (
-                    (under_replicated and _needs_replicas(held))
-                    or self._refuses(target, held.message)
+                    (under_replicated and _needs_replicas(letter))
+                    or self._refuses(target, letter.message)
                 ):
                     break
-                if given == count_max or done == allowed or self.waits_for_disk():
+                if delivered == count_max or done == allowed or self.waits_for_disk():
                     self.should_retry = True
                     break
                 if done == 0:
-                    allowed = self._allowed(target, letters)
+                    allowed = self._granted_count(target, letters)
                     if allowed == 0:
                         break
-                self._deliver_blocked(held)
+                self._deliver_blocked(letter)
                 done += 1
-                given += 1
+                delivered += 1
             del letters[:done]
             if not letters:
                 del self.blocked[target_id]
         self._set_timer()
-        return given
+        return delivered
 
-    def _allowed(self, target: Queue, letters: list[OutgoingLetter]) -> int:
+    def _granted_count(self, target: Queue, letters: list[OutgoingLetter]) -> int:
         """Return how many of these dead letters the target's leader currently allows."""
         cluster = self._broker.cluster
         if cluster is None or target.deleted or not cluster.needs_capacity_grant(target):
             return len(letters)
         return cluster.capacity_for(
-            target, [held.message for held in letters[:CAPACITY_REQUEST_MAX]]
+            target, [letter.message for letter in letters[:CAPACITY_REQUEST_MAX]]
         )
 
-    def _deliver_blocked(self, held: OutgoingLetter) -> None:
+    def _deliver_blocked(self, letter: OutgoingLetter) -> None:
         """Deliver a blocked dead letter, or drop it if its target was deleted."""
-        queue = held.pending.queue
-        queue.ensure_dead_letters().unblock(held.message)
-        if queue.is_suspended and not self._has_too_many(queue):
+        queue = letter.pending.queue
+        queue.ensure_dead_letters().unblock(letter.message)
+        if queue.is_suspended and not self._must_suspend(queue):
             queue.is_suspended = False
             queue.wake()
-        target = held.target
+        target = letter.target
         position: i64 = 0
         if not target.deleted:
-            position = self._put(held)
-        self._arrived(held.pending, position)
+            position = self._enqueue(letter)
+        self._copy_arrived(letter.pending, position)
 
     def _warn_once(self, key: str, text: str) -> None:
         """Log a warning unless one with the same key was already logged."""

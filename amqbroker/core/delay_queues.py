@@ -42,9 +42,7 @@ INTERIM_TTL_MS: Final = 25
 def delay_queue_for(
     broker: Broker, vhost: VirtualHost, exchange: Exchange, remaining_ms: int
 ) -> Queue:
-    """Return the delay queue for a message with `remaining_ms` to wait, creating it if
-    necessary.
-    """
+    """Return the delay queue for this remaining delay, creating it if necessary."""
     if broker.cluster is None or not exchange.durable:
         ttl_ms = round_delay(remaining_ms)
     else:

@@ -146,9 +146,7 @@ class WaitingGet:
 
 @final
 class PriorityGroup:
-    """The unblocked consumers of one priority, served round-robin. `cursor` indexes the next
-    one.
-    """
+    """The unblocked consumers of one priority, served round-robin starting at `cursor`."""
 
     __slots__ = ("cursor", "priority", "waiting")
 

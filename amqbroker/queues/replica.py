@@ -76,11 +76,11 @@ class Replica(LogObserver):
     # LogObserver callbacks.
 
     def appended(self, entry: Entry) -> None:
-        own = cast("QueueEntry", entry)
-        self.entries[own.index] = own
-        self.cost += own.message.cost + ENTRY_OVERHEAD_BYTES
+        queue_entry = cast("QueueEntry", entry)
+        self.entries[queue_entry.index] = queue_entry
+        self.cost += queue_entry.message.cost + ENTRY_OVERHEAD_BYTES
         if self.replicator is not None:
-            self.replicator.appended(self.line, own)
+            self.replicator.appended(self.line, queue_entry)
 
     def settled(self, first: i64, last: i64) -> None:
         if first == last:
@@ -135,11 +135,11 @@ class Replica(LogObserver):
         will resend them. Each message and its id are removed in one atomic batch.
         """
         line = self.line
-        log, seen = line.log, line.queue.deduplication
-        if seen is None or log is None:
+        log, cache = line.log, line.queue.deduplication
+        if cache is None or log is None:
             return
         log.apply_pending_settlements()
-        indexes = seen.remove_ranges(line.id - line.queue.id, ranges)
+        indexes = cache.remove_ranges(line.id - line.queue.id, ranges)
         log.journal.is_replacing = True
         for index in dict.fromkeys(indexes):
             segment = log.backlog.segment_of(index)
@@ -167,14 +167,14 @@ class Replica(LogObserver):
         """Return the indexes in these ranges whose messages have been requeued."""
         log = self.line.log
         assert log is not None, self.line.id
-        found = [index for index, entry in self.entries.items() if entry.deliveries > 0]
-        found.extend(log.counts.in_segments)
-        if not found:
-            return found
-        among = Ranges()
+        requeued = [index for index, entry in self.entries.items() if entry.deliveries > 0]
+        requeued.extend(log.counts.in_segments)
+        if not requeued:
+            return requeued
+        wanted = Ranges()
         for first, last in ranges:
-            among.add(first, last)
-        return [index for index in found if among.contains(index)]
+            wanted.add(first, last)
+        return [index for index in requeued if wanted.contains(index)]
 
     def deliveries_of(self, index: i64) -> i64:
         """Return how many times this message has been requeued."""
@@ -194,33 +194,33 @@ class Replica(LogObserver):
         """
         if last - first >= len(self.entries):
             return [entry for index, entry in self.entries.items() if first <= index <= last]
-        found: list[QueueEntry] = []
+        entries: list[QueueEntry] = []
         index = first
         while index <= last:
             entry = self.entries.get(index)
             if entry is not None:
-                found.append(entry)
+                entries.append(entry)
             index += 1
-        return found
+        return entries
 
     def indexes(self) -> list[tuple[int, int]]:
         """Return the indexes of all messages that would survive a restart, as sorted ranges."""
         log = self.line.log
         assert log is not None, self.line.id
         log.apply_pending_settlements()
-        found = log.backlog.live_ranges()
+        ranges = log.backlog.live_ranges()
         first: int = -2
         last: int = -2
         for index in sorted(self.entries):
             if index != last + 1:
                 if last >= 0:
-                    found.append((first, last))
+                    ranges.append((first, last))
                 first = index
             last = index
         if last >= 0:
-            found.append((first, last))
-        found.sort()
-        return found
+            ranges.append((first, last))
+        ranges.sort()
+        return ranges
 
     # Paging.
 
@@ -236,18 +236,22 @@ class Replica(LogObserver):
         entries: list[Entry] = [cast("Entry", entry) for entry in self.entries.values()]
         entries.sort(key=index_of)
         if self.missing_until == 0:
-            self._store(log, entries, keep_bytes)
+            self._write_segments(log, entries, keep_bytes)
             return
         # A segment must not span the missing messages, which could not be inserted later.
-        self._store(log, [each for each in entries if each.index <= self.caught_up_to], keep_bytes)
-        self._store(log, [each for each in entries if each.index >= self.missing_until], keep_bytes)
+        self._write_segments(
+            log, [each for each in entries if each.index <= self.caught_up_to], keep_bytes
+        )
+        self._write_segments(
+            log, [each for each in entries if each.index >= self.missing_until], keep_bytes
+        )
 
     def _recompute_cost(self) -> None:
         self.cost = 0
         for entry in self.entries.values():
             self.cost += entry.message.cost + ENTRY_OVERHEAD_BYTES
 
-    def _store(self, log: QueueLog, entries: list[Entry], keep_bytes: i64) -> None:
+    def _write_segments(self, log: QueueLog, entries: list[Entry], keep_bytes: i64) -> None:
         line = self.line
         memory = line.memory
         start: i64 = 0
@@ -257,28 +261,28 @@ class Replica(LogObserver):
                 # in the journal.
                 start += 1
                 continue
-            group = line.segment_run(entries, start, [])
-            start += len(group)
-            holes = log.backlog.insert_unacked(memory.writer, group)
+            run = line.segment_run(entries, start, [])
+            start += len(run)
+            holes = log.backlog.insert_unacked(memory.writer, run)
             size = memory.writer.size
-            log.moved_to_segment(group)
+            log.moved_to_segment(run)
             log.settle_ranges(holes)
             memory.add_to_next_batch(line, size)
-            for stored in group:
+            for stored in run:
                 self.cost -= stored.message.cost + ENTRY_OVERHEAD_BYTES
                 memory.release(stored.message)
                 stored.message = RELEASED_MESSAGE
 
     # Changes of role.
 
-    def step_down(self, held: list[QueueEntry]) -> None:
-        """Become a mirror: discard the ready list and all delivery state. `held` lists the entries
-        that were outstanding.
+    def step_down(self, outstanding: list[QueueEntry]) -> None:
+        """Become a mirror: discard the ready list and all delivery state. `outstanding` lists the
+        entries that were outstanding.
         """
         line = self.line
         log = line.log
         assert log is not None, line.id
-        for entry in [*line.ready.take_all(), *held]:
+        for entry in [*line.ready.take_all(), *outstanding]:
             if entry.index in self.entries and entry.delivery_tag != NEVER_ENQUEUED:
                 continue
             if entry.message.is_evicted():
@@ -304,14 +308,14 @@ class Replica(LogObserver):
         backlog = log.backlog
         log.apply_pending_settlements()
         backlog.reset_to_unread()
-        found: dict[int, QueueEntry] = {}
+        outstanding: dict[int, QueueEntry] = {}
         # Two nodes may report the same index.
         wanted = dict.fromkeys(held, True)
         on_disk = [index for index in wanted if index not in self.entries]
         unknown = dict.fromkeys(backlog.mark_unacked(on_disk), True) if on_disk else {}
         for index in on_disk:
             if index not in unknown:
-                found[index] = self._paged_out_entry(index)
+                outstanding[index] = self._paged_out_entry(index)
         entries = list(self.entries.values())
         entries.sort(key=index_of)
         ready: list[QueueEntry] = []
@@ -321,12 +325,12 @@ class Replica(LogObserver):
             entry.outstanding = False
             entry.counts_in_global_prefetch = False
             if entry.index in wanted:
-                found[entry.index] = entry
+                outstanding[entry.index] = entry
             else:
                 ready.append(entry)
         self.begin_term(term)
         restore_ready(line, ready, max(held, default=-1))
-        return found
+        return outstanding
 
     def truncate_at_gap(self) -> None:
         """Drop all messages after the gap, because the leader failed before filling it.
@@ -381,11 +385,11 @@ class Replica(LogObserver):
         self.line.memory.unloaded += 1
         return entry
 
-    def begin(self, held: list[QueueEntry]) -> None:
-        """Start replicating a line that this node already leads. `held` lists its entries that are
-        not ready.
+    def begin(self, outstanding: list[QueueEntry]) -> None:
+        """Start replicating a line that this node already leads. `outstanding` lists its entries
+        that are not ready.
         """
-        for entry in [*self.line.ready.entries(), *held]:
+        for entry in [*self.line.ready.entries(), *outstanding]:
             if entry.state in (PENDING, WRITTEN) and entry.file != IN_SEGMENT:
                 self.entries[entry.index] = entry
 
@@ -417,7 +421,7 @@ def restore_ready(line: Line, entries: list[QueueEntry], last_held: i64 = -1) ->
         for segment in backlog.segments:
             if segment.expires_from != 0:
                 line.queue.expect_expiry()
-    returned: list[QueueEntry] = []
+    requeued: list[QueueEntry] = []
     # Consecutive messages usually share one header object, which is checked for BCC only once.
     header = b""
     for entry in entries:
@@ -430,9 +434,9 @@ def restore_ready(line: Line, entries: list[QueueEntry], last_held: i64 = -1) ->
         if entry.index > last:
             line.ready.append(entry)
         else:
-            returned.append(entry)
-    if returned:
-        line.ready.put_back(returned)
+            requeued.append(entry)
+    if requeued:
+        line.ready.put_back(requeued)
 
 
 def attach(line: Line, replicator: Replicator | None) -> Replica:

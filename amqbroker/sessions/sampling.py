@@ -134,11 +134,11 @@ class Sampling:
                 continue
             totals.traffic.add(vhost.traffic)
             totals.traffic.routed += self._sample_exchanges(vhost)
-            vhost.traffic.history.add(self._sample_number, totals.figures(), SAMPLES_PER_HOUR)
+            vhost.traffic.history.add(self._sample_number, totals.values(), SAMPLES_PER_HOUR)
             node_totals.traffic.add(totals.traffic)
             node_totals.ready += totals.ready
             node_totals.unacked += totals.unacked
-        values = node_totals.figures()
+        values = node_totals.values()
         values.extend(self._broker.churn.counters())
         values.extend(self._broker.turn.deaths)
         self._broker.history.add(self._sample_number, values, SAMPLES_PER_HOUR)
@@ -168,7 +168,7 @@ class _Totals:
         self.ready: i64 = 0
         self.unacked: i64 = 0
 
-    def figures(self) -> list[int]:
+    def values(self) -> list[int]:
         values = self.traffic.counters()
         values.append(int(self.ready))
         values.append(int(self.unacked))

@@ -108,8 +108,7 @@ def _begin(channel: Channel, transaction: Transaction) -> None:
 
 
 def apply_commit(channel: Channel, transaction: Transaction) -> bool:
-    """Apply a commit's publishes and settlements. Raises TurnExhausted if the turn's budget runs
-    out.
+    """Apply a commit's publishes and settlements. Raises TurnExhausted when out of budget.
 
     Return False, without settling, if a queue rejected a publish or the publishes have not yet
     reached all required nodes.
