@@ -47,7 +47,7 @@ class _Inode:
         self.replaced = []
         self.dirty_again = set()
 
-    def truncate_padding(self, size: int) -> None:
+    def truncate(self, size: int) -> None:
         del self.data[size:]
         self.synced_size = min(self.synced_size, size)
         self.cached_only = {offset for offset in self.cached_only if offset < size}
@@ -121,7 +121,7 @@ class FakeFile:
     def truncate_padding(self) -> None:
         inode = self._open()
         self._disk.count_call(f"truncate {self._name}")
-        inode.cut(self._offset)
+        inode.truncate(self._offset)
 
     def sync(self) -> None:
         inode = self._open()
@@ -206,7 +206,7 @@ class FakeDisk:
     def truncate(self, name: str, size: int) -> None:
         self.count_call(f"truncate {name}")
         inode = self._inode(name, "truncate")
-        inode.cut(size)
+        inode.truncate(size)
         self.sync_inode(name, inode)
 
     def rewrite_from(self, name: str, offset: int) -> None:
@@ -225,7 +225,7 @@ class FakeDisk:
 
     def shorten(self, name: str, size: int) -> None:
         self.count_call(f"truncate {name}")
-        self._inode(name, "truncate").cut(size)
+        self._inode(name, "truncate").truncate(size)
 
     def rename(self, old: str, new: str) -> None:
         self.count_call(f"rename {old}")
