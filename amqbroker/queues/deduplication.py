@@ -41,7 +41,7 @@ from amqbroker.queues.message_ids import (
     other_widths,
     read_id,
 )
-from amqbroker.store.ranges import Ranges
+from amqbroker.store.ranges import Ranges, difference
 from amqbroker.timers import Timer, TimerTarget
 
 if TYPE_CHECKING:
@@ -458,7 +458,7 @@ class DeduplicationCache(TimerTarget):
             for offset in _record_offsets(entry.message.body, priority, wanted):
                 index = read_i64_be(entry.message.body, offset + INDEX_OFFSET)
                 cached.add(index, index)
-        return wanted.without(cached)
+        return difference(wanted.items(), cached.items())
 
     def remove_range(self, priority: i64, first: i64, last: i64) -> None:
         """Remove the ids of this priority's messages with indexes from `first` to `last`."""

@@ -133,7 +133,7 @@ def apply_commit(channel: Channel, transaction: Transaction) -> bool:
     if not is_complete:
         raise TurnExhausted
     if transaction.is_atomic:
-        journal.end_hold(is_whole=transaction.position > 0)
+        journal.end_hold(is_atomic=transaction.position > 0)
     return True
 
 

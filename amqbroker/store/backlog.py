@@ -182,11 +182,11 @@ class Backlog:
                 remaining.append(index)
         for position, group in groups.items():
             segment = self.segments[position]
-            wanted = [index for index in group if not segment.settled.contains(index)]
+            unsettled = [index for index in group if not segment.settled.contains(index)]
             remaining.extend([index for index in group if segment.settled.contains(index)])
             before, bytes_before = segment.unread, segment.unread_bytes
-            if not wanted or not segment.mark_unacked(wanted):
-                remaining.extend(wanted)
+            if not unsettled or not segment.mark_unacked(unsettled):
+                remaining.extend(unsettled)
             self.unread += segment.unread - before
             self.unread_bytes += segment.unread_bytes - bytes_before
         if self.unread > 0:
@@ -299,17 +299,17 @@ class Backlog:
         for entry in entries:
             writer.add(entry)
         chunks = writer.take()
-        kept = writer.durable_count
+        durable_count = writer.durable_count
         if offset == 0:
             chunks.insert(0, segment_header(self.queue_id, segment.seed))
             segment.size += FILE_HEADER_BYTES
         segment.last = entries[-1].index
         segment.grow(writer, len(entries))
-        if kept > 0 and holes:
+        if durable_count > 0 and holes:
             segment.add_holes(holes)
         self.unread += len(entries)
         self.unread_bytes += writer.body_bytes
-        added_from: i64 = entries[0].index if kept > 0 else -1
+        added_from: i64 = entries[0].index if durable_count > 0 else -1
         self._outbox.write(segment, offset, chunks, added_from)
 
     def seal(self) -> None:
@@ -393,7 +393,7 @@ class Backlog:
         segment = self._reading
         assert segment is not None
         end = self._read_limit(segment)
-        moved = reader.offset > self._offset
+        advanced = reader.offset > self._offset
         self._min_read_bytes = reader.needed_bytes
         self._searching = reader.searching
         self._offset = reader.offset
@@ -402,7 +402,7 @@ class Backlog:
         if size < self._read_length and reader.offset < end:
             reader.problems.append((reader.offset, "the file ends unexpectedly"))
             self._offset = segment.size
-        elif not moved and reader.needed_bytes <= size:
+        elif not advanced and reader.needed_bytes <= size:
             reader.problems.append((reader.offset, "the rest of the file is unreadable"))
             self._offset = segment.size
         return self._finish_read(segment, loaded, durable, body_bytes, bool(reader.problems))
@@ -464,9 +464,9 @@ class Backlog:
 
     def _finish_reread(self, segment: Segment, loaded: i64, durable: i64) -> i64:
         """Account for a reread of evicted messages, and return how many of them were lost."""
-        is_over = self._offset >= segment.offset
+        is_finished = self._offset >= segment.offset
         return (
-            segment.finish_reread(segment.last if is_over else self.next_index - 1, durable)
+            segment.finish_reread(segment.last if is_finished else self.next_index - 1, durable)
             - loaded
         )
 

@@ -121,15 +121,15 @@ class Backup:
         if not self._plan:
             return False
         planned = self._plan[0]
-        source, copy = self._source / planned.name, self._partial / planned.name
+        source, target = self._source / planned.name, self._partial / planned.name
         try:
-            if planned.grows or not self._link(source, copy):
-                done = self._copy_piece(source, copy, planned.size)
+            if planned.grows or not self._link(source, target):
+                done = self._copy_chunk(source, target, planned.size)
             else:
                 self.linked += 1
                 done = True
         except OSError as error:
-            raise _disk_error("write", copy, error) from error
+            raise _disk_error("write", target, error) from error
         if done:
             self.files += 1
             self.bytes += planned.size
@@ -166,11 +166,11 @@ class Backup:
         size = os.stat(self._source / name).st_size
         self._plan.append(_PlannedFile(name, size, grows))
 
-    def _link(self, source: Path, copy: Path) -> bool:
+    def _link(self, source: Path, target: Path) -> bool:
         if not self._can_link:
             return False
         try:
-            os.link(source, copy)
+            os.link(source, target)
         except FileExistsError:
             raise
         except OSError:
@@ -179,30 +179,30 @@ class Backup:
             self._can_link = False
         return self._can_link
 
-    def _copy_piece(self, source: Path, copy: Path, size: int) -> bool:
+    def _copy_chunk(self, source: Path, target: Path, size: int) -> bool:
         """Copy the next part of a file. Return True once the copy is complete and synced."""
         length = min(STEP_BYTES, size - self._copied)
         flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | (0 if self._copied else os.O_EXCL)
-        from_file = os.open(source, os.O_RDONLY | os.O_CLOEXEC)
+        source_fd = os.open(source, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            to_file = os.open(copy, flags, 0o600)
+            target_fd = os.open(target, flags, 0o600)
             try:
-                self._copy_bytes(from_file, to_file, self._copied + length, source)
+                self._copy_bytes(source_fd, target_fd, self._copied + length, source)
                 if self._copied == size:
-                    sync_all(to_file)
+                    sync_all(target_fd)
                     return True
             finally:
-                os.close(to_file)
+                os.close(target_fd)
         finally:
-            os.close(from_file)
+            os.close(source_fd)
         return False
 
-    def _copy_bytes(self, from_file: int, to_file: int, end: int, source: Path) -> None:
+    def _copy_bytes(self, source_fd: int, target_fd: int, end: int, source: Path) -> None:
         while self._copied < end:
-            data = os.pread(from_file, min(1024 * 1024, end - self._copied), self._copied)
+            data = os.pread(source_fd, min(1024 * 1024, end - self._copied), self._copied)
             if not data:
                 raise DiskError(f"{source} was truncated to {self._copied} bytes during the backup")
-            written = os.pwrite(to_file, data, self._copied)
+            written = os.pwrite(target_fd, data, self._copied)
             self._copied += written
 
 

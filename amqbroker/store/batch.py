@@ -53,10 +53,10 @@ class Batch:
 
     def only_appends(self) -> bool:
         """Return whether the batch appends to the current journal file and does nothing else."""
-        others = (
+        has_other_work = (
             self.segments or self.deletable or self.unlinks or self.truncations or self.quarantined
         )
-        return not (self.starts_file or self.snapshot is not None or others)
+        return not (self.starts_file or self.snapshot is not None or has_other_work)
 
     def size(self) -> i64:
         """Return the approximate number of bytes to write."""

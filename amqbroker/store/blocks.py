@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import final
+from typing import Final, final
 
 from librt.strings import read_i32_be, read_i64_be
 from mypy_extensions import i64
@@ -17,6 +17,9 @@ from amqbroker.store.records import (
     file_header,
     header_crc,
 )
+
+# The description of a block that extends beyond the end of its file.
+INCOMPLETE_BLOCK: Final = "a block is incomplete"
 
 
 def guess_header_crc(data: bytes, magic: bytes, number: int) -> int | None:
@@ -72,7 +75,7 @@ class BlockReader:
             else:
                 search_from = offset + BLOCK_HEADER_BYTES + i64(read_i32_be(self._data, offset + 4))
                 if search_from > size:
-                    description = "a block is incomplete"
+                    description = INCOMPLETE_BLOCK
                 elif not self._records_are_intact(offset, search_from):
                     description = "the records of a block are damaged"
                 else:

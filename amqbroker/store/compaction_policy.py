@@ -16,13 +16,13 @@ from amqbroker.store.in_flight import JournalFile
 # The oldest file is compacted when there are more files than this, plus an allowance for the
 # messages held in memory.
 FILES_MAX: Final = 4
-# It is compacted earlier if its live entries fill at most 1/16 of it.
+# The oldest file is compacted earlier if its live entries fill at most 1/16 of it.
 SPARSE_DIVISOR: Final = 16
 
 
 @final
 class CompactionPolicy:
-    """The compaction policy. It selects the oldest file at most once for each reason.
+    """Decides when to compact the oldest file, at most once per file for each reason.
 
     The `files` arguments list all journal files, oldest first. At most 1/`sparse_divisor` of a file
     may be rewritten.
@@ -30,7 +30,7 @@ class CompactionPolicy:
 
     def __init__(self) -> None:
         self.sparse_divisor: i64 = SPARSE_DIVISOR
-        self._last_crowded: i64 = 0
+        self._last_excess: i64 = 0
         self._last_sparse: i64 = 0
 
     def sparse_bytes(self, file_bytes_max: i64) -> i64:
@@ -48,10 +48,10 @@ class CompactionPolicy:
         """
         oldest = files[0]
         files_max = FILES_MAX + 2 * resident_bytes // file_bytes_max
-        if len(files) <= files_max or oldest.live == 0 or oldest.number == self._last_crowded:
+        if len(files) <= files_max or oldest.live == 0 or oldest.number == self._last_excess:
             return 0
-        self._last_crowded = oldest.number
-        return self._last_crowded
+        self._last_excess = oldest.number
+        return self._last_excess
 
     def select_sparse(self, files: list[JournalFile], file_bytes_max: i64) -> i64:
         """Return the oldest file's number if it is no longer current and has few live entries.

@@ -43,10 +43,10 @@ class DeliveryCounts:
         self._pending = {}
         return pending
 
-    def put_back(self, taken: list[tuple[int, int]]) -> bool:
+    def put_back(self, counts: list[tuple[int, int]]) -> bool:
         """Restore the counts of a refused batch. Return True if no other count was pending."""
         is_first = not self._pending
-        for index, count in taken:
+        for index, count in counts:
             self._pending.setdefault(index, count)
         return is_first
 

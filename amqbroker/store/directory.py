@@ -85,7 +85,7 @@ class JournalFiles:
         self._numbers = numbers
         # Files in which recovery found damage. They are kept for inspection instead of deleted.
         self._damaged = damaged
-        self._end = None if file is None else JournalAppender(file)
+        self._appender = None if file is None else JournalAppender(file)
         self._first_header = first_header
         self._number = numbers[-1]
         self._name = journal_name(self._number)
@@ -116,14 +116,14 @@ class JournalFiles:
         for reserve in self._reserves:
             reserve.refill()
 
-    def write(self, batch: Batch, marks: bool = True) -> None:
+    def write(self, batch: Batch, update_mark: bool = True) -> None:
         """Write a batch, and sync it if required.
 
         After a DiskFullError the batch has been undone, and any batch may follow. Any other
         DiskError is permanent and makes all later calls fail.
 
-        If `marks` is false, the caller must call `mark` soon. This lets many small batches share
-        one update of the mark.
+        If `update_mark` is false, the caller must call `mark` soon. This lets many small batches
+        share one update of the mark.
         """
         if self._failure:
             raise DiskError(self._failure)
@@ -137,7 +137,7 @@ class JournalFiles:
         self._undo.clear()
         if batch.sync:
             self._unmarked = batch
-            if marks or batch.is_last or self._marked_file_number != self._number:
+            if update_mark or batch.is_last or self._marked_file_number != self._number:
                 self.mark()
         for reserve in self._reserves:
             reserve.refill()
@@ -156,26 +156,26 @@ class JournalFiles:
         if self._mark_file is not None:
             with suppress(DiskError):
                 self._mark_file.close()
-        if self._end is not None:
-            self._end.close()
+        if self._appender is not None:
+            self._appender.close()
 
     def truncate_padding(self) -> None:
         """Truncate the journal's padding, so that its existing bytes no longer change."""
-        if self._end is not None:
-            self._end.truncate_padding()
+        if self._appender is not None:
+            self._appender.truncate_padding()
 
     def _current_file(self) -> JournalAppender:
         """Return the current journal file, which must be open."""
-        assert self._end is not None
-        return self._end
+        assert self._appender is not None
+        return self._appender
 
     def _fail(self, error: DiskError) -> None:
         """Refuse all further batches, and truncate the bytes that may not be durable."""
         self._failure = f"the journal has already failed: {error}"
-        end, self._end = self._end, None
-        if end is not None:
+        appender, self._appender = self._appender, None
+        if appender is not None:
             with suppress(DiskError):
-                end.close()
+                appender.close()
             # Do not sync, because another failed sync can make btrfs read-only.
             with suppress(DiskError):
                 self._disk.shorten(self._name, self._synced_size)
@@ -193,8 +193,8 @@ class JournalFiles:
     def _write_or_undo(self, batch: Batch) -> None:
         number, size = self._number, self._size
         try:
-            if self._end is None:
-                self._end = JournalAppender(
+            if self._appender is None:
+                self._appender = JournalAppender(
                     _create_journal_file(self._disk, self._number, self._first_header)
                 )
             self._write(batch)
@@ -240,19 +240,19 @@ class JournalFiles:
     def _start_file(self, number: int) -> None:
         # Sync the previous file first. It may have unsynced batches, and recovery accepts a torn
         # tail only in the last file.
-        before = self._current_file()
-        before.truncate_padding()
-        before.sync()
+        previous = self._current_file()
+        previous.truncate_padding()
+        previous.sync()
         self._synced_size = self._size
         file = self._disk.create(journal_name(number))
         self._undo.append((journal_name(number), 0))
         self._numbers.append(number)
-        self._end = JournalAppender(file)
+        self._appender = JournalAppender(file)
         self._number = number
         self._name = journal_name(number)
         self._size = 0
         self._synced_size = 0
-        before.close()
+        previous.close()
 
     def _delete_journal_files(self, batch: Batch) -> None:
         """Update the mark, then delete obsolete journal files. Damaged ones are renamed instead."""
@@ -281,7 +281,7 @@ class JournalFiles:
     def _write_segments(self, writes: list[SegmentWrite]) -> None:
         """Write the segment data, which must be durable before the journal references it."""
         disk = self._disk
-        creates = False
+        has_new_file = False
         for write in writes:
             is_new = write.offset == 0
             file = disk.create(write.name) if is_new else disk.open_append(write.name)
@@ -292,8 +292,8 @@ class JournalFiles:
                     file.sync()
             finally:
                 file.close()
-            creates = creates or is_new
-        if creates:
+            has_new_file = has_new_file or is_new
+        if has_new_file:
             disk.sync_directory(SEGMENTS_DIRECTORY)
 
     def _write_snapshot(self, snapshot: bytes) -> None:
@@ -348,21 +348,21 @@ class JournalFiles:
         self._undo = []
         if self._reserves:
             self._reserves[0].release()
-        if self._end is None:
+        if self._appender is None:
             return
-        self._end.close()
+        self._appender.close()
         if number == self._number:
             self._synced_size = min(self._synced_size, size)
             disk.truncate(self._name, size)
-        for name, before in undo:
-            if before == 0:
+        for name, previous_size in undo:
+            if previous_size == 0:
                 # Truncate first, because a crash may undo the deletion. A resurrected journal file
                 # would reference segment data that has been truncated.
                 disk.truncate(name, 0)
                 disk.delete(name)
             else:
-                disk.truncate(name, before)
-        self._end = JournalAppender(disk.open_append(journal_name(number)))
+                disk.truncate(name, previous_size)
+        self._appender = JournalAppender(disk.open_append(journal_name(number)))
         if number != self._number:
             self._numbers.pop()
             self._number = number
@@ -428,9 +428,9 @@ def _open_directory(
     number = max([recovered.marked_number, *existing]) + 1
     if SNAPSHOT_NEW_NAME in names:
         disk.delete(SNAPSHOT_NEW_NAME)
-    _cut_torn_tail(disk, recovered)
+    _truncate_torn_tail(disk, recovered)
     if not is_full:
-        _make_last_durable(disk, recovered)
+        _make_last_file_durable(disk, recovered)
     disk.make_directory(SEGMENTS_DIRECTORY)
     _check_segments(disk, recovered)
     header = file_header(JOURNAL_MAGIC, number, seed)
@@ -446,7 +446,8 @@ def _open_directory(
     else:
         try:
             _write_mark(disk, Mark(number, recovered.sequence, numbers[0] if numbers else 0))
-            # Only now, because the previous mark may reference one of these files.
+            # Delete empty files only after the mark is replaced, because the old mark may reference
+            # one of them.
             _remove_empty(disk, recovered)
         except DiskError as error:
             if not isinstance(error, DiskFullError):
@@ -477,15 +478,13 @@ def _create_journal_file(disk: Disk, number: int, header: bytes) -> DiskFile:
     return file
 
 
-def _cut_torn_tail(disk: Disk, recovered: Recovered) -> None:
-    """Truncate the last journal file, the only one a crash can tear, after its last intact
-    block.
-    """
+def _truncate_torn_tail(disk: Disk, recovered: Recovered) -> None:
+    """Truncate the last journal file after its last intact block. A crash can tear no other."""
     torn = recovered.torn_tail
     if torn is None:
         return
     if recovered.has_missing_blocks():
-        _keep_copy(disk, torn.file)
+        _save_damaged_copy(disk, torn.file)
     if torn.offset == 0 and recovered.files[-1].size > FILE_HEADER_BYTES:
         # A crash can tear a header only along with the file's first batch. More than that may be
         # lost here, so keep the file for inspection.
@@ -495,22 +494,22 @@ def _cut_torn_tail(disk: Disk, recovered: Recovered) -> None:
         disk.truncate(torn.file, torn.offset)
 
 
-def _keep_copy(disk: Disk, name: str) -> None:
+def _save_damaged_copy(disk: Disk, name: str) -> None:
     """Copy a file with damage in its synced part, for later inspection."""
-    copy = name + DAMAGED_SUFFIX
-    if copy in disk.list_names():
-        disk.delete(copy)
-    file = disk.create(copy)
+    copy_name = name + DAMAGED_SUFFIX
+    if copy_name in disk.list_names():
+        disk.delete(copy_name)
+    file = disk.create(copy_name)
     try:
         file.write([disk.read(name)])
         file.sync()
     except DiskFullError:
-        disk.delete(copy)
+        disk.delete(copy_name)
     finally:
         file.close()
 
 
-def _make_last_durable(disk: Disk, recovered: Recovered) -> None:
+def _make_last_file_durable(disk: Disk, recovered: Recovered) -> None:
     """Ensure that everything recovered from the last journal file is durable.
 
     A killed process may have left the end of the file unsynced, or its last sync may have failed.
@@ -559,8 +558,8 @@ def _remove_empty(disk: Disk, recovered: Recovered) -> None:
     torn = recovered.torn_tail
     for file in recovered.files:
         name = journal_name(file.number)
-        is_cut = torn is not None and torn.file == name
-        if file.blocks == 0 and name in names and (is_cut or file.size <= FILE_HEADER_BYTES):
+        is_truncated = torn is not None and torn.file == name
+        if file.blocks == 0 and name in names and (is_truncated or file.size <= FILE_HEADER_BYTES):
             disk.delete(name)
 
 

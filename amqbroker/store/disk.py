@@ -15,8 +15,7 @@ SOCKET_NAME: Final = "control.sock"
 
 
 class DiskFile(Protocol):
-    """A file that is open for writing. Writes append, unless it was opened with
-    `open_overwrite`."""
+    """A file that is open for writing. Writes append, except after `open_overwrite`."""
 
     def write(self, chunks: list[bytes]) -> None:
         """Write all chunks.
@@ -48,7 +47,9 @@ class Disk(Protocol):
         """Return the sorted names in a directory. A missing subdirectory counts as empty."""
 
     def sizes(self, directory: str) -> dict[str, int]:
-        """Return the file sizes in a subdirectory, sorted by name. It may be missing."""
+        """Return the file sizes in a subdirectory, sorted by name. A missing one counts as
+        empty.
+        """
 
     def read(self, name: str) -> bytes:
         """Return the contents of a file."""
@@ -66,7 +67,7 @@ class Disk(Protocol):
         """Open an existing file for appending."""
 
     def open_overwrite(self, name: str) -> DiskFile:
-        """Open an existing file so that every write starts at offset 0. A crash may undo it."""
+        """Open an existing file so that every write starts at offset 0."""
 
     def truncate(self, name: str, size: int) -> None:
         """Truncate a file and sync it."""

@@ -10,11 +10,11 @@ from amqbroker.store.ranges import merged
 from amqbroker.store.records import REDELIVERED_RANGES, BlockWriter
 
 
-def encode_definitions(writer: BlockWriter, defined: list[tuple[bytes, bytes | None]]) -> None:
+def encode_definitions(writer: BlockWriter, definitions: list[tuple[bytes, bytes | None]]) -> None:
     """Encode the definitions twice, in separate blocks, so one damaged block loses no queue."""
     for _ in range(2):
         writer.end_block()
-        for key, value in defined:
+        for key, value in definitions:
             if value is None:
                 writer.undefine(key)
             else:

@@ -17,7 +17,8 @@ from amqbroker.store.ranges import Ranges
 
 # Size of an (index, offset) pair in the buffer.
 PAIR_BYTES: Final = 16
-INDEX_MAX: Final = (1 << 63) - 1
+# Larger than any message index, and so suitable for terminating a list of ranges.
+SENTINEL_INDEX: Final = (1 << 63) - 1
 
 Value = TypeVar("Value")
 
@@ -72,8 +73,7 @@ class FileIndex:
         """Return the offsets of the remaining records. For a repeated index, the last one wins."""
         found: list[int] = []
         dropped = self._dropped.items()
-        # Sentinel: no message index is this large.
-        dropped.append((INDEX_MAX, INDEX_MAX))
+        dropped.append((SENTINEL_INDEX, SENTINEL_INDEX))
         position = 0
         first: i64 = dropped[0][0]
         last: i64 = dropped[0][1]

@@ -166,7 +166,7 @@ class RealDisk:
     def open_overwrite(self, name: str) -> OpenFile:
         path = self._directory / name
         with OsErrors(path, "open"):
-            return OpenFile(_open(path, os.O_WRONLY), path, is_fixed=True)
+            return OpenFile(_open(path, os.O_WRONLY), path, overwrites=True)
 
     def truncate(self, name: str, size: int) -> None:
         path = self._directory / name

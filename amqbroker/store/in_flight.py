@@ -39,14 +39,17 @@ class RewrittenEntry:
 class InFlightBatch:
     """The contents of the batch being written, kept so that it can be rolled back.
 
-    `sequence`, `covered` and `file_bytes` are the journal's values from before the batch. A relief
-    batch contains only records that free disk space, and does not advance the synced position.
+    `sequence`, `first_uncovered_file` and `file_bytes` are the journal's values from before the
+    batch. A relief batch contains only records that free disk space, and does not advance the
+    synced position.
     """
 
-    def __init__(self, is_relief: bool, sequence: i64, covered: i64, file_bytes: i64) -> None:
+    def __init__(
+        self, is_relief: bool, sequence: i64, first_uncovered_file: i64, file_bytes: i64
+    ) -> None:
         self.is_relief = is_relief
         self.sequence: i64 = sequence
-        self.first_uncovered_file: i64 = covered
+        self.first_uncovered_file: i64 = first_uncovered_file
         self.file_bytes: i64 = file_bytes
         # Size of the pending data in this batch, and the portion of it that goes to segments.
         self.pending_bytes: i64 = 0

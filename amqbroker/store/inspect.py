@@ -24,7 +24,7 @@ from mypy_extensions import i64
 
 from amqbroker.errors import DiskError
 from amqbroker.message import Entry, Message
-from amqbroker.store.blocks import BlockReader, guess_header_crc
+from amqbroker.store.blocks import INCOMPLETE_BLOCK, BlockReader, guess_header_crc
 from amqbroker.store.directory import DAMAGED_SUFFIX, LOCK_NAME
 from amqbroker.store.disk import SOCKET_NAME, Disk
 from amqbroker.store.mark import MARK_NAME, MARK_NEW_NAME
@@ -164,7 +164,7 @@ class StoredMessage:
 
 
 @final
-class _Counter(RecordVisitor):
+class _RecordCounter(RecordVisitor):
     """A visitor that counts the records of one file."""
 
     def __init__(self) -> None:
@@ -207,7 +207,7 @@ class _Counter(RecordVisitor):
         self.records += 1
         self.has_end = True
 
-    def on_segment(self, part: SegmentRecord) -> None:
+    def on_segment(self, record: SegmentRecord) -> None:
         self.records += 1
 
 
@@ -261,22 +261,22 @@ class _Inspection:
         if data is None:
             return
         is_current = name == SNAPSHOT_NAME
-        found = self.report.problems if is_current else self.report.notes
+        findings = self.report.problems if is_current else self.report.notes
         file = FileReport(name, 0, len(data))
         self.report.files.append(file)
-        header = self._read_header(name, data, SNAPSHOT_MAGIC, found)
+        header = self._read_header(name, data, SNAPSHOT_MAGIC, findings)
         if header is None:
-            found.append(Problem(name, 0, "the file header is damaged or incomplete"))
+            findings.append(Problem(name, 0, "the file header is damaged or incomplete"))
             file.number = UNKNOWN
         else:
             file.number = header.number
-            counter = _Counter()
+            counter = _RecordCounter()
             reader = BlockReader(data, header.crc)
-            self._check_blocks(file, data, reader, counter, found)
+            self._check_blocks(file, data, reader, counter, findings)
             if reader.tail >= 0:
-                found.append(Problem(name, reader.tail, reader.tail_description))
+                findings.append(Problem(name, reader.tail, reader.tail_description))
             elif not counter.has_end:
-                found.append(Problem(name, len(data), "the end is missing"))
+                findings.append(Problem(name, len(data), "the end is missing"))
         if is_current:
             self._snapshot_sequence = file.number
             try:
@@ -320,7 +320,7 @@ class _Inspection:
             else:
                 self._check_tail(name, 0, "the file header is damaged or incomplete", data, is_last)
         if crc is not None:
-            counter = _Counter()
+            counter = _RecordCounter()
             reader = BlockReader(data, crc)
             self._check_blocks(file, data, reader, counter, problems)
             if reader.tail >= 0:
@@ -332,13 +332,13 @@ class _Inspection:
                 self.report.refusal = str(error)
 
     def _read_header(
-        self, name: str, data: bytes, magic: bytes, found: list[Problem]
+        self, name: str, data: bytes, magic: bytes, findings: list[Problem]
     ) -> FileHeader | None:
         """Decode a file header. An unsupported version is reported as a problem, not raised."""
         try:
             return read_file_header(name, data, magic)
         except DiskError as error:
-            found.append(Problem(name, MAGIC_BYTES, str(error)))
+            findings.append(Problem(name, MAGIC_BYTES, str(error)))
         # Continue anyway, to check as much of the file as this version understands.
         return FileHeader(read_i64_be(data, MAGIC_BYTES + 4), header_crc(data))
 
@@ -347,21 +347,21 @@ class _Inspection:
         file: FileReport,
         data: bytes,
         reader: BlockReader,
-        counter: _Counter,
-        found: list[Problem],
+        counter: _RecordCounter,
+        findings: list[Problem],
     ) -> None:
-        noted = 0
+        reported = 0
         is_journal = journal_number(file.name) is not None
         while reader.next():
-            while noted < len(reader.damage):
-                found.append(Problem(file.name, *reader.damage[noted]))
-                noted += 1
+            while reported < len(reader.damage):
+                findings.append(Problem(file.name, *reader.damage[reported]))
+                reported += 1
             sequence: int = reader.sequence
             if is_journal:
                 self._check_sequence(file, sequence, reader.start - BLOCK_HEADER_BYTES)
             elif sequence != file.last_sequence + 1:
                 description = f"blocks {file.last_sequence + 1} to {sequence - 1} are missing"
-                found.append(Problem(file.name, reader.start - BLOCK_HEADER_BYTES, description))
+                findings.append(Problem(file.name, reader.start - BLOCK_HEADER_BYTES, description))
             if file.blocks == 0:
                 file.first_sequence = sequence
             file.blocks += 1
@@ -369,7 +369,7 @@ class _Inspection:
             try:
                 read_records(data, reader.start, reader.end, counter)
             except RecordError as error:
-                found.append(Problem(file.name, error.offset, error.description))
+                findings.append(Problem(file.name, error.offset, error.description))
         file.records = counter.records
         file.messages = counter.messages
 
@@ -402,12 +402,12 @@ class _Inspection:
         if data.count(0, offset) == len(data) - offset:
             self._note(name, offset, f"unused padding: {len(data) - offset} bytes")
             return
+        is_truncated = len(data) - offset < BLOCK_HEADER_BYTES or description == INCOMPLETE_BLOCK
         description = f"{description}; the next start cuts off the last {len(data) - offset} bytes"
-        cut_short = len(data) - offset < BLOCK_HEADER_BYTES or "incomplete" in description
         if offset == 0:
-            cut_short = len(data) < FILE_HEADER_BYTES
+            is_truncated = len(data) < FILE_HEADER_BYTES
         end = data[max(offset, len(data) - SECTOR_BYTES) :]
-        if cut_short or not end.strip(b"\0"):
+        if is_truncated or not end.strip(b"\0"):
             self._note(name, offset, f"torn by a crash: {description}")
         else:
             self.report.problems.append(Problem(name, offset, description))
@@ -482,29 +482,29 @@ class _Inspection:
             return
         report = SegmentReport(name, len(data))
         self.report.segments.append(report)
-        found = self.report.problems if journal_is_damaged else self.report.notes
+        findings = self.report.problems if journal_is_damaged else self.report.notes
         description = (
             "the next start renames it to *.damaged"
             if journal_is_damaged
             else "the next start removes it"
         )
         self._note(name, 0, f"the journal does not reference it: {description}")
-        header = self._read_header(name, data, SEGMENT_MAGIC, found)
+        header = self._read_header(name, data, SEGMENT_MAGIC, findings)
         if header is None:
-            found.append(Problem(name, 0, "the file header is damaged or incomplete"))
+            findings.append(Problem(name, 0, "the file header is damaged or incomplete"))
             return
         report.queue_id = header.number
         reader = SegmentReader(
             data[FILE_HEADER_BYTES:], FILE_HEADER_BYTES, len(data), header.crc, False
         )
         for offset, description in self._check_segment_blocks(reader, None, report):
-            found.append(Problem(name, offset, description))
+            findings.append(Problem(name, offset, description))
 
     def _check_segment_blocks(
         self, reader: SegmentReader, segment: Segment | None, report: SegmentReport
     ) -> list[tuple[int, str]]:
         """Read all blocks, count the live messages, and return the problems found."""
-        found: list[tuple[int, str]] = []
+        findings: list[tuple[int, str]] = []
         index: i64 = -1
         while reader.next_block():
             end = reader.offset
@@ -513,21 +513,21 @@ class _Inspection:
                 while reader.next_record() is not None:
                     records += 1
                     if reader.index <= index:
-                        found.append(
+                        findings.append(
                             (end, f"in the preceding block: repeated index {reader.index}")
                         )
                     index = reader.index
                     if segment is None or _is_live(segment, reader):
                         report.readable += 1
             except (AssertionError, IndexError, ValueError):
-                found.append((end, "in the preceding block: a record cannot be read"))
+                findings.append((end, "in the preceding block: a record cannot be read"))
             else:
                 if records != reader.count:
                     description = (
                         f"in the preceding block: {records} records instead of {reader.count}"
                     )
-                    found.append((end, description))
-        return [*reader.problems, *found]
+                    findings.append((end, description))
+        return [*reader.problems, *findings]
 
     # Other checks and helpers.
 
@@ -581,7 +581,7 @@ def stored_messages(disk: Disk, recovered: Recovered, queue_id: int) -> Iterator
     """
     entries = recovered.messages.get(queue_id, [])
     redelivered = recovered.redelivered.get(queue_id)
-    is_current = recovered.deliveries.get(queue_id, {})
+    delivery_counts = recovered.deliveries.get(queue_id, {})
     at = 0
     for segment in recovered.segments.get(queue_id, []):
         data = _read_valid_part(disk, segment, recovered.problems)
@@ -602,7 +602,7 @@ def stored_messages(disk: Disk, recovered: Recovered, queue_id: int) -> Iterator
                     segment.name,
                     message,
                     reader.expires_at,
-                    max(reader.deliveries, is_current.get(reader.index, 0)),
+                    max(reader.deliveries, delivery_counts.get(reader.index, 0)),
                     reader.flags & FLAG_REDELIVERED != 0
                     or (redelivered is not None and redelivered.contains(reader.index)),
                 )

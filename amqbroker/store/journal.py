@@ -120,7 +120,7 @@ class Journal:
         self.logs_with_new_counts: list[QueueLog] = []  # logs with new delivery counts
         self.is_replacing = False  # while set, settled entries become REPLACED
         self.replaced: list[Entry] = []  # REPLACED entries that no batch has recorded yet
-        self._holds: i64 = 0  # number of transactions being applied
+        self._hold_count: i64 = 0  # number of transactions being applied
         self._is_atomic = False  # whether the next batch must be atomic
         self._settle_deadline = -1.0  # -1 until `due` first sees the pending ranges
         self._settles_are_due = False
@@ -212,26 +212,26 @@ class Journal:
         self.change_positions.pop(key, None)
         self.change_positions[key] = int(self.position)
 
-    def forget_committed_changes(self, reached: i64) -> None:
-        """Stop tracking the definition changes that are committed, up to position `reached`."""
+    def forget_committed_changes(self, committed: i64) -> None:
+        """Stop tracking the definition changes that are committed, up to position `committed`."""
         while self.change_positions:
             key = next(iter(self.change_positions))
-            if self.change_positions[key] > reached:
+            if self.change_positions[key] > committed:
                 break
             del self.change_positions[key]
 
     def hold(self) -> None:
         """Prevent batches from being taken while a transaction is applied."""
-        self._holds += 1
+        self._hold_count += 1
 
     def is_held(self) -> bool:
         """Return whether a transaction is being applied."""
-        return self._holds > 0
+        return self._hold_count > 0
 
-    def end_hold(self, *, is_whole: bool) -> None:
-        """End a `hold`, optionally making the next batch atomic."""
-        self._holds -= 1
-        self._is_atomic = self._is_atomic or is_whole
+    def end_hold(self, *, is_atomic: bool) -> None:
+        """End a `hold`. If `is_atomic` is set, the next batch is atomic."""
+        self._hold_count -= 1
+        self._is_atomic = self._is_atomic or is_atomic
 
     def make_atomic(self) -> None:
         """Make the next batch atomic: after a crash, either all or none of it is recovered."""
@@ -239,8 +239,8 @@ class Journal:
 
     def replaced_in(self, queue_id: i64) -> list[tuple[int, int]]:
         """Return a queue's REPLACED ranges in segments whose settlement is not yet on disk."""
-        taken = [] if self._in_flight_batch is None else self._in_flight_batch.replaced
-        entries = replacing.in_segments(taken + self.replaced)
+        replaced = [] if self._in_flight_batch is None else self._in_flight_batch.replaced
+        entries = replacing.in_segments(replaced + self.replaced)
         return replacing.ranges_of(entries).get(queue_id, [])
 
     def stop(self, redelivered: list[Entry]) -> i64:
@@ -285,7 +285,7 @@ class Journal:
 
     def is_idle(self) -> bool:
         """Return whether `take_batch` may be called."""
-        return self._in_flight_position == 0 and self._holds == 0 and not self.broken
+        return self._in_flight_position == 0 and self._hold_count == 0 and not self.broken
 
     def is_disk_full(self) -> bool:
         """Return whether pending data is waiting for free disk space."""
@@ -304,15 +304,13 @@ class Journal:
         return self.old_files.select_sparse(self._files, self.file_bytes_max)
 
     def rewrite(self, entries: list[Entry]) -> None:
-        """Schedule entries to be rewritten to the current file, so their old file can be
-        deleted.
-        """
+        """Schedule entries to be rewritten to the current file, which frees their old one."""
         self._rewrites = entries
 
     def deadline(self) -> float | None:
         """Return the time at which delayed records become due, as computed by the last `due`."""
-        waits = bool(self.pending_ranges or self._pending_definitions)
-        if not self.is_idle() or not waits or self._settle_deadline < 0:
+        has_delayed = bool(self.pending_ranges or self._pending_definitions)
+        if not self.is_idle() or not has_delayed or self._settle_deadline < 0:
             return None
         if self._mode == WRITE_NOTHING:
             return None
@@ -334,8 +332,8 @@ class Journal:
         is_relief = self._mode >= RELIEF_ONLY
         if self.is_disk_full():
             # These segment writes were cancelled, so record their messages as settled instead.
-            for part in self.segments.prune():
-                self._ready_ranges.append((part.queue_id, [(part.added_from, part.last)]))
+            for record in self.segments.prune():
+                self._ready_ranges.append((record.queue_id, [(record.added_from, record.last)]))
         starts_file = self._must_create_file or self._file_bytes >= self.file_bytes_max
         number = self._file.number
         header = b""
@@ -348,12 +346,12 @@ class Journal:
         writer = self._writer
         writer.begin(crc)
         outbox = self.segments
-        taken = InFlightBatch(
+        in_flight = InFlightBatch(
             is_relief, writer.sequence, self._first_uncovered_file, self._file_bytes
         )
         had_pending = bool(self.appended or self._pending_definitions or self.moved_bytes)
         encode = self._encode_relief if is_relief else self._encode_all
-        sync = encode(number, had_pending, taken)
+        sync = encode(number, had_pending, in_flight)
         starts_file = starts_file and not writer.is_empty()
         if writer.is_empty() and not (outbox.can_unlink() if is_relief else outbox.has_work()):
             if is_relief:
@@ -376,12 +374,12 @@ class Journal:
         self._file_bytes += writer.chunk_bytes
         if not is_relief:
             self._count_appended()
-        rewriting.update_live_counts(taken, self.logs)
-        return self._make_batch(taken, chunks, sync, starts_file, had_pending)
+        rewriting.update_live_counts(in_flight, self.logs)
+        return self._make_batch(in_flight, chunks, sync, starts_file, had_pending)
 
     def _make_batch(
         self,
-        taken: InFlightBatch,
+        in_flight: InFlightBatch,
         chunks: list[bytes],
         sync: bool,
         starts_file: bool,
@@ -391,34 +389,34 @@ class Journal:
         # While segment writes wait for space, old journal files may hold the only copy of their
         # entries. And if a new file could not be created, its predecessor is still the last file on
         # disk.
-        keeps_files = self._must_create_file or (taken.is_relief and outbox.has_unwritten())
+        keeps_files = self._must_create_file or (in_flight.is_relief and outbox.has_unwritten())
         number = self._file.number - (1 if self._must_create_file else 0)
-        deletable = [] if keeps_files else self._take_deletable(taken)
+        deletable = [] if keeps_files else self._take_deletable(in_flight)
         snapshot: bytes | None = None
         if deletable and deletable[-1] >= self._first_uncovered_file:
-            snapshot = encode_snapshot(self, self._writer.sequence, taken.replaced)
+            snapshot = encode_snapshot(self, self._writer.sequence, in_flight.replaced)
             self._first_uncovered_file = self._file.number
         batch = Batch(number, chunks, starts_file, snapshot, deletable)
-        if taken.is_relief:
+        if in_flight.is_relief:
             outbox.fill_relief_batch(batch)
             self._in_flight_position = RELIEF_POSITION
         else:
             outbox.fill_batch(batch, is_awaited)
-            taken.pending_bytes = self.pending_bytes
-            taken.moved_bytes = self.moved_bytes
+            in_flight.pending_bytes = self.pending_bytes
+            in_flight.moved_bytes = self.moved_bytes
             self.moved_bytes = 0
             self._moved_entries = 0
             self._in_flight_position = self.position
             self.position += 1
         batch.position = self._in_flight_position
         batch.sequence = self._writer.sequence
-        batch.is_last = taken.is_last
+        batch.is_last = in_flight.is_last
         # The blocks that a snapshot covers must be durable before the snapshot is. Likewise, the
         # settlement of a segment's messages must be durable before the segment is deleted.
         batch.sync = sync or starts_file or snapshot is not None
         batch.sync = batch.sync or bool(batch.unlinks or batch.truncations or batch.quarantined)
-        taken.batch = batch
-        self._in_flight_batch = taken
+        in_flight.batch = batch
+        self._in_flight_batch = in_flight
         return batch
 
     def synced(self, position: i64) -> None:
@@ -427,19 +425,19 @@ class Journal:
             f"batch {position} synced, {self._in_flight_position} taken"
         )
         self._in_flight_position = 0
-        taken = self._in_flight_batch
+        in_flight = self._in_flight_batch
         self._in_flight_batch = None
-        assert taken is not None, position
-        if taken.is_relief:
+        assert in_flight is not None, position
+        if in_flight.is_relief:
             return
         self._mode = WRITE_ALL
         self.segments.refused = {}
         self.synced_position = position
-        self.pending_bytes -= taken.pending_bytes
-        assert taken.batch is not None, position
-        for write in taken.batch.segments:
+        self.pending_bytes -= in_flight.pending_bytes
+        assert in_flight.batch is not None, position
+        for write in in_flight.batch.segments:
             write.mark_readable()
-        replacing.release_replaced(taken.replaced, self.logs)
+        replacing.release_replaced(in_flight.replaced, self.logs)
         self._skip_idle_positions()
 
     def await_turn(self) -> None:
@@ -469,25 +467,25 @@ class Journal:
 
         During shutdown the journal fails instead of waiting for space.
         """
-        taken = self._in_flight_batch
-        assert taken is not None
-        assert taken.batch is not None
-        if taken.is_last:
+        in_flight = self._in_flight_batch
+        assert in_flight is not None
+        assert in_flight.batch is not None
+        if in_flight.is_last:
             self.failed(reason)
             return
         self._in_flight_batch = None
         self._in_flight_position = 0
-        self.moved_bytes += taken.moved_bytes
-        self._mode = WRITE_NOTHING if taken.is_relief else RELIEF_ONLY
-        self._files[:0] = taken.deleted_files
-        for file in taken.deleted_files:
+        self.moved_bytes += in_flight.moved_bytes
+        self._mode = WRITE_NOTHING if in_flight.is_relief else RELIEF_ONLY
+        self._files[:0] = in_flight.deleted_files
+        for file in in_flight.deleted_files:
             self.files_by_number[file.number] = file
-        self._roll_back(taken)
-        self.segments.roll_back(taken.batch)
-        self._first_uncovered_file = taken.first_uncovered_file
-        self._writer.sequence = taken.sequence
-        self._file_bytes = taken.file_bytes
-        if taken.batch.starts_file:
+        self._roll_back(in_flight)
+        self.segments.roll_back(in_flight.batch)
+        self._first_uncovered_file = in_flight.first_uncovered_file
+        self._writer.sequence = in_flight.sequence
+        self._file_bytes = in_flight.file_bytes
+        if in_flight.batch.starts_file:
             self._must_create_file = True
             self._file_bytes = FILE_HEADER_BYTES
 
@@ -498,8 +496,8 @@ class Journal:
 
     def encoded_bytes(self) -> i64:
         """Estimate the memory used by the encoded copy of the batch in flight, without segments."""
-        taken = self._in_flight_batch
-        return 0 if taken is None else taken.pending_bytes - taken.moved_bytes
+        in_flight = self._in_flight_batch
+        return 0 if in_flight is None else in_flight.pending_bytes - in_flight.moved_bytes
 
     def needed_disk_bytes(self) -> int:
         """Estimate the disk space needed to write all pending data."""
@@ -510,9 +508,9 @@ class Journal:
 
         Segment data that was not written stays readable from memory.
         """
-        taken = self._in_flight_batch
-        if taken is not None and taken.batch is not None:
-            self.segments.roll_back(taken.batch)
+        in_flight = self._in_flight_batch
+        if in_flight is not None and in_flight.batch is not None:
+            self.segments.roll_back(in_flight.batch)
         else:
             self.segments.serve_from_memory()
         self.broken = True
@@ -559,67 +557,67 @@ class Journal:
         self.files_by_number[number] = file
         return file
 
-    def _encode_all(self, number: i64, had_pending: bool, taken: InFlightBatch) -> bool:
+    def _encode_all(self, number: i64, had_pending: bool, in_flight: InFlightBatch) -> bool:
         """Encode all pending records. Return whether the batch must be synced."""
-        self._encode_definitions(taken)
+        self._encode_definitions(in_flight)
         if self._is_atomic:
             self._writer.make_atomic()
-            taken.is_atomic = True
+            in_flight.is_atomic = True
             self._is_atomic = False
-        self._encode_appended(number, taken)
-        rewriting.encode(self._writer, self._rewrites, number, taken)
-        self._encode_segments(taken)
-        sync = not self._writer.is_empty() or self._is_stopping or taken.is_atomic
+        self._encode_appended(number, in_flight)
+        rewriting.encode(self._writer, self._rewrites, number, in_flight)
+        self._encode_segments(in_flight)
+        sync = not self._writer.is_empty() or self._is_stopping or in_flight.is_atomic
         if sync or not had_pending or self._settles_are_due:
             self._ready_ranges = self._deferred_ranges + self._ready_ranges
             self._deferred_ranges = []
             replacing.encode(self._writer, self.replaced, self.logs)
-            taken.replaced = self.replaced
+            in_flight.replaced = self.replaced
             self.replaced = []
-            self._encode_settled(taken, {})
-            self._encode_segments(taken)
+            self._encode_settled(in_flight, {})
+            self._encode_segments(in_flight)
         if self._is_stopping:
-            taken.is_last = True
+            in_flight.is_last = True
             encoding.encode_stop(self._writer, self._redelivered, self.logs.values())
             self._is_stopping = False
             self._redelivered = []
         return sync
 
-    def _encode_relief(self, number: i64, had_pending: bool, taken: InFlightBatch) -> bool:
+    def _encode_relief(self, number: i64, had_pending: bool, in_flight: InFlightBatch) -> bool:
         """Encode the records that free space, except those that depend on unwritten data."""
-        self._encode_definitions(taken)
-        rewriting.encode_replaced(self._writer, self.replaced, number, taken)
+        self._encode_definitions(in_flight)
+        rewriting.encode_replaced(self._writer, self.replaced, number, in_flight)
         outbox = self.segments
-        awaiting = outbox.unwritten_segments()
+        unwritten = outbox.unwritten_segments()
         kept: list[SegmentRecord] = []
         # For each queue, the first index whose settlement must not be recorded yet.
         limits: dict[int, int] = {}
-        for part in outbox.parts:
-            if segment_name(part.queue_id, part.number) in awaiting:
-                kept.append(part)
-                limit: int = part.added_from
-                limits[part.queue_id] = min(limit, limits.get(part.queue_id, limit))
+        for record in outbox.parts:
+            if segment_name(record.queue_id, record.number) in unwritten:
+                kept.append(record)
+                limit: int = record.added_from
+                limits[record.queue_id] = min(limit, limits.get(record.queue_id, limit))
             else:
-                self._writer.segment(part)
-                taken.parts.append(part)
+                self._writer.segment(record)
+                in_flight.parts.append(record)
         outbox.parts = kept
-        taken.numbers = self.numbers.encode_resets(self._writer)
-        self._encode_settled(taken, limits)
+        in_flight.numbers = self.numbers.encode_resets(self._writer)
+        self._encode_settled(in_flight, limits)
         return True
 
-    def _encode_segments(self, taken: InFlightBatch) -> None:
-        for part in self.segments.parts:
-            self._writer.segment(part)
-        taken.parts.extend(self.segments.parts)
+    def _encode_segments(self, in_flight: InFlightBatch) -> None:
+        for record in self.segments.parts:
+            self._writer.segment(record)
+        in_flight.parts.extend(self.segments.parts)
         self.segments.parts = []
 
-    def _encode_definitions(self, taken: InFlightBatch) -> None:
+    def _encode_definitions(self, in_flight: InFlightBatch) -> None:
         encoding.encode_definitions(self._writer, self._pending_definitions)
-        taken.definitions = self._pending_definitions
+        in_flight.definitions = self._pending_definitions
         self._pending_definitions = []
         self._definitions_are_due = False
 
-    def _encode_appended(self, number: i64, taken: InFlightBatch) -> None:
+    def _encode_appended(self, number: i64, in_flight: InFlightBatch) -> None:
         """Encode the pending entries. Consecutive entries of one message share a single copy."""
         writer = self._writer
         message = None
@@ -633,36 +631,39 @@ class Journal:
             else:
                 message = entry.message
                 writer.message(entry)
-        taken.appended = self.appended
+        in_flight.appended = self.appended
         self.appended = []
-        taken.numbers = self.numbers.encode_all(writer)
+        in_flight.numbers = self.numbers.encode_all(writer)
 
-    def _encode_settled(self, taken: InFlightBatch, limits: dict[int, int]) -> None:
-        """Encode delivery counts and settled ranges, deferring indexes from a queue's limit on."""
+    def _encode_settled(self, in_flight: InFlightBatch, limits: dict[int, int]) -> None:
+        """Encode delivery counts and settled ranges.
+
+        `limits` gives, by queue id, the first index whose settlement must be deferred.
+        """
         writer = self._writer
         for log in self.logs_with_new_counts:
             counts = log.counts.take()
             writer.ranges(DELIVERIES, log.queue_id, counts)
-            taken.counts.append((log, counts))
+            in_flight.counts.append((log, counts))
         self.logs_with_new_counts = []
-        ranges_of = self._ready_ranges
+        queue_ranges = self._ready_ranges
         self._ready_ranges = []
         for log in self.dirty_logs:
             ranges = log.take_ranges()
             if ranges:
-                ranges_of.append((log.queue_id, ranges))
-        for queue_id, ranges in ranges_of:
+                queue_ranges.append((log.queue_id, ranges))
+        for queue_id, ranges in queue_ranges:
             # The queue was deleted in the meantime, so its ranges are obsolete.
             if queue_id not in self.logs:
                 continue
             limit = limits.get(queue_id)
             if limit is not None:
-                ranges, late = split(ranges, limit)
-                if late:
-                    self._deferred_ranges.append((queue_id, late))
+                ranges, deferred = split(ranges, limit)
+                if deferred:
+                    self._deferred_ranges.append((queue_id, deferred))
             if ranges:
                 writer.ranges(SETTLED_RANGES, queue_id, ranges)
-                taken.ranges.append((queue_id, ranges))
+                in_flight.ranges.append((queue_id, ranges))
         self.pending_ranges = 0
         self._settle_deadline = -1.0
         self._settles_are_due = False
@@ -676,34 +677,34 @@ class Journal:
                 still_dirty.append(log)
         self.dirty_logs = still_dirty
 
-    def _roll_back(self, taken: InFlightBatch) -> None:
+    def _roll_back(self, in_flight: InFlightBatch) -> None:
         """Make the records of a refused batch pending again, ahead of any newer ones."""
         number = self._file.number
-        self._pending_definitions = taken.definitions + self._pending_definitions
-        self._ready_ranges = taken.ranges + self._ready_ranges
-        for log, counts in taken.counts:
+        self._pending_definitions = in_flight.definitions + self._pending_definitions
+        self._ready_ranges = in_flight.ranges + self._ready_ranges
+        for log, counts in in_flight.counts:
             if log.queue_id in self.logs and log.counts.put_back(counts):
                 self.logs_with_new_counts.append(log)
         waiting: list[Entry] = []
-        for entry in taken.appended:
+        for entry in in_flight.appended:
             entry_log = self.logs.get(entry.queue_id)
             if entry.state == WRITTEN and entry.file != IN_SEGMENT and entry_log is not None:
                 entry.state = PENDING
                 entry_log.put_back(number)
                 waiting.append(entry)
         self.appended = waiting + self.appended
-        self._rewrites = rewriting.put_back(taken, self.logs, number) + self._rewrites
-        self.replaced = taken.replaced + self.replaced
-        self._is_atomic = self._is_atomic or taken.is_atomic
-        if taken.numbers is not None:
-            self.numbers.put_back(taken.numbers)
-        self.segments.parts = taken.parts + self.segments.parts
+        self._rewrites = rewriting.put_back(in_flight, self.logs, number) + self._rewrites
+        self.replaced = in_flight.replaced + self.replaced
+        self._is_atomic = self._is_atomic or in_flight.is_atomic
+        if in_flight.numbers is not None:
+            self.numbers.put_back(in_flight.numbers)
+        self.segments.parts = in_flight.parts + self.segments.parts
 
-    def _take_deletable(self, taken: InFlightBatch) -> list[int]:
+    def _take_deletable(self, in_flight: InFlightBatch) -> list[int]:
         deletable: list[int] = []
         while self._files[0] is not self._file and self._files[0].live == 0:
             file = self._files.pop(0)
             del self.files_by_number[file.number]
-            taken.deleted_files.append(file)
+            in_flight.deleted_files.append(file)
             deletable.append(file.number)
         return deletable

@@ -78,17 +78,17 @@ class OsErrors:
 
 @final
 class OpenFile:
-    """A file that is open for appending or, if `is_fixed`, for overwriting from offset 0."""
+    """A file that is open for appending. With `overwrites`, every write starts at offset 0."""
 
-    def __init__(self, descriptor: int, path: Path, *, is_fixed: bool = False) -> None:
+    def __init__(self, descriptor: int, path: Path, *, overwrites: bool = False) -> None:
         self._descriptor = descriptor
         self._path = path
-        self._is_fixed = is_fixed
+        self._overwrites = overwrites
         self._next_link_check = time.monotonic() + LINK_CHECK_INTERVAL_S
 
     def write(self, chunks: list[bytes]) -> None:
         with OsErrors(self._path, "write to", is_write=True):
-            if self._is_fixed:
+            if self._overwrites:
                 os.pwrite(self._descriptor, b"".join(chunks), 0)
                 return
             for start in range(0, len(chunks), CHUNKS_PER_WRITE_MAX):

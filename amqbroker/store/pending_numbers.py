@@ -40,23 +40,23 @@ class PendingNumbers:
 
     def encode_all(self, writer: BlockWriter) -> PendingNumbers:
         """Encode every change, after the batch's messages. Return the changes for `put_back`."""
-        taken = PendingNumbers()
-        taken.latest, self.latest = self.latest, {}
-        taken._resets, self._resets = self._resets, {}
-        _encode(writer, taken.latest)
-        return taken
+        changes = PendingNumbers()
+        changes.latest, self.latest = self.latest, {}
+        changes._resets, self._resets = self._resets, {}
+        _encode(writer, changes.latest)
+        return changes
 
     def encode_resets(self, writer: BlockWriter) -> PendingNumbers:
         """Encode only the resets, for a batch without messages. Return them for `put_back`."""
-        taken = PendingNumbers()
-        taken._resets, self._resets = self._resets, {}
-        _encode(writer, taken._resets)
-        return taken
+        changes = PendingNumbers()
+        changes._resets, self._resets = self._resets, {}
+        _encode(writer, changes._resets)
+        return changes
 
-    def put_back(self, taken: PendingNumbers) -> None:
+    def put_back(self, changes: PendingNumbers) -> None:
         """Restore the changes of a batch that the disk refused. Newer changes take precedence."""
-        _merge(self.latest, taken.latest)
-        _merge(self._resets, taken._resets)
+        _merge(self.latest, changes.latest)
+        _merge(self._resets, changes._resets)
 
 
 def _encode(writer: BlockWriter, numbers: Numbers) -> None:

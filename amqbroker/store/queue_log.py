@@ -157,7 +157,7 @@ class QueueLog:
         self.settle_ranges(holes)
 
     def moved_to_segment(self, entries: list[Entry]) -> None:
-        """Remove entries from the journal's accounts, as the next batch moves them to a segment."""
+        """Stop counting entries as live in the journal, because they are moving to a segment."""
         journal = self.journal
         moved: i64 = 0
         for entry in entries:

@@ -67,11 +67,11 @@ class Ranges:
     def remove_through(self, last: i64) -> i64:
         """Remove all indexes up to and including `last`, and return how many were removed."""
         before = self.total
-        done = bisect_right(self._lasts, last)
-        for position in range(done):
+        count = bisect_right(self._lasts, last)
+        for position in range(count):
             self.total -= self._lasts[position] - self._firsts[position] + 1
-        del self._firsts[:done]
-        del self._lasts[:done]
+        del self._firsts[:count]
+        del self._lasts[:count]
         if self._firsts and self._firsts[0] <= last:
             self.total -= last - self._firsts[0] + 1
             self._firsts[0] = last + 1
@@ -84,22 +84,6 @@ class Ranges:
         if self._lasts and self._lasts[-1] > last:
             self.total -= self._lasts[-1] - last
             self._lasts[-1] = last
-
-    def without(self, other: Ranges) -> list[tuple[int, int]]:
-        """Return the ranges that remain after removing `other`, which must be a subset."""
-        found: list[tuple[int, int]] = []
-        position = 0
-        cuts = other.items()
-        for first, last in self.items():
-            start = first
-            while position < len(cuts) and cuts[position][0] <= last:
-                if cuts[position][0] > start:
-                    found.append((start, cuts[position][0] - 1))
-                start = cuts[position][1] + 1
-                position += 1
-            if start <= last:
-                found.append((start, last))
-        return found
 
     def items_from(self, first: i64) -> list[tuple[int, int]]:
         """Return the ranges, clipped to the indexes from `first` onward."""
@@ -145,33 +129,33 @@ def split(
 ) -> tuple[list[tuple[int, int]], list[tuple[int, int]]]:
     """Split sorted ranges into the indexes below `at` and the rest."""
     before: list[tuple[int, int]] = []
-    others: list[tuple[int, int]] = []
+    rest: list[tuple[int, int]] = []
     for first, last in ranges:
         if last < at:
             before.append((first, last))
         elif first >= at:
-            others.append((first, last))
+            rest.append((first, last))
         else:
             before.append((first, at - 1))
-            others.append((at, last))
-    return before, others
+            rest.append((at, last))
+    return before, rest
 
 
 def difference(
-    ranges: list[tuple[int, int]], others: list[tuple[int, int]]
+    ranges: list[tuple[int, int]], removed: list[tuple[int, int]]
 ) -> list[tuple[int, int]]:
-    """Return the indexes in `ranges` that are not in `others`. Both lists must be sorted."""
+    """Return the indexes in `ranges` that are not in `removed`. Both lists must be sorted."""
     found: list[tuple[int, int]] = []
     position = 0
     for first, last in ranges:
         start = first
-        while position < len(others) and others[position][1] < start:
+        while position < len(removed) and removed[position][1] < start:
             position += 1
         at = position
-        while at < len(others) and others[at][0] <= last:
-            if others[at][0] > start:
-                found.append((start, others[at][0] - 1))
-            start = max(start, others[at][1] + 1)
+        while at < len(removed) and removed[at][0] <= last:
+            if removed[at][0] > start:
+                found.append((start, removed[at][0] - 1))
+            start = max(start, removed[at][1] + 1)
             at += 1
         if start <= last:
             found.append((start, last))

@@ -262,12 +262,12 @@ class BlockWriter:
         (source, publish number).
         """
         for start in range(0, len(ranges), RANGES_PER_RECORD_MAX):
-            part = ranges[start : start + RANGES_PER_RECORD_MAX]
+            pairs = ranges[start : start + RANGES_PER_RECORD_MAX]
             self._begin_record(kind)
             writer = self._records
             write_i64_be(writer, queue_id)
-            write_i32_be(writer, i32(len(part)))
-            for first, last in part:
+            write_i32_be(writer, i32(len(pairs)))
+            for first, last in pairs:
                 write_i64_be(writer, first)
                 write_i64_be(writer, last)
 
@@ -305,21 +305,21 @@ class BlockWriter:
         """Add the record that marks a snapshot as complete."""
         self._begin_record(END)
 
-    def segment(self, part: SegmentRecord) -> None:
+    def segment(self, record: SegmentRecord) -> None:
         """Add a record that describes the valid part of a segment."""
         self._begin_record(SEGMENT)
         writer = self._records
-        write_i64_be(writer, part.queue_id)
-        write_i64_be(writer, part.number)
-        writer.write(part.seed)
-        write_i64_be(writer, part.first)
-        write_i64_be(writer, part.last)
-        write_i64_be(writer, part.added_from)
-        write_i64_be(writer, part.count)
-        write_i64_be(writer, part.size)
-        write_i64_be(writer, part.body_bytes)
-        write_i64_be(writer, part.expires_from)
-        write_i64_be(writer, part.expires_until)
+        write_i64_be(writer, record.queue_id)
+        write_i64_be(writer, record.number)
+        writer.write(record.seed)
+        write_i64_be(writer, record.first)
+        write_i64_be(writer, record.last)
+        write_i64_be(writer, record.added_from)
+        write_i64_be(writer, record.count)
+        write_i64_be(writer, record.size)
+        write_i64_be(writer, record.body_bytes)
+        write_i64_be(writer, record.expires_from)
+        write_i64_be(writer, record.expires_until)
 
     def _begin_record(self, kind: int) -> None:
         if len(self._records) + self._part_bytes >= self._block_bytes:
@@ -398,7 +398,7 @@ class RecordVisitor:
     def on_end(self) -> None:
         """Handle the end of a snapshot."""
 
-    def on_segment(self, part: SegmentRecord) -> None:
+    def on_segment(self, record: SegmentRecord) -> None:
         """Handle a record that describes the valid part of a segment."""
 
 

@@ -29,28 +29,28 @@ class RecoveredSegments:
     def is_empty(self) -> bool:
         return not self._by_number
 
-    def put(self, part: SegmentRecord) -> None:
+    def put(self, record: SegmentRecord) -> None:
         """Apply a SEGMENT record, which adds, changes or removes a segment."""
-        segment = self._by_number.pop(part.number, None)
+        segment = self._by_number.pop(record.number, None)
         if segment is not None:
             position = bisect_segments(self._sorted, segment.first)
             if position < len(self._sorted) and self._sorted[position] is segment:
                 del self._sorted[position]
             else:
                 self._overlapped.remove(segment)
-        if part.count == 0:
+        if record.count == 0:
             return
         if segment is None:
-            segment = Segment(part.queue_id, part.number, part.seed, part.first)
-        segment.last = part.last
-        segment.count = part.count
-        segment.size = part.size
-        segment.durable_size = part.size
-        segment.body_bytes = part.body_bytes
-        segment.expires_from = part.expires_from
-        segment.expires_until = part.expires_until
-        segment.settled.remove_after(part.last)
-        self._by_number[part.number] = segment
+            segment = Segment(record.queue_id, record.number, record.seed, record.first)
+        segment.last = record.last
+        segment.count = record.count
+        segment.size = record.size
+        segment.durable_size = record.size
+        segment.body_bytes = record.body_bytes
+        segment.expires_from = record.expires_from
+        segment.expires_until = record.expires_until
+        segment.settled.remove_after(record.last)
+        self._by_number[record.number] = segment
         position = bisect_segments(self._sorted, segment.first)
         while position < len(self._sorted) and self._sorted[position].first <= segment.last:
             self._overlapped.append(self._sorted.pop(position))

@@ -279,11 +279,11 @@ class Recovery(RecordVisitor):
             crc = guessed
         self._file = number
         reader = BlockReader(data, crc)
-        damages_noted = 0
+        reported = 0
         while reader.next():
-            while damages_noted < len(reader.damage):
-                self._report(name, *reader.damage[damages_noted])
-                damages_noted += 1
+            while reported < len(reader.damage):
+                self._report(name, *reader.damage[reported])
+                reported += 1
             self._add_block(name, data, reader, file)
         self._decode_live_messages(data)
         if reader.tail >= 0:
@@ -413,19 +413,19 @@ class Recovery(RecordVisitor):
         if self._is_after_snapshot and not queue.segments.is_empty():
             queue.segments.settle(first, last)
 
-    def on_segment(self, part: SegmentRecord) -> None:
+    def on_segment(self, record: SegmentRecord) -> None:
         """Apply a SEGMENT record, which moves entries into a segment or shrinks its valid part."""
-        queue = self._queue_of(part.queue_id)
-        if part.last >= queue.next_index:
-            queue.next_index = part.last + 1
+        queue = self._queue_of(record.queue_id)
+        if record.last >= queue.next_index:
+            queue.next_index = record.last + 1
         # Never reuse the number of a deleted segment, since the next startup may replay its records
         # again.
-        if part.number >= queue.next_segment:
-            queue.next_segment = part.number + 1
-        if part.added_from <= part.last:
-            queue.forget(part.added_from, part.last)
+        if record.number >= queue.next_segment:
+            queue.next_segment = record.number + 1
+        if record.added_from <= record.last:
+            queue.forget(record.added_from, record.last)
         if self._is_after_snapshot:
-            queue.segments.put(part)
+            queue.segments.put(record)
 
     def on_redelivered(self, queue_id: i64, first: i64, last: i64) -> None:
         queue = self._queue_of(queue_id)
@@ -488,13 +488,13 @@ class Recovery(RecordVisitor):
         last = self._last_block
         if last == NO_BLOCK and all(each.size <= FILE_HEADER_BYTES for each in result.files[:-1]):
             if sequence > result.snapshot_sequence + 1:
-                begin = f"{name} begins with block {sequence}"
+                prefix = f"{name} begins with block {sequence}"
                 if reader.damage:
                     offset, description = reader.damage[0]
-                    begin = f"{name}, offset {offset}: {description}."
-                    begin += f" The first intact block is {sequence}"
+                    prefix = f"{name}, offset {offset}: {description}."
+                    prefix += f" The first intact block is {sequence}"
                 raise DiskError(
-                    f"{begin}, but the file '{SNAPSHOT_NAME}' covers"
+                    f"{prefix}, but the file '{SNAPSHOT_NAME}' covers"
                     f" blocks up to {result.snapshot_sequence} only: definitions are missing,"
                     " restore the data directory from a backup"
                 )

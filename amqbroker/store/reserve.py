@@ -1,7 +1,7 @@
-"""Reserved disk space, needed because even the records that free space take some to write.
+"""Reserved disk space, needed because even the records that free space must be written first.
 
 There are two reserve files. The first is deleted as soon as the disk is full. Another program may
-take that space before consumers have emptied a file. So the last reserve is deleted only
+take that space before consumers have emptied a file, so the last reserve is deleted only
 immediately before writing a batch that deletes files.
 """
 

@@ -16,21 +16,23 @@ REWRITE_BYTES: Final = 4 * 1024 * 1024
 RELIEF_BYTES: Final = 256 * 1024
 
 
-def encode(writer: BlockWriter, entries: list[Entry], number: i64, taken: InFlightBatch) -> None:
+def encode(
+    writer: BlockWriter, entries: list[Entry], number: i64, in_flight: InFlightBatch
+) -> None:
     """Rewrite entries to file `number`, up to the batch limit, and remove them from the list."""
     size: i64 = 0
     done = 0
     for entry in entries:
         done += 1
         if entry.state == WRITTEN and entry.file != IN_SEGMENT and entry.file != number:
-            size += _write(writer, entry, number, taken)
+            size += _write(writer, entry, number, in_flight)
             if size > REWRITE_BYTES:
                 break
     del entries[:done]
 
 
 def encode_replaced(
-    writer: BlockWriter, entries: list[Entry], number: i64, taken: InFlightBatch
+    writer: BlockWriter, entries: list[Entry], number: i64, in_flight: InFlightBatch
 ) -> None:
     """Rewrite REPLACED entries in a relief batch, if their total size is small.
 
@@ -40,33 +42,33 @@ def encode_replaced(
     kept = [entry for entry in entries if entry.file != IN_SEGMENT and entry.file != number]
     if sum([entry.message.cost for entry in kept]) <= RELIEF_BYTES:
         for entry in kept:
-            _write(writer, entry, number, taken)
+            _write(writer, entry, number, in_flight)
 
 
-def _write(writer: BlockWriter, entry: Entry, number: i64, taken: InFlightBatch) -> i64:
-    taken.rewritten.append(RewrittenEntry(entry, entry.file))
+def _write(writer: BlockWriter, entry: Entry, number: i64, in_flight: InFlightBatch) -> i64:
+    in_flight.rewritten.append(RewrittenEntry(entry, entry.file))
     entry.file = number
     writer.message(entry)
     return entry.message.cost
 
 
-def update_live_counts(taken: InFlightBatch, logs: dict[int, QueueLog]) -> None:
+def update_live_counts(in_flight: InFlightBatch, logs: dict[int, QueueLog]) -> None:
     """Move the live counts of the batch's rewritten entries to their new file."""
-    for each in taken.rewritten:
+    for each in in_flight.rewritten:
         log = logs.get(each.entry.queue_id)
         if log is not None:
             log.move(each.file, each.entry.file)
 
 
-def put_back(taken: InFlightBatch, logs: dict[int, QueueLog], number: i64) -> list[Entry]:
+def put_back(in_flight: InFlightBatch, logs: dict[int, QueueLog], number: i64) -> list[Entry]:
     """Undo the rewrites of a refused batch, and return the entries that still need rewriting."""
-    again: list[Entry] = []
-    for each in taken.rewritten:
+    remaining: list[Entry] = []
+    for each in in_flight.rewritten:
         entry = each.entry
         log = logs.get(entry.queue_id)
         if log is not None and entry.state in (WRITTEN, REPLACED):
             entry.file = each.file
             log.move(number, each.file)
             if entry.state == WRITTEN:
-                again.append(entry)
-    return again
+                remaining.append(entry)
+    return remaining

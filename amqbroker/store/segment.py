@@ -34,12 +34,10 @@ class Segment:
     Read progress:
     - `unread` messages, with bodies totalling `unread_bytes`, are ready and only on disk.
     - `durable_read` durable messages were read, and are now in memory or settled.
-    `settled_at_recovery` were
-      already settled at recovery.
+    - `settled_at_recovery` messages were already settled at recovery.
     - The part that was never read starts at index `read_to` and byte `offset`.
-    - Below that index, only the evicted messages in `evicted` are unread. `evicted_transient` is
-    the
-      subset that is not durable.
+    - Below that index, only the messages in `evicted` are unread. `evicted_transient` is the subset
+      that is not durable.
     - `unacked_transient` transient messages are unacknowledged and exist only in this file.
     """
 
@@ -129,14 +127,14 @@ class Segment:
             self.expires_until,
         )
 
-    def update_record(self, part: SegmentRecord) -> None:
+    def update_record(self, record: SegmentRecord) -> None:
         """Update a pending SEGMENT record after the segment has grown."""
-        part.last = self.last
-        part.count = self.count
-        part.size = min(self.durable_size, self.size)
-        part.body_bytes = self.body_bytes
-        part.expires_from = self.expires_from
-        part.expires_until = self.expires_until
+        record.last = self.last
+        record.count = self.count
+        record.size = min(self.durable_size, self.size)
+        record.body_bytes = self.body_bytes
+        record.expires_from = self.expires_from
+        record.expires_until = self.expires_until
 
     def grow(self, writer: SegmentWriter, messages: i64) -> None:
         """Account for the messages that `writer` has just encoded."""
@@ -301,21 +299,21 @@ class Segment:
         return True
 
     def finish_reread(self, last: i64, durable: i64) -> i64:
-        """Account for rereading the evicted messages up to `last`, and return how many were due.
+        """Account for rereading the evicted messages up to `last`, and return their number.
 
         `durable` is the number of durable messages actually found. Any others were lost to damage
         and are subtracted from `count`.
         """
-        wanted = self.evicted.remove_through(last)
-        self.count -= wanted - self.evicted_transient.remove_through(last) - durable
-        return wanted
+        expected = self.evicted.remove_through(last)
+        self.count -= expected - self.evicted_transient.remove_through(last) - durable
+        return expected
 
     def cancel_rereads(self) -> list[tuple[int, int]]:
         """Cancel the reread of all evicted messages, and return the ranges of the durable ones.
 
         Those remain live until the caller settles them.
         """
-        durable = self.evicted.without(self.evicted_transient)
+        durable = difference(self.evicted.items(), self.evicted_transient.items())
         if durable:
             self.durable_read += self.evicted.total - self.evicted_transient.total
         self.unread -= self.evicted.total

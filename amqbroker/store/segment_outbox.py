@@ -149,27 +149,28 @@ class SegmentOutbox:
             self._add_deletions(batch, is_awaited)
 
     def _add_deletions(self, batch: Batch, is_awaited: bool) -> None:
-        left: i64 = DELETE_BUDGET_BYTES if is_awaited else IDLE_DELETE_BUDGET_BYTES
+        budget: i64 = DELETE_BUDGET_BYTES if is_awaited else IDLE_DELETE_BUDGET_BYTES
         for write in batch.segments:
             for chunk in write.chunks:
-                left += len(chunk)
+                budget += len(chunk)
         count: i64 = self._older_unlinks if is_awaited else len(self.unlinks)
         for name, size in list(self.unlinks.items())[:count]:
-            if size > left:
-                if left > 0:
+            if size > budget:
+                if budget > 0:
                     # The file exceeds the budget, so truncate it now and finish in later batches.
-                    self.unlinks[name] = size - left
-                    batch.truncations.append((name, int(size - left)))
+                    self.unlinks[name] = size - budget
+                    batch.truncations.append((name, int(size - budget)))
                 break
-            left -= size + DELETE_OVERHEAD_BYTES
+            budget -= size + DELETE_OVERHEAD_BYTES
             batch.unlinks.append(name)
         for name in batch.unlinks:
             del self.unlinks[name]
         self._older_unlinks = len(self.unlinks)
 
     def roll_back(self, batch: Batch) -> None:
-        """Restore a refused batch's operations ahead of newer ones. Its deletions get size 0, so
-        that the next batch's budget covers them.
+        """Restore a refused batch's operations ahead of newer ones.
+
+        Its deletions get size 0, so that the next batch's budget covers them.
         """
         self.writes = batch.segments + self.writes
         self.unlinks = {**dict.fromkeys(batch.unlinks, 0), **self.unlinks}
@@ -216,11 +217,11 @@ class SegmentOutbox:
 
     def fill_relief_batch(self, batch: Batch) -> None:
         """Move into a relief batch the removals that depend on no write. Call `prune` first."""
-        awaiting = self.unwritten_segments()
-        batch.unlinks = [name for name in self.unlinks if name not in awaiting]
-        batch.quarantined = [name for name in self.quarantined if name not in awaiting]
-        self.unlinks = {name: left for name, left in self.unlinks.items() if name in awaiting}
-        self.quarantined = [name for name in self.quarantined if name in awaiting]
+        unwritten = self.unwritten_segments()
+        batch.unlinks = [name for name in self.unlinks if name not in unwritten]
+        batch.quarantined = [name for name in self.quarantined if name not in unwritten]
+        self.unlinks = {name: size for name, size in self.unlinks.items() if name in unwritten}
+        self.quarantined = [name for name in self.quarantined if name in unwritten]
         self._older_unlinks = 0
         self._replaced_before = {}
 
@@ -229,23 +230,23 @@ class SegmentOutbox:
 
         Return the SEGMENT records of the cancelled writes. All their messages have left the queue.
         """
-        doomed = dict.fromkeys([*self.unlinks, *self.quarantined], True)
+        removed = dict.fromkeys([*self.unlinks, *self.quarantined], True)
         is_new: dict[str, bool] = {}
         for write in self.writes:
-            if write.name in doomed and write.name not in self.replaced:
+            if write.name in removed and write.name not in self.replaced:
                 is_new.setdefault(write.name, write.offset == 0)
         if not is_new:
             return []
         pruned: list[SegmentRecord] = []
         kept: list[SegmentRecord] = []
-        for part in self.parts:
-            name = segment_name(part.queue_id, part.number)
+        for record in self.parts:
+            name = segment_name(record.queue_id, record.number)
             if name not in is_new:
-                kept.append(part)
-            elif part.added_from <= part.last:
-                pruned.append(part)
+                kept.append(record)
+            elif record.added_from <= record.last:
+                pruned.append(record)
             elif not is_new[name]:
-                kept.append(part)
+                kept.append(record)
         self.parts = kept
         self.writes = [write for write in self.writes if write.name not in is_new]
         for name in is_new:

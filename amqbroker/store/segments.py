@@ -24,7 +24,7 @@ from mypy_extensions import i16, i32, i64
 
 from amqbroker.message import PENDING, WRITTEN, Entry, Message
 from amqbroker.store.checksum import crc32
-from amqbroker.store.records import as_i16, as_i32, file_header, header_crc
+from amqbroker.store.records import LARGE_BODY_BYTES, as_i16, as_i32, file_header, header_crc
 
 SEGMENT_MAGIC: Final = b"AMQBSEGM"
 SEGMENT_MARKER: Final = b"segb"
@@ -49,8 +49,6 @@ BODY_MASK: Final = 0x7FFF_FFFF
 # One flipped bit loses a whole block, so blocks are small. This also keeps copying and checksumming
 # in the CPU cache.
 SEGMENT_BLOCK_BYTES: Final = 32 * 1024
-# Bodies of at least this size are written as separate chunks, to avoid copying them.
-LARGE_BODY_BYTES: Final = 64 * 1024
 
 
 def segment_name(queue_id: int, number: int) -> str:
@@ -126,7 +124,7 @@ class SegmentWriter:
             self.durable_count += 1
             self.durable_body_bytes += len(body)
         self.body_bytes += len(body)
-        self._note_expiry(entry.expires_at)
+        self._record_expiry(entry.expires_at)
         if entry.redelivered:
             flags |= FLAG_REDELIVERED
         if message.persistent:
@@ -160,7 +158,7 @@ class SegmentWriter:
             self._part_bytes += len(body)
             self._close_block()
 
-    def _note_expiry(self, expires_at: i64) -> None:
+    def _record_expiry(self, expires_at: i64) -> None:
         if expires_at == 0:
             self.expires_until = 0
             return
@@ -212,7 +210,7 @@ class SegmentReader:
     """A cursor over part of a segment. Loop over `next_block()`, and within it `next_record()`.
 
     `data` was read at file offset `base`, and the segment is valid up to `end`. When `next_block`
-    returns False, the next read must start at `offset` and cover at least `wanted` bytes. `offset`
+    returns False, the next read must start at `offset` and cover at least `needed_bytes`. `offset`
     equals `end` if nothing remains.
 
     Damaged regions are skipped and listed in `problems` as (offset, description). `searching` is
@@ -311,13 +309,13 @@ class SegmentReader:
         self._header = data[header_at:body_at]
         return body_at
 
-    def _need_more(self, wanted: i64) -> bool:
+    def _need_more(self, needed_bytes: i64) -> bool:
         """Handle a block that extends beyond `data`: request more, or report it as truncated."""
-        if self.offset + wanted > self._end:
+        if self.offset + needed_bytes > self._end:
             if not self.searching:
                 self.problems.append((self.offset, "a block is incomplete"))
             self.offset = self._end
-        self.needed_bytes = wanted
+        self.needed_bytes = needed_bytes
         return False
 
     def _find_header(self, at: i64) -> bool:

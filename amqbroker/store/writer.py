@@ -41,7 +41,7 @@ MARK_DELAY_S: Final = 0.1
 class Files(Protocol):
     """The journal's files, as implemented in directory.py."""
 
-    def write(self, batch: Batch, marks: bool) -> None:
+    def write(self, batch: Batch, update_mark: bool) -> None:
         """Write a batch, or raise DiskError."""
 
     def mark(self) -> None:
@@ -135,7 +135,7 @@ class JournalWriter:
         if self._write_lock.acquire(blocking=False):
             try:
                 started_at = time.monotonic()
-                failure = self._write(task.batch, marks=False)
+                failure = self._write(task.batch, update_mark=False)
                 self._record_direct_write(time.monotonic() - started_at)
             finally:
                 self._write_lock.release()
@@ -164,17 +164,17 @@ class JournalWriter:
         while (task := self._tasks.get()) is not None:
             with self._write_lock:
                 started_at = time.monotonic()
-                failure = self._write(task.batch, marks=True)
+                failure = self._write(task.batch, update_mark=True)
                 if task.is_small and not self._disk_is_fast:
                     self._record_thread_write(time.monotonic() - started_at)
             # The event loop may have been closed in the meantime.
             with suppress(RuntimeError):
                 task.loop.call_soon_threadsafe(task.done, failure)
 
-    def _write(self, batch: Batch, marks: bool) -> Exception | None:
+    def _write(self, batch: Batch, update_mark: bool) -> Exception | None:
         """Write a batch and return the exception, if any."""
         try:
-            self._files.write(batch, marks)
+            self._files.write(batch, update_mark)
         except Exception as error:
             # Even a bug must reach the clients waiting for the batch, not silently kill the thread.
             return error

@@ -348,7 +348,7 @@ def test_batches_may_share_a_mark() -> None:
     before = disk.content(MARK_NAME)
     store.publish(b"d", 1)
     batch = take(store.journal)
-    store.files.write(batch, marks=False)
+    store.files.write(batch, update_mark=False)
     assert disk.content(MARK_NAME) == before
     store.files.mark()
     mark = read_mark(disk.content(MARK_NAME))

@@ -7,7 +7,7 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
-from amqbroker.store.ranges import Ranges, merged
+from amqbroker.store.ranges import Ranges, difference, merged
 
 PIECES = st.lists(
     st.tuples(st.integers(0, 40), st.integers(0, 6)).map(lambda p: (p[0], p[0] + p[1])), max_size=12
@@ -79,7 +79,7 @@ def test_a_part_can_be_left_out(
             if ranges.contains(index):
                 part.add(index, index)
     left = sorted(set(members(ranges.items())) - set(members(part.items())))
-    assert members(ranges.without(part)) == left
+    assert members(difference(ranges.items(), part.items())) == left
 
 
 @given(PIECES.filter(bool))

@@ -7,13 +7,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from amqbroker.message import PENDING, VOLATILE, WRITTEN, Entry, Message
-from amqbroker.store.records import FILE_HEADER_BYTES
+from amqbroker.store.records import FILE_HEADER_BYTES, LARGE_BODY_BYTES
 from amqbroker.store.segments import (
     FLAG_DURABLE,
     FLAG_PERSISTENT,
     FLAG_REDELIVERED,
     FLAG_SAME_HEADER,
-    LARGE_BODY_BYTES,
     SEGMENT_BLOCK_BYTES,
     SEGMENT_BLOCK_HEADER_BYTES,
     SegmentReader,

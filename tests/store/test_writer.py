@@ -35,8 +35,8 @@ class Disk:
     def mark(self) -> None:
         self.marked.set()
 
-    def write(self, batch: Batch, marks: bool) -> None:
-        self.unmarked += not marks
+    def write(self, batch: Batch, update_mark: bool) -> None:
+        self.unmarked += not update_mark
         self.threads.append(threading.current_thread().name)
         self.may_go_on.wait()
         self.written.append(batch.position)
