@@ -41,31 +41,31 @@ class BrokerDefinitions(Definitions):
         """
         events, journal = self._broker.events, self._broker.journal
         events.is_muted = True
-        shares, journal.replicates_definitions = journal.replicates_definitions, False
+        was_replicating, journal.replicates_definitions = journal.replicates_definitions, False
         journal.delays_definitions = True
         for change in changes:
             apply_definition(self._broker, change.key, change.value, change.is_transient)
             if not self.is_committed:
                 journal.note_changed(change.key)
         journal.delays_definitions = False
-        journal.replicates_definitions = shares
+        journal.replicates_definitions = was_replicating
         events.is_muted = False
 
     def replace(self, changes: list[Change]) -> None:
         """Replace all definitions with a snapshot."""
-        wanted = {change.key: change for change in changes}
+        snapshot = {change.key: change for change in changes}
         current = {change.key: change for change in self.all()}
         removed = [
             Change(key, None, change.is_transient)
             for key, change in current.items()
-            if key not in wanted
+            if key not in snapshot
         ]
         removed.sort(key=_dependency_order, reverse=True)
         # Replacing a queue or exchange removes its bindings, so all bindings are reapplied at the
         # end.
         updated = [
             change
-            for key, change in wanted.items()
+            for key, change in snapshot.items()
             if key not in current
             or current[key].value != change.value
             or key[:1] == definitions.BINDING_KIND
@@ -76,10 +76,10 @@ class BrokerDefinitions(Definitions):
         self.gateway.is_applying_snapshot = False
         self.gateway.awaits_first_snapshot = False
 
-    def on_pending(self, changes: list[Change], is_whole: bool) -> None:
+    def on_pending(self, changes: list[Change], is_snapshot: bool) -> None:
         """Stop following the leaders that these pending changes replace."""
         mirrored = self.gateway.mirrored
-        if is_whole:
+        if is_snapshot:
             mirrored.forget_pending()
         for change in changes:
             value = change.value
@@ -111,11 +111,11 @@ class BrokerDefinitions(Definitions):
         """Write or delete a node-local record, which is not replicated."""
         journal = self._broker.journal
         key = definitions.node_key(name)
-        shares, journal.replicates_definitions = journal.replicates_definitions, False
+        was_replicating, journal.replicates_definitions = journal.replicates_definitions, False
         journal.delays_definitions = can_wait
         position = journal.undefine(key) if value is None else journal.define(key, value)
         journal.delays_definitions = False
-        journal.replicates_definitions = shares
+        journal.replicates_definitions = was_replicating
         return position
 
 
@@ -134,9 +134,9 @@ class BrokerHost(ClusterHost):
 
     def take_changes(self) -> list[Change]:
         journal = self._broker.journal
-        shared = journal.definitions_to_replicate
+        recorded = journal.definitions_to_replicate
         journal.definitions_to_replicate = []
-        return [Change(key, value, is_transient) for key, value, is_transient in shared]
+        return [Change(key, value, is_transient) for key, value, is_transient in recorded]
 
     def set_change_recording(self, is_controller: bool) -> None:
         self._broker.journal.replicates_definitions = is_controller
@@ -168,9 +168,7 @@ class BrokerHost(ClusterHost):
         self.gateway.new_leader.serve_ready_queues()
 
     def membership_interrupted(self) -> None:
-        """Mark all messages as redelivered, because other nodes may have nacked some of their
-        publishes.
-        """
+        """Mark all messages as redelivered, since other nodes may have nacked their publishes."""
         for queue in self._broker.queues_by_id.values():
             if queue.role != ELSEWHERE:
                 for line in queue.lines():

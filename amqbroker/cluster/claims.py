@@ -60,12 +60,12 @@ class Claims:
         """Send claims to the current leaders of their queues."""
         nodes, own_id = self._nodes, self._nodes.own_id
         # If a message was requeued and delivered again, its earlier settlement is obsolete.
-        held = {
+        claimed = {
             (int(entry.queue_id), int(entry.index)) for each in claims for entry in each.deliveries
         }
-        for node, settled in self._unacked.items():
+        for node, settlements in self._unacked.items():
             self._unacked[node] = deque(
-                [each for each in settled if each.message_key() not in held]
+                [each for each in settlements if each.message_key() not in claimed]
             )
         self._new_leader.add_local_claims([each for each in claims if each.queue.leader == own_id])
         for claim in claims:
@@ -79,16 +79,15 @@ class Claims:
             nodes.send(queue.leader, protocol.CLAIM, pack_claim(claim, term_of(queue)))
 
     def announce_complete(self, version: Version, *, is_awaited: bool) -> None:
-        """Resend outstanding settlements, then announce that all claims for `version` have been
-        sent.
+        """Resend outstanding settlements, then announce that the claims for `version` are complete.
 
         The announcement is urgent (`is_awaited`) only if this version changed the leader of a
         queue.
         """
-        for node, settled in list(self._unacked.items()):
-            moved = [each for each in settled if self._needs_resend(each, node)]
-            for each in moved:
-                settled.remove(each)
+        for node, settlements in list(self._unacked.items()):
+            to_resend = [each for each in settlements if self._needs_resend(each, node)]
+            for each in to_resend:
+                settlements.remove(each)
                 self._send_settlement(each)
         for queue_id, (term, ignored) in list(self._ignored.items()):
             queue = self._broker.queues_by_id.get(queue_id)
@@ -126,9 +125,9 @@ class Claims:
 
     def acknowledge(self, node: str, position: i64) -> None:
         """Drop the settlements that `node` has acknowledged, up to our `position`."""
-        settled = self._unacked.get(node)
-        while settled and settled[0].position <= position:
-            settled.popleft()
+        settlements = self._unacked.get(node)
+        while settlements and settlements[0].position <= position:
+            settlements.popleft()
 
     def record_settlement(
         self, client_id: int, number: int, entry: QueueEntry, outcome: int
@@ -140,27 +139,25 @@ class Claims:
         """
         queue = entry.line.queue
         position = self._position_for(queue)
-        settled = Settlement(
+        settlement = Settlement(
             queue.id, client_id, number, outcome, entry.queue_id, entry.index, position
         )
-        settled.term = term_of(queue)
+        settlement.term = term_of(queue)
         if queue.id in self._ignored:
-            self._ignored[queue.id][1].append(settled)
+            self._ignored[queue.id][1].append(settlement)
         elif entry.deliveries == 0:
-            self._send_settlement(settled)
+            self._send_settlement(settlement)
         else:
-            self._unacked.setdefault(queue.leader, deque()).append(settled)
+            self._unacked.setdefault(queue.leader, deque()).append(settlement)
 
     def stop_accepting_settlements(self, queue: Queue) -> None:
-        """Tell all peers that this node ignores further settlements for a queue that it is giving
-        up.
-        """
+        """Notify all peers that this node, which is resigning, ignores a queue's settlements."""
         for link in self._nodes.links.values():
             send_settlements_ignored(link, queue)
 
     def on_settlements_ignored(self, node: str, unpacker: Unpacker) -> None:
         """Hold the settlements that a resigning leader ignored, for the next leader."""
-        queue_id, seen = unpacker.number(), unpacker.number()
+        queue_id, last_processed = unpacker.number(), unpacker.number()
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else queue.placement
         if placement is None or placement.leader != node or queue_id in self._ignored:
@@ -170,58 +167,60 @@ class Claims:
             # The node leads the queue again in a later term, and everything has been resent to it.
             return
         ignored: list[Settlement] = []
-        left: deque[Settlement] = deque()
+        remaining: deque[Settlement] = deque()
         for each in self._unacked.get(node, ()):
-            if each.queue_id == queue_id and each.position > seen:
+            if each.queue_id == queue_id and each.position > last_processed:
                 ignored.append(each)
             else:
-                left.append(each)
-        self._unacked[node] = left
+                remaining.append(each)
+        self._unacked[node] = remaining
         self._ignored[queue_id] = (int(placement.term), ignored)
 
-    def hold(self, settled: Settlement) -> None:
+    def hold(self, settlement: Settlement) -> None:
         """Hold a settlement until the next leader of its queue is known."""
-        settled.position = POSITION_MAX
-        self._unacked.setdefault(self._nodes.own_id, deque()).append(settled)
+        settlement.position = POSITION_MAX
+        self._unacked.setdefault(self._nodes.own_id, deque()).append(settlement)
 
     def _position_for(self, queue: Queue) -> i64:
-        """Return this turn's position if the queue's leader is reachable, or else EVERYTHING.
+        """Return this turn's position if the queue's leader is reachable, or else POSITION_MAX.
 
         A leader that has restarted is only a mirror, and counts as unreachable.
         """
         placement = queue.placement
-        life = self._nodes.incarnation_of(queue.leader)
-        is_reachable = life != 0 if placement is None else life == placement.incarnation
+        incarnation = self._nodes.incarnation_of(queue.leader)
+        is_reachable = (
+            incarnation != 0 if placement is None else incarnation == placement.incarnation
+        )
         return self._broker.journal.position if is_reachable else POSITION_MAX
 
-    def _needs_resend(self, settled: Settlement, node: str) -> bool:
+    def _needs_resend(self, settlement: Settlement, node: str) -> bool:
         """Return whether a settlement held for `node` may not have reached the queue's current
         leader.
         """
-        queue = self._broker.queues_by_id.get(settled.queue_id)
+        queue = self._broker.queues_by_id.get(settlement.queue_id)
         return (
-            settled.position == POSITION_MAX
+            settlement.position == POSITION_MAX
             or queue is None
             or queue.leader != node
-            or term_of(queue) > settled.term
+            or term_of(queue) > settlement.term
         )
 
-    def _send_settlement(self, settled: Settlement) -> None:
-        queue = self._broker.queues_by_id.get(settled.queue_id)
+    def _send_settlement(self, settlement: Settlement) -> None:
+        queue = self._broker.queues_by_id.get(settlement.queue_id)
         if queue is None or not self.leader_accepts_claims(queue):
             return
         leader, placement = queue.leader, queue.placement
         if leader == self._nodes.own_id:
             if queue.role != ELSEWHERE or queue.id in self._new_leader.starting:
-                self._new_leader.settle(leader, settled)
+                self._new_leader.settle(leader, settlement)
             else:
-                self.hold(settled)
+                self.hold(settlement)
             return
-        if placement is not None and placement.term < settled.term:
-            self.hold(settled)
+        if placement is not None and placement.term < settlement.term:
+            self.hold(settlement)
             return
-        settled.position = self._position_for(queue)
-        if settled.position != POSITION_MAX:
-            settled.term = term_of(queue)
-            self._nodes.send(leader, protocol.SETTLE, settled.pack(settled.term))
-        self._unacked.setdefault(leader, deque()).append(settled)
+        settlement.position = self._position_for(queue)
+        if settlement.position != POSITION_MAX:
+            settlement.term = term_of(queue)
+            self._nodes.send(leader, protocol.SETTLE, settlement.pack(settlement.term))
+        self._unacked.setdefault(leader, deque()).append(settlement)

@@ -39,9 +39,9 @@ REMOVED_MESSAGE: Final = (
 )
 # A clock offset larger than this is logged as a warning.
 CLOCK_WARNING_S: Final = 5.0
-# The first release that answers ASK_TIME.
+# The first release that answers TIME_REQUEST.
 TIME_REQUESTS_SINCE: Final = 4
-# The membership message types whose numbers are above the main range of such types.
+# The membership message types above DELETE_REQUEST. All lower types are also handled here.
 MEMBERSHIP_KINDS: Final = (
     protocol.UNREACHABLE_MEMBERS,
     protocol.REGISTER,
@@ -150,8 +150,8 @@ class Cluster:
         is_alone = not register.members.keys() - {self.own_id}
         if self.commits.become_controller(register.epoch, is_alone=is_alone):
             self.has_founded = True
-        what = f"this node is the controller of the cluster (epoch {register.epoch})"
-        self._host.log(20, what)
+        text = f"this node is the controller of the cluster (epoch {register.epoch})"
+        self._host.log(20, text)
         for member_id in self.links:
             self._send_hello(member_id)
         self._host.resend_requests()
@@ -184,13 +184,13 @@ class Cluster:
         self.commits.link_lost(member_id)
         self._host.link_lost(member_id)
 
-    def set_socket_full(self, member_id: str, is_clogged: bool) -> None:
+    def set_socket_full(self, member_id: str, is_full: bool) -> None:
         """Record whether the socket to a peer is full. While it is, output stays buffered in the
         link.
         """
         link = self.links.get(member_id)
         if link is not None:
-            link.is_socket_full = is_clogged
+            link.is_socket_full = is_full
 
     def connection_refused(self, member_id: str, now: float) -> None:
         """Record that a peer's address refused a connection."""
@@ -298,10 +298,10 @@ class Cluster:
             link.send(protocol.REGISTER, packer.take())
 
     def _on_unreachable(self, member_id: str, unpacker: Unpacker) -> None:
-        missed: list[str] = []
+        unreachable: list[str] = []
         while unpacker.has_more():
-            missed.append(unpacker.text())
-        self.election.neighbours[member_id].unreachable_members = frozenset(missed)
+            unreachable.append(unpacker.text())
+        self.election.neighbours[member_id].unreachable_members = frozenset(unreachable)
 
     def _on_hello(self, link: Link, unpacker: Unpacker, now: float) -> None:
         protocol_version, version = unpacker.number(), unpacker.text()
@@ -313,12 +313,12 @@ class Cluster:
             )
             return
         cluster_id, name, address = unpacker.text(), unpacker.text(), unpacker.text()
-        life, wall_s, epoch = unpacker.number(), unpacker.number() / 1000, unpacker.number()
+        incarnation, wall_s, epoch = unpacker.number(), unpacker.number() / 1000, unpacker.number()
         stored, applied = read_version(unpacker), read_version(unpacker)
-        objection = self._refusal_reason(link.id, cluster_id, name, address)
-        objection = objection or self._release_refusal_reason(name, version)
-        if objection:
-            self._refuse(link, objection)
+        reason = self._refusal_reason(link.id, cluster_id, name, address)
+        reason = reason or self._release_refusal_reason(name, version)
+        if reason:
+            self._refuse(link, reason)
             return
         if self._refused.pop(link.id, ""):
             self.election.record_contact(link.id, now)
@@ -326,10 +326,10 @@ class Cluster:
             self.election.request_read()
         neighbour = self.election.neighbour(Member(link.id, name, address, 0), now)
         neighbour.member = Member(link.id, name, address, 0)
-        has_restarted = neighbour.incarnation not in (0, life)
+        has_restarted = neighbour.incarnation not in (0, incarnation)
         is_new_link = not link.handshake_done
         neighbour.is_linked = True
-        neighbour.incarnation = life
+        neighbour.incarnation = incarnation
         neighbour.version = version
         neighbour.has_definitions = not stored.is_same(NONE)
         if unpacker.has_more():
@@ -357,8 +357,8 @@ class Cluster:
             return f"the data directory of node '{name}' belongs to another cluster"
         register = self.election.register
         for member in register.members.values() if register is not None else ():
-            is_here = member.id == self.own_id or member.id in self.links
-            if member.name == name and member.id != node and is_here:
+            is_connected = member.id == self.own_id or member.id in self.links
+            if member.name == name and member.id != node and is_connected:
                 return (
                     f"there are two nodes with the name '{name}', at {member.address} and "
                     f"{address}: cluster.node must be unique"
@@ -372,23 +372,23 @@ class Cluster:
         release = release_of(version)
         if not self.nodes.is_controller or release >= release_of(self.version):
             return ""
-        unknown = self.commits.log.first_unsupported(release)
-        if not unknown:
+        unsupported = self.commits.log.first_unsupported(release)
+        if not unsupported:
             return ""
         return (
             f"node '{name}' runs version {version}, which does not support all settings of "
-            f"{unknown}: install the same version as on the other nodes"
+            f"{unsupported}: install the same version as on the other nodes"
         )
 
-    def _refuse(self, link: Link, why: str) -> None:
+    def _refuse(self, link: Link, reason: str) -> None:
         """Notify a peer that it may not join the cluster, and log the reason."""
         packer = Packer()
-        packer.text(why)
+        packer.text(reason)
         link.send(protocol.REFUSED, packer.take())
-        if self._refused.get(link.id) != why:
+        if self._refused.get(link.id) != reason:
             # Log each reason only once, because the peer keeps retrying.
-            self._refused[link.id] = why
-            self._host.log(30, f"another node was refused: {why}")
+            self._refused[link.id] = reason
+            self._host.log(30, f"another node was refused: {reason}")
 
     def _adopt_time(self, name: str, version: str, wall_s: float) -> None:
         """Adopt the wall-clock time in the controller's HELLO, which all nodes use for message
@@ -397,16 +397,17 @@ class Cluster:
         A time slightly in the past may only mean that the HELLO was delayed, so it is left for a
         time request to check.
         """
-        off = wall_s - self._host.wall_time()
+        offset_s = wall_s - self._host.wall_time()
         supports_time_requests = release_of(version) >= TIME_REQUESTS_SINCE
         if supports_time_requests:
             self._clock.restart()
-        if not supports_time_requests or not -FAILURE_TIMEOUT_S <= off <= 0:
+        if not supports_time_requests or not -FAILURE_TIMEOUT_S <= offset_s <= 0:
             self._host.set_wall_time(wall_s)
-        if abs(off) > CLOCK_WARNING_S:
+        if abs(offset_s) > CLOCK_WARNING_S:
             self._host.log(
                 30,
-                f"this machine's clock is {abs(off):.0f} s {'behind' if off > 0 else 'ahead of'} "
+                f"this machine's clock is {abs(offset_s):.0f} s "
+                f"{'behind' if offset_s > 0 else 'ahead of'} "
                 f"that of the controller, node '{name}', which determines message expiry: "
                 "synchronize the clocks of all nodes",
             )
@@ -433,9 +434,9 @@ class Cluster:
         self.election.lacks_definitions = self.commits.log.known_version().is_same(NONE)
         self.election.tick(now, self.commits.admissible_nodes())
         self._request_time()
-        missed = self.election.unreachable_members(now)
-        if missed != self._unreachable:
-            self._unreachable = missed
+        unreachable = self.election.unreachable_members(now)
+        if unreachable != self._unreachable:
+            self._unreachable = unreachable
             for link in self.links.values():
                 self._send_unreachable(link)
         for link in self.links.values():

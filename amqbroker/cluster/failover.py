@@ -83,8 +83,8 @@ class Failover:
             self._moved[queue.id] = queue
             if led is not None:
                 self._stop_leading(queue)
-            for settled in self._new_leader.abandon(queue.id, placement.term):
-                self._claims.hold(settled)
+            for settlement in self._new_leader.abandon(queue.id, placement.term):
+                self._claims.hold(settlement)
             if self.is_leader(placement) and not self._mirrored.has_lost_replica(queue):
                 self._led.lead(queue, placement)
                 is_forced = self._nodes.own_id not in before.in_sync
@@ -160,9 +160,9 @@ class Failover:
     def _convert_to_mirror(self, queue: Queue) -> None:
         """Turn the queue's recovered messages into a mirror's replica."""
         for line in queue.lines():
-            copy = attach(line, None)
-            copy.begin([])
-            copy.step_down([])
+            replica = attach(line, None)
+            replica.begin([])
+            replica.step_down([])
 
     def queue_created(self, queue: Queue) -> None:
         """Set up a new queue. It is empty, so all its replicas start in sync."""
@@ -200,7 +200,7 @@ class Failover:
         Either its node continues as the leader, or a node that inherited its messages takes over.
         """
         if queue.role == ALONE:
-            held = self._held(queue)
+            held = self._held_entries(queue)
             for line in queue.lines():
                 attach(line, None).begin([entry for entry in held if entry.line is line])
             if self.is_leader(placement):
@@ -217,7 +217,7 @@ class Failover:
                 self._led.lead(queue, placement)
                 self._new_leader.begin(queue, placement.term, is_forced=True)
 
-    def _held(self, queue: Queue) -> list[QueueEntry]:
+    def _held_entries(self, queue: Queue) -> list[QueueEntry]:
         """Return the queue's messages that are neither ready nor settled."""
         found = [
             entry
@@ -233,7 +233,7 @@ class Failover:
 
     def _stop_leading(self, queue: Queue) -> None:
         """End this node's term as the leader of a queue."""
-        was_open = queue.role != ELSEWHERE
+        was_serving = queue.role != ELSEWHERE
         placement = queue.placement
         assert placement is not None, queue.name
         queue.role = ELSEWHERE
@@ -244,7 +244,7 @@ class Failover:
             # Skipped if this node leads the next term too, because peers would apply the notice to
             # that term.
             self._claims.stop_accepting_settlements(queue)
-        if was_open:
+        if was_serving:
             self._step_down(queue)
 
     def _step_down(self, queue: Queue) -> None:

@@ -102,7 +102,7 @@ class ClusterGateway(ClusterApi):
         # True until the first snapshot has been applied.
         self.awaits_first_snapshot = True
         self._position_advanced = False
-        self._calls: list[ControlMessage] = []
+        self._control_messages: list[ControlMessage] = []
         self._handlers = self._build_handlers()
 
     # Incoming messages.
@@ -119,7 +119,7 @@ class ClusterGateway(ClusterApi):
         elif kind == protocol.STATUS:
             self.statuses.update(node, read_status(body))
         elif kind >= protocol.CONTROL_REQUEST:
-            self._calls.append(ControlMessage(node, kind, body))
+            self._control_messages.append(ControlMessage(node, kind, body))
         else:
             handler = self._handlers.get(kind)
             if handler is not None:
@@ -227,8 +227,8 @@ class ClusterGateway(ClusterApi):
             # Delete the queue if it belonged to this node's previous process and the controller of
             # that time failed too, or if its owner disconnected before the declaration was
             # committed.
-            is_old = self.is_applying_snapshot and self.awaits_first_snapshot
-            if is_old or (queue.owner != 0 and queue.owner not in self._broker.clients):
+            is_stale = self.is_applying_snapshot and self.awaits_first_snapshot
+            if is_stale or (queue.owner != 0 and queue.owner not in self._broker.clients):
                 self.deletions.request(queue)
         self.loads.leader_changed("", queue.leader)
         self.failover.queue_created(queue)
@@ -267,7 +267,7 @@ class ClusterGateway(ClusterApi):
             led.refresh()
 
     def can_have_leader(self, queue: Queue) -> bool:
-        """Return whether a node with all of the queue's messages is a member."""
+        """Return whether some member has all of the queue's messages."""
         return self.forwarding.can_have_leader(queue)
 
     def await_mirrors(self, queue: Queue) -> None:
@@ -325,12 +325,12 @@ class ClusterGateway(ClusterApi):
     def accepts_publishes(self, queue: Queue) -> bool:
         """Return whether the queue can have a leader and has enough in-sync replicas."""
         placement = queue.placement
-        is_short = placement is not None and len(placement.in_sync) < required_in_sync(queue)
-        return not is_short and self.can_have_leader(queue)
+        has_too_few = placement is not None and len(placement.in_sync) < required_in_sync(queue)
+        return not has_too_few and self.can_have_leader(queue)
 
-    def check_commit(self, committer: Committer, questions: list[CommitPart]) -> None:
+    def check_commit(self, committer: Committer, parts: list[CommitPart]) -> None:
         """Ask the leaders of these queues whether a transaction can be committed."""
-        self.commit_checks.request(committer, questions)
+        self.commit_checks.request(committer, parts)
 
     def revoke(self, node: str, client_id: int, number: int, entries: list[QueueEntry]) -> None:
         """Notify a client's node that these deliveries, all from one queue, have timed out."""
@@ -395,9 +395,9 @@ class ClusterGateway(ClusterApi):
 
     def take_control_messages(self) -> list[ControlMessage]:
         """Return and clear the events queued for the I/O layer."""
-        calls = self._calls
-        self._calls = []
-        return calls
+        messages = self._control_messages
+        self._control_messages = []
+        return messages
 
     # Per-turn processing.
 
@@ -432,7 +432,7 @@ class ClusterGateway(ClusterApi):
         if self.nodes.is_controller:
             self.placements.tick(now)
         self.statuses.broadcast(
-            is_draining=self.is_draining, lacking=len(self.led.under_replicated)
+            is_draining=self.is_draining, under_replicated=len(self.led.under_replicated)
         )
 
     def end_turn(self) -> None:
@@ -442,24 +442,24 @@ class ClusterGateway(ClusterApi):
         self.cluster.end_turn(self._broker.now)
         # Lower the limit now, because the local disk may store this turn before the links are next
         # checked.
-        self.acked_position = min(self.acked_position, self._reached())
+        self.acked_position = min(self.acked_position, self._acked_up_to())
 
     def progress(self) -> bool:
         """Process acknowledgements from peers, and return whether waiting work can continue."""
         self._process_acks()
         before = self.acked_position
-        self.acked_position = self._reached()
+        self.acked_position = self._acked_up_to()
         if self.acked_position > before:
             remote_sessions.retry_bounced(self._broker)
         position_advanced, self._position_advanced = self._position_advanced, False
         return position_advanced or self.acked_position > before
 
-    def _reached(self) -> i64:
+    def _acked_up_to(self) -> i64:
         """Return the position up to which this node is not waiting for any peer."""
-        reached = min_position(POSITION_MAX, self.led.confirmed_up_to())
-        reached = min_position(reached, self.forwarding.acked_up_to())
-        reached = min_position(reached, self.deletions.completed_up_to())
-        return min_position(reached, self.cluster.commits.applied_up_to())
+        position = min_position(POSITION_MAX, self.led.confirmed_up_to())
+        position = min_position(position, self.forwarding.acked_up_to())
+        position = min_position(position, self.deletions.completed_up_to())
+        return min_position(position, self.cluster.commits.applied_up_to())
 
     def _process_acks(self) -> None:
         self.led.check_stored()
@@ -496,6 +496,6 @@ class ClusterGateway(ClusterApi):
         self.new_leader.link_changed(node)
         self.sessions.link_lost(node)
         self.statuses.update(node, None)
-        self._calls.append(ControlMessage(node, protocol.LINK_LOST, b""))
+        self._control_messages.append(ControlMessage(node, protocol.LINK_LOST, b""))
         # There may be a new controller by now.
         self.retry_waiting()

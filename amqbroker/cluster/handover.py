@@ -31,16 +31,16 @@ RESEND_INTERVAL_S: Final = 0.5
 
 @final
 class Handover:
-    """A handover in progress from node `before` to node `leader`.
+    """A handover in progress from node `old_leader` to node `leader`.
 
     The request is repeated because the old leader may miss it or have an outdated placement.
     """
 
     __slots__ = ("leader", "old_leader", "queue", "requested_at")
 
-    def __init__(self, queue: Queue, before: str, leader: str) -> None:
+    def __init__(self, queue: Queue, old_leader: str, leader: str) -> None:
         self.queue = queue
-        self.old_leader = before
+        self.old_leader = old_leader
         self.leader = leader
         self.requested_at = -RESEND_INTERVAL_S
 
@@ -76,14 +76,14 @@ class Handovers:
         self._loads = loads
         self._failover = failover
         # The handovers that this controller has started, by queue id.
-        self._moving: dict[int, Handover] = {}
-        self._resigned: dict[int, Resignation] = {}
+        self._handovers: dict[int, Handover] = {}
+        self._resignations: dict[int, Resignation] = {}
 
     # Controller side.
 
     def became_controller(self) -> None:
         """Forget the handovers of an earlier epoch."""
-        self._moving = {}
+        self._handovers = {}
 
     def rebalance(self) -> int:
         """Spread the leaders of replicated queues evenly, and return the number of queues to
@@ -116,29 +116,29 @@ class Handovers:
     def move(self, queue: Queue, leader: str) -> None:
         """Start handing a queue over to `leader`, which must be in sync."""
         placement = self._placements.latest(queue)
-        if placement is None or leader not in placement.in_sync or queue.id in self._moving:
+        if placement is None or leader not in placement.in_sync or queue.id in self._handovers:
             return
-        move = Handover(queue, placement.leader, leader)
-        self._moving[queue.id] = move
-        self._request_resignation(move, self._broker.now)
+        handover = Handover(queue, placement.leader, leader)
+        self._handovers[queue.id] = handover
+        self._request_resignation(handover, self._broker.now)
 
-    def _request_resignation(self, move: Handover, now: float) -> None:
+    def _request_resignation(self, handover: Handover, now: float) -> None:
         """Ask the old leader to resign, unless it has already been replaced."""
-        queue = move.queue
+        queue = handover.queue
         placement = self._placements.latest(queue)
-        if placement is None or placement.leader != move.old_leader or queue.deleted:
-            del self._moving[queue.id]
+        if placement is None or placement.leader != handover.old_leader or queue.deleted:
+            del self._handovers[queue.id]
             return
-        if now - move.requested_at < RESEND_INTERVAL_S:
+        if now - handover.requested_at < RESEND_INTERVAL_S:
             return
-        move.requested_at = now
-        if move.old_leader == self._nodes.own_id:
+        handover.requested_at = now
+        if handover.old_leader == self._nodes.own_id:
             self._resign(queue.id, placement.version)
             return
         packer = Packer()
         packer.number(queue.id)
         packer.number(placement.version)
-        self._nodes.send(move.old_leader, protocol.RESIGN, packer)
+        self._nodes.send(handover.old_leader, protocol.RESIGN, packer)
 
     def on_resigned(self, node: str, unpacker: Unpacker) -> None:
         """Appoint the next leader of a queue whose leader has resigned."""
@@ -151,17 +151,20 @@ class Handovers:
         placement = None if queue is None else self._placements.latest(queue)
         if queue is None or placement is None or placement.version != version:
             return
-        life_of = self._nodes.incarnation_of
-        eligible = [each for each in placement.in_sync if life_of(each) != 0]
+        incarnation_of = self._nodes.incarnation_of
+        eligible = [each for each in placement.in_sync if incarnation_of(each) != 0]
         if node != placement.leader or not eligible:
             return
-        move = self._moving.pop(queue_id, None)
-        wanted = "" if move is None else move.leader
-        if wanted not in eligible:
+        handover = self._handovers.pop(queue_id, None)
+        successor = "" if handover is None else handover.leader
+        if successor not in eligible:
             loads = self._loads.of(self._nodes.members())
-            wanted = self._placements.next_leader(eligible, node, loads)
+            successor = self._placements.next_leader(eligible, node, loads)
         self._placements.propose(
-            queue, placement.next(placement.in_sync, placement.replicas, wanted, life_of(wanted))
+            queue,
+            placement.next(
+                placement.in_sync, placement.replicas, successor, incarnation_of(successor)
+            ),
         )
 
     # Leader side.
@@ -183,27 +186,27 @@ class Handovers:
             return
         self._failover.stop_serving(queue)
         self._led.queues[queue.id].flush_for_handover()
-        self._resigned[queue.id] = Resignation(queue, placement)
+        self._resignations[queue.id] = Resignation(queue, placement)
 
     def tick(self, now: float) -> None:
         """Advance all handovers in progress."""
         if not self._nodes.is_controller:
-            self._moving = {}
-        for move in list(self._moving.values()):
-            self._request_resignation(move, now)
-        for queue_id, resigned in list(self._resigned.items()):
-            placement = resigned.queue.placement
+            self._handovers = {}
+        for handover in list(self._handovers.values()):
+            self._request_resignation(handover, now)
+        for queue_id, resignation in list(self._resignations.items()):
+            placement = resignation.queue.placement
             led = self._led.queues.get(queue_id)
-            if led is None or placement is None or placement.version != resigned.version:
-                del self._resigned[queue_id]
-                if led is not None and led.placement.term == resigned.term:
+            if led is None or placement is None or placement.version != resignation.version:
+                del self._resignations[queue_id]
+                if led is not None and led.placement.term == resignation.term:
                     # The placement changed within the same term, so the resignation still stands.
-                    self._resigned[queue_id] = Resignation(resigned.queue, led.placement)
-            elif now - resigned.sent_at >= RESEND_INTERVAL_S and led.has_stored(
+                    self._resignations[queue_id] = Resignation(resignation.queue, led.placement)
+            elif now - resignation.sent_at >= RESEND_INTERVAL_S and led.has_stored(
                 led.handover_position
             ):
-                resigned.sent_at = now
-                self._send_resigned(queue_id, resigned.version)
+                resignation.sent_at = now
+                self._send_resigned(queue_id, resignation.version)
 
     def _send_resigned(self, queue_id: i64, version: i64) -> None:
         if self._nodes.is_controller:

@@ -27,18 +27,18 @@ TICK_S: Final = 0.1
 class Identity:
     """The local node's member record and incarnation number."""
 
-    def __init__(self, member: Member, life: int) -> None:
+    def __init__(self, member: Member, incarnation: int) -> None:
         self.member = member
-        self.incarnation = life
+        self.incarnation = incarnation
 
 
 @final
 class Ticker(TimerTarget):
     """Runs the cluster's periodic work from a broker timer."""
 
-    def __init__(self, broker: Broker, others: ClusterGateway) -> None:
+    def __init__(self, broker: Broker, gateway: ClusterGateway) -> None:
         self._broker = broker
-        self._gateway = others
+        self._gateway = gateway
         self.on_timer(0, broker.now)
 
     def on_timer(self, kind: int, now: float) -> None:
@@ -55,23 +55,25 @@ def join(
 
     `numbers` holds the last publish numbers recovered from disk, by queue id and source.
     """
-    own, host = BrokerDefinitions(broker), BrokerHost(broker)
+    broker_definitions, host = BrokerDefinitions(broker), BrokerHost(broker)
     records = _records(broker)
-    log = DefinitionLog.recover(own, records)
+    log = DefinitionLog.recover(broker_definitions, records)
     election = Election(identity.member, identity.incarnation, saved_register(records), broker.now)
-    election.former_ids = former_ids(own, records, election.me, election.saved_register)
-    cluster = Cluster(Nodes(election), own, log, broker.journal, host)
-    others = ClusterGateway(broker, cluster, numbers)
-    own.gateway = host.gateway = others
-    broker.cluster = others
-    broker.turn.forwarder = others
+    election.former_ids = former_ids(
+        broker_definitions, records, election.me, election.saved_register
+    )
+    cluster = Cluster(Nodes(election), broker_definitions, log, broker.journal, host)
+    gateway = ClusterGateway(broker, cluster, numbers)
+    broker_definitions.gateway = host.gateway = gateway
+    broker.cluster = gateway
+    broker.turn.forwarder = gateway
     for queue in broker.all_queues():
         if is_shared(queue.name):
-            queue.role = ALONE if queue.leader in ("", others.node_id) else ELSEWHERE
+            queue.role = ALONE if queue.leader in ("", gateway.node_id) else ELSEWHERE
             broker.queues_by_id[queue.id] = queue
-            others.failover.queue_recovered(queue)
-    Ticker(broker, others)
-    return cluster, others
+            gateway.failover.queue_recovered(queue)
+    Ticker(broker, gateway)
+    return cluster, gateway
 
 
 def _records(broker: Broker) -> dict[str, bytes]:

@@ -82,7 +82,7 @@ class Settlement:
         self.term: i64 = 0
 
     def message_key(self) -> tuple[int, int]:
-        """Return the message's (line id, index)."""
+        """Return the (line id, index) pair that identifies the message."""
         return int(self.line_id), int(self.index)
 
     def pack(self, term: i64) -> Packer:
@@ -99,9 +99,9 @@ class Settlement:
         return packer
 
 
-def is_requeue(settled: Settlement) -> bool:
+def is_requeue(settlement: Settlement) -> bool:
     """Return whether the settlement requeues its message."""
-    return settled.outcome in (REQUEUE, FAIL)
+    return settlement.outcome in (REQUEUE, FAIL)
 
 
 def read_settlement(unpacker: Unpacker) -> Settlement:
@@ -164,8 +164,8 @@ class RemoteClaim:
         # no_ack, exclusive, priority, prefetch
         self.flags: list[int] = []
         self.arguments: Table = {}
-        has = unpacker.number()
-        if has & HAS_CONSUMER:
+        parts = unpacker.number()
+        if parts & HAS_CONSUMER:
             self.tag = unpacker.text()
             self.flags = [unpacker.number() for _ in range(4)]
             self.arguments = dict(decode_table(unpacker.blob(), 0))
@@ -175,7 +175,7 @@ class RemoteClaim:
         while unpacker.has_more():
             line_id = unpacker.number()
             self.message_keys.append((line_id, unpacker.number()))
-            if has & HAS_KEYS:
+            if parts & HAS_KEYS:
                 self.group_keys[self.message_keys[-1]] = unpacker.blob()
 
 
@@ -224,11 +224,11 @@ class NewLeader:
         if queue.deduplication is not None:
             queue.deduplication.abort_sync()
         for line in queue.lines():
-            copy = attach(line, None)
+            replica = attach(line, None)
             if not is_forced:
-                copy.truncate_at_gap()
-            copy.begin_term(term)
-            copy.replicator = queue.replicator
+                replica.truncate_at_gap()
+            replica.begin_term(term)
+            replica.replicator = queue.replicator
         self.starting[queue.id] = Takeover(queue, term, self._broker.now)
         self._led.queues[queue.id].is_starting = True
 
@@ -240,9 +240,9 @@ class NewLeader:
         self.starting.pop(queue_id, None)
         for own in self._local_claims.pop(queue_id, []):
             leader_changes.detach(own)
-        for place in list(self._claims):
-            if place[0] == queue_id and place[1] < term:
-                for claim in self._claims.pop(place):
+        for key in list(self._claims):
+            if key[0] == queue_id and key[1] < term:
+                for claim in self._claims.pop(key):
                     if term == NO_TERM:
                         self._cancel(claim)
         return self._settlements.pop(queue_id, [])
@@ -266,11 +266,11 @@ class NewLeader:
             return
         if queue_id not in self.starting and queue.role != ELSEWHERE:
             # The queue is already being served, so this claim follows a link reset.
-            places = self._recover(
+            entries = self._reclaim(
                 queue, node, claim.client_id, claim.channel_number, claim.message_keys
             )
-            self._apply_remote_claim(queue, claim, places)
-            for entry in places.values():
+            self._apply_remote_claim(queue, claim, entries)
+            for entry in entries.values():
                 queue.requeue([entry], True)
             queue.wake()
             return
@@ -281,50 +281,55 @@ class NewLeader:
 
     def on_settle(self, node: str, unpacker: Unpacker) -> None:
         """Settle a message on behalf of a remote client."""
-        settled = read_settlement(unpacker)
+        settlement = read_settlement(unpacker)
         # Earlier releases do not send the term.
-        self.settle(node, settled, unpacker.number() if unpacker.has_more() else NO_TERM)
+        self.settle(node, settlement, unpacker.number() if unpacker.has_more() else NO_TERM)
 
-    def settle(self, node: str, settled: Settlement, term: i64 = NO_TERM) -> None:
+    def settle(self, node: str, settlement: Settlement, term: i64 = NO_TERM) -> None:
         """Settle a message that an earlier leader delivered to a client of `node`."""
-        queue = self._broker.queues_by_id.get(settled.queue_id)
+        queue = self._broker.queues_by_id.get(settlement.queue_id)
         if queue is None:
             return
         if queue.role == ELSEWHERE:
             placement = queue.placement
             if queue.id in self.starting or placement is None or term > placement.term:
-                settled.term = 0 if term == NO_TERM else term
-                self._settlements.setdefault(int(settled.queue_id), []).append(settled)
+                settlement.term = 0 if term == NO_TERM else term
+                self._settlements.setdefault(int(settlement.queue_id), []).append(settlement)
             else:
                 # The peer does not know the next leader yet, and must resend the settlement to it.
                 send_settlements_ignored(self._nodes.links[node], queue)
             return
-        proxy = self._sessions.proxy(node, settled.client_id)
-        channel = None if proxy is None else proxy.channels.get(settled.channel_number)
-        place = settled.message_key()
-        tag = None if channel is None else channel.claimed.pop(place, None)
+        proxy = self._sessions.proxy(node, settlement.client_id)
+        channel = None if proxy is None else proxy.channels.get(settlement.channel_number)
+        key = settlement.message_key()
+        tag = None if channel is None else channel.claimed.pop(key, None)
         if channel is not None and tag is not None:
             entry = channel.unacked.take(tag)
             if entry is not None:
-                settling.apply_outcome(channel, [entry], settled.outcome)
+                settling.apply_outcome(channel, [entry], settlement.outcome)
             return
         # The link broke after the client settled the message.
-        found = self._recover(queue, node, settled.client_id, settled.channel_number, [place])
+        found = self._reclaim(queue, node, settlement.client_id, settlement.channel_number, [key])
         for entry in found.values():
-            _apply_outcome(queue, entry, settled.outcome)
+            _apply_outcome(queue, entry, settlement.outcome)
 
-    def _recover(
-        self, queue: Queue, node: str, client_id: int, number: int, places: list[tuple[int, int]]
+    def _reclaim(
+        self,
+        queue: Queue,
+        node: str,
+        client_id: int,
+        number: int,
+        message_keys: list[tuple[int, int]],
     ) -> dict[tuple[int, int], QueueEntry]:
         """Take back the messages that a channel held when its link broke.
 
         If the reservation has expired, they are ready again or have been delivered to other
         consumers.
         """
-        found = self._sessions.reservations.take(node, client_id, number, places)
+        found = self._sessions.reservations.take(node, client_id, number, message_keys)
         # A queue without terms may have reused an index after a restart.
         if queue.placement is not None:
-            found.update(_take_available(queue, [place for place in places if place not in found]))
+            found.update(_take_available(queue, [key for key in message_keys if key not in found]))
         return found
 
     def _cancel(self, claim: RemoteClaim) -> None:
@@ -349,44 +354,44 @@ class NewLeader:
 
     def applied(self, version: Version) -> None:
         """Record the just-applied definitions version for the takeovers that it started."""
-        for start in self.starting.values():
-            if start.version is None:
-                start.version = version
+        for takeover in self.starting.values():
+            if takeover.version is None:
+                takeover.version = version
 
     def serve_ready_queues(self) -> None:
         """Start serving the queues for which all nodes have sent their claims."""
-        for start in list(self.starting.values()):
-            if start.version is not None and self._has_all_claims(start, start.version):
-                self._serve(start)
+        for takeover in list(self.starting.values()):
+            if takeover.version is not None and self._has_all_claims(takeover, takeover.version):
+                self._serve(takeover)
 
-    def _has_all_claims(self, start: Takeover, version: Version) -> bool:
+    def _has_all_claims(self, takeover: Takeover, version: Version) -> bool:
         # If only one worker may process a message, wait as long as a reservation would last.
-        is_exclusive = start.queue.groups is not None or start.queue.consumers.single_active
+        is_exclusive = takeover.queue.groups is not None or takeover.queue.consumers.single_active
         timeout_s = RESERVATION_TIMEOUT_S if is_exclusive else FAILURE_TIMEOUT_S
         for node in self._nodes.members():
             if node == self._nodes.own_id:
                 continue
             if self._nodes.link_to(node) is None:
                 # Wait only a limited time for an unreachable node.
-                if self._broker.now - start.began_at < timeout_s:
+                if self._broker.now - takeover.began_at < timeout_s:
                     return False
             elif self._claims_complete.get(node, NONE).is_before(version):
                 return False
         return True
 
-    def _serve(self, start: Takeover) -> None:
-        queue = start.queue
+    def _serve(self, takeover: Takeover) -> None:
+        queue = takeover.queue
         assert queue.role == ELSEWHERE, "the queue is already being served"
         del self.starting[queue.id]
         self._led.queues[queue.id].is_starting = False
-        claims = self._claims.pop((int(queue.id), int(start.term)), [])
+        claims = self._claims.pop((int(queue.id), int(takeover.term)), [])
         own = self._local_claims.pop(int(queue.id), [])
         # If one client requeued a message and another finished it, the requeue came first. Let the
         # final outcome win.
-        settled = sorted(self._settlements.pop(int(queue.id), []), key=is_requeue)
-        _remove_settled(own, claims, settled)
+        settlements = sorted(self._settlements.pop(int(queue.id), []), key=is_requeue)
+        _remove_settled(own, claims, settlements)
         held: dict[int, list[int]] = {}
-        for each in settled:
+        for each in settlements:
             held.setdefault(int(each.line_id), []).append(int(each.index))
         for claim in own:
             for entry in claim.deliveries:
@@ -394,23 +399,25 @@ class NewLeader:
         for remote in claims:
             for line_id, index in remote.message_keys:
                 held.setdefault(line_id, []).append(index)
-        places: dict[tuple[int, int], QueueEntry] = {}
+        entries: dict[tuple[int, int], QueueEntry] = {}
         for line in queue.lines():
-            found = attach(line, queue.replicator).promote(start.term, held.get(int(line.id), []))
+            found = attach(line, queue.replicator).promote(
+                takeover.term, held.get(int(line.id), [])
+            )
             for index, entry in found.items():
-                places[(int(line.id), index)] = entry
+                entries[(int(line.id), index)] = entry
         queue.role = LEADER
         self._led.queues[queue.id].commit_inherited()
         for claim in own:
-            leader_changes.restore_claim(claim, places)
+            leader_changes.restore_claim(claim, entries)
         for remote in claims:
-            self._apply_remote_claim(queue, remote, places)
+            self._apply_remote_claim(queue, remote, entries)
         # An entry is None if another client has claimed the message since.
-        done = [places.pop(each.message_key(), None) for each in settled]
+        done = [entries.pop(each.message_key(), None) for each in settlements]
         _restore_active_consumer(queue)
-        for entry in places.values():
+        for entry in entries.values():
             entry.line.put_back([entry])
-        for each, settled_entry in zip(settled, done, strict=True):
+        for each, settled_entry in zip(settlements, done, strict=True):
             if settled_entry is not None:
                 _apply_outcome(queue, settled_entry, each.outcome)
         assert queue.vhost is not None, queue.name
@@ -422,7 +429,7 @@ class NewLeader:
         remote_sessions.retry_waiting(self._broker)
 
     def _apply_remote_claim(
-        self, queue: Queue, claim: RemoteClaim, places: dict[tuple[int, int], QueueEntry]
+        self, queue: Queue, claim: RemoteClaim, entries: dict[tuple[int, int], QueueEntry]
     ) -> None:
         """Attach a remote client's claimed consumer and messages to its proxy."""
         proxy = self._sessions.proxy(claim.node, claim.client_id)
@@ -449,40 +456,44 @@ class NewLeader:
                 claim.node, claim.client_id, claim.channel_number, consumer
             )
         refused: list[tuple[int, int]] = []
-        for place in claim.message_keys:
-            entry = places.pop(place, None)
+        for key in claim.message_keys:
+            entry = entries.pop(key, None)
             if entry is None:
-                refused.append(place)
+                refused.append(key)
                 continue
             tag = channel.next_delivery_tag
             channel.next_delivery_tag = tag + 1
             entry.delivery_tag = tag
             entry.consumer = consumer
             channel.unacked.add(entry)
-            channel.claimed[place] = int(tag)
+            channel.claimed[key] = int(tag)
             queue.add_unacked(entry)
             if queue.groups is not None:
-                queue.groups.assign_slot(entry, claim.group_keys.get(place, NO_KEY))
+                queue.groups.assign_slot(entry, claim.group_keys.get(key, NO_KEY))
             if consumer is not None:
                 consumer.unacked += 1
         watch_claim(channel, queue, consumer)
         if refused:
             # A claim can be repeated, so do not revoke messages that the channel already holds.
             held = {(int(entry.queue_id), int(entry.index)) for entry in channel.held()}
-            lost = [(0, place[0], place[1]) for place in refused if place not in held]
+            lost = [(0, key[0], key[1]) for key in refused if key not in held]
             self._sessions.revoke(claim.node, claim.client_id, claim.channel_number, queue, lost)
 
 
 def _revoke_ungranted(claim: Claim) -> None:
     """Revoke the deliveries of a local claim that were not granted."""
     tags = {int(entry.delivery_tag) for entry in claim.deliveries}
-    left = [entry for entry in claim.channel.held() if entry.file == ON_REMOTE_NODE]
-    revoked.drop_deliveries(claim.channel, [entry for entry in left if entry.delivery_tag in tags])
+    remote = [entry for entry in claim.channel.held() if entry.file == ON_REMOTE_NODE]
+    revoked.drop_deliveries(
+        claim.channel, [entry for entry in remote if entry.delivery_tag in tags]
+    )
 
 
-def _remove_settled(own: list[Claim], claims: list[RemoteClaim], settled: list[Settlement]) -> None:
+def _remove_settled(
+    own: list[Claim], claims: list[RemoteClaim], settlements: list[Settlement]
+) -> None:
     """Remove from the claims all messages that the same clients have since settled."""
-    done = {(each.client_id, each.channel_number, each.message_key()) for each in settled}
+    done = {(each.client_id, each.channel_number, each.message_key()) for each in settlements}
     for claim in own:
         client_id, number = int(claim.channel.client.id), int(claim.channel.number)
         claim.deliveries = [
@@ -492,25 +503,25 @@ def _remove_settled(own: list[Claim], claims: list[RemoteClaim], settled: list[S
         ]
     for remote in claims:
         remote.message_keys = [
-            place
-            for place in remote.message_keys
-            if (remote.client_id, remote.channel_number, place) not in done
+            key
+            for key in remote.message_keys
+            if (remote.client_id, remote.channel_number, key) not in done
         ]
 
 
 def _take_available(
-    queue: Queue, places: list[tuple[int, int]]
+    queue: Queue, message_keys: list[tuple[int, int]]
 ) -> dict[tuple[int, int], QueueEntry]:
     """Remove and return those of the given messages that are ready or waiting for a retry."""
     found: dict[tuple[int, int], QueueEntry] = {}
     retries = queue.retries
     if retries is not None:
-        for place in places:
-            waiting = retries.pick(place[0], place[1])
+        for key in message_keys:
+            waiting = retries.pick(key[0], key[1])
             if waiting is not None:
-                found[place] = waiting
+                found[key] = waiting
     for line in queue.lines():
-        for line_id, index in places:
+        for line_id, index in message_keys:
             entry = line.ready.pick(index) if line_id == line.id and line.is_loaded() else None
             if entry is not None:
                 found[(line_id, index)] = entry

@@ -37,10 +37,10 @@ class CapacityCheck(Committer):
     reply arrives.
     """
 
-    def __init__(self, broker: Broker, question: CommitPart) -> None:
+    def __init__(self, broker: Broker, part: CommitPart) -> None:
         super().__init__(NO_PUBLISHER, 0)
         self._broker = broker
-        self.request = question
+        self.request = part
         self.verdict: int | None = None
         self.is_used = False
         self.answered_at = 0.0
@@ -98,16 +98,16 @@ class CapacityChecks:
         if last is not None:
             if last.verdict is None:
                 return 0
-            asked = last.request.messages
-            if last.verdict == ACCEPTED and not last.is_used and asked[0] is messages[0]:
+            requested = last.request.messages
+            if last.verdict == ACCEPTED and not last.is_used and requested[0] is messages[0]:
                 last.is_used = True
-                return len(asked)
+                return len(requested)
         if not self._forwarding.has_unsent(queue):
-            question = CommitPart(queue)
-            question.messages = messages if last is None else messages[: last.next_batch_size()]
-            check = CapacityCheck(self._broker, question)
+            part = CommitPart(queue)
+            part.messages = messages if last is None else messages[: last.next_batch_size()]
+            check = CapacityCheck(self._broker, part)
             self._last[queue.id] = check
-            self._checks.request(check, [question])
+            self._checks.request(check, [part])
         return 0
 
     def tick(self, now: float) -> None:

@@ -22,9 +22,9 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import CommitPart, Committer
 from amqbroker.message import Message
 from amqbroker.queues.placement import ELSEWHERE
-from amqbroker.queues.queue import Queue
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.commit_checks import can_accept_all, exempt_from_timeout
+from amqbroker.sessions.remote_sessions import term_of
 from amqbroker.sessions.transaction_buffer import ACCEPTED, DELIVERY_REVOKED, QUEUE_FULL, UNDECIDED
 
 
@@ -36,9 +36,9 @@ class PendingCheck:
     not replied.
     """
 
-    def __init__(self, committer: Committer, questions: list[CommitPart]) -> None:
+    def __init__(self, committer: Committer, parts: list[CommitPart]) -> None:
         self.committer = committer
-        self.leaders = [(each.queue, each.queue.leader) for each in questions]
+        self.leaders = [(each.queue, each.queue.leader) for each in parts]
         self.awaited = {node: True for _, node in self.leaders}
         self.must_retry = False
 
@@ -62,23 +62,23 @@ class CommitChecks:
 
     # Commits of local clients.
 
-    def request(self, committer: Committer, questions: list[CommitPart]) -> None:
+    def request(self, committer: Committer, parts: list[CommitPart]) -> None:
         """Send each leader the checks for its queues. If there are none, retry the commit at the
         next tick.
         """
         self._number += 1
-        check = PendingCheck(committer, questions)
+        check = PendingCheck(committer, parts)
         self._checks[self._number] = check
-        if not questions or any(self._nodes.link_to(node) is None for node in check.awaited):
+        if not parts or any(self._nodes.link_to(node) is None for node in check.awaited):
             check.must_retry = True
             return
         for node in check.awaited:
             packer = Packer()
             for number in (self._number, committer.client_id, committer.channel_number):
                 packer.number(number)
-            for question in questions:
-                if question.queue.leader == node:
-                    _pack(packer, question)
+            for part in parts:
+                if part.queue.leader == node:
+                    _pack(packer, part)
             self._nodes.send(node, protocol.CHECK_COMMIT, packer)
 
     def on_checked(self, node: str, unpacker: Unpacker) -> None:
@@ -129,7 +129,7 @@ class CommitChecks:
             term = unpacker.number()
             tags.extend(_read_tags(unpacker, channel))
             messages = _read_messages(unpacker)
-            if queue is None or queue.role == ELSEWHERE or _term_of(queue) != term:
+            if queue is None or queue.role == ELSEWHERE or term_of(queue) != term:
                 return UNDECIDED
             if not can_accept_all(queue, messages):
                 return QUEUE_FULL
@@ -137,21 +137,17 @@ class CommitChecks:
         return ACCEPTED if is_held else DELIVERY_REVOKED
 
 
-def _term_of(queue: Queue) -> int:
-    return 0 if queue.placement is None else int(queue.placement.term)
-
-
-def _pack(packer: Packer, question: CommitPart) -> None:
-    queue = question.queue
+def _pack(packer: Packer, part: CommitPart) -> None:
+    queue = part.queue
     packer.number(queue.id)
-    packer.number(_term_of(queue))
-    packer.number(len(question.deliveries))
-    for entry in question.deliveries:
+    packer.number(term_of(queue))
+    packer.number(len(part.deliveries))
+    for entry in part.deliveries:
         for number in (entry.deliveries, entry.queue_id, entry.index):
             packer.number(number)
     reads_headers = queue.deduplication is not None or queue.groups is not None
-    packer.number(len(question.messages))
-    for message in question.messages:
+    packer.number(len(part.messages))
+    for message in part.messages:
         packer.number(len(message.body))
         packer.blob(message.header if reads_headers else b"")
 
@@ -165,9 +161,9 @@ def _read_tags(unpacker: Unpacker, channel: Channel | None) -> list[int]:
     tags: list[int] = []
     for _ in range(unpacker.number()):
         tag = unpacker.number()
-        place = (unpacker.number(), unpacker.number())
+        message_key = (unpacker.number(), unpacker.number())
         if tag == 0 and channel is not None:
-            tag = channel.claimed.get(place, 0)
+            tag = channel.claimed.get(message_key, 0)
         tags.append(tag)
     return tags
 

@@ -71,7 +71,7 @@ class Forwarding(ReplicaCountListener):
         # The source id of this node's publishes.
         self._own_source: i64 = source_id(nodes.own_id, nodes.election.incarnation)
         # The buffered publishes for each leader, including this node.
-        self._outgoing: dict[str, PublishBuffer] = {}
+        self._buffers: dict[str, PublishBuffer] = {}
         self._number: i64 = 0
         # The locally led queues with deferred local publishes, which new ones must not overtake.
         self._deferred_queues: dict[int, bool] = {}
@@ -98,75 +98,75 @@ class Forwarding(ReplicaCountListener):
         if turn.limits_checked:
             flags |= CAPACITY_CHECKED
         pending = PendingPublish(self._number, queue, message, flags, position, publisher, sequence)
-        outgoing = self._buffer_for(queue.leader)
+        buffer = self._buffer_for(queue.leader)
         if queue.leader != self._nodes.own_id:
-            outgoing.add(self._nodes.link_to(queue.leader), pending, position)
+            buffer.add(self._nodes.link_to(queue.leader), pending, position)
             self._needs_resend = self._needs_resend or pending.sent_at > position
         elif not self._accepts_publishes(queue) or queue.id in self._deferred_queues:
             # Buffer the publish until the leader is known and earlier publishes have been admitted.
-            outgoing.add(None, pending, position)
+            buffer.add(None, pending, position)
         else:
-            taken = self._admit_local(pending, position)
-            if taken == REFUSED:
+            result = self._admit_local(pending, position)
+            if result == REFUSED:
                 return REFUSED
-            if taken == DUPLICATE and not self._broker.journal.awaits_turn:
+            if result == DUPLICATE and not self._broker.journal.awaits_turn:
                 # No mirror is involved, and the current position may stay unwritten for a long
                 # time.
                 return self._broker.journal.barrier_position()
-            outgoing.add(None, pending, position)
+            buffer.add(None, pending, position)
         return position
 
     def _admit_local(self, pending: PendingPublish, position: i64) -> i64:
         source = self._own_source
         publisher = NO_PUBLISHER if pending.publisher is None else pending.publisher.client_id
-        taken = self._admit(
+        result = self._admit(
             pending.queue, pending.message, source, pending.number, pending.flags, publisher
         )
-        if taken == DEFERRED:
+        if result == DEFERRED:
             self._deferred_queues[pending.queue.id] = True
             self._needs_resend = True
         else:
             pending.sent_at = position
-        return taken
+        return result
 
     def _buffer_for(self, node: str) -> PublishBuffer:
-        found = self._outgoing.get(node)
+        found = self._buffers.get(node)
         if found is None:
             found = PublishBuffer()
-            self._outgoing[node] = found
+            self._buffers[node] = found
         return found
 
     def leaders_changed(self, queues: dict[int, Queue]) -> None:
         """Resend the unacknowledged publishes for these queues to their new leaders."""
         moved: dict[str, list[PendingPublish]] = {}
-        for outgoing in self._outgoing.values():
-            for pending in outgoing.take(queues):
+        for buffer in self._buffers.values():
+            for pending in buffer.take(queues):
                 if pending.queue.deleted:
                     if pending.is_detached and pending.publisher is not None:
                         pending.publisher.accepted(pending.sequence)
                     continue
                 moved.setdefault(pending.queue.leader, []).append(pending)
-        for node, taken in moved.items():
-            self._buffer_for(node).put(taken)
+        for node, publishes in moved.items():
+            self._buffer_for(node).put(publishes)
             self.resend(node)
 
     def forget(self, queue: Queue) -> None:
         """Forget a deleted queue, and release its publishes that were waiting for more replicas."""
-        for node, outgoing in self._outgoing.items():
+        for node, buffer in self._buffers.items():
             self.set_too_few_replicas(node, queue.id, has_few=False)
-            outgoing.forget(queue.id)
+            buffer.forget(queue.id)
         for incoming in self._incoming.values():
             incoming.started_queues.pop(queue.id, None)
 
     def resend(self, node: str) -> None:
         """Send or resend all outstanding publishes to the leader `node`."""
-        outgoing = self._outgoing.get(node)
-        if outgoing is None:
+        buffer = self._buffers.get(node)
+        if buffer is None:
             return
         position = self._broker.journal.position
         if node == self._nodes.own_id:
             self._deferred_queues = {}
-            for pending in list(outgoing.pending):
+            for pending in list(buffer.pending):
                 if pending.queue.id in self._deferred_queues or pending.is_refused:
                     continue
                 if pending.sent_at > position and self._accepts_publishes(pending.queue):
@@ -181,52 +181,52 @@ class Forwarding(ReplicaCountListener):
             return
         link = self._nodes.link_to(node)
         if link is not None:
-            outgoing.resend(link, position)
+            buffer.resend(link, position)
 
     def tick(self, now: float) -> None:
         """Resend publishes that leaders did not accept, and refuse those whose queues cannot get a
         leader.
         """
-        for outgoing in self._outgoing.values():
-            outgoing.check_progress(now)
+        for buffer in self._buffers.values():
+            buffer.check_progress(now)
         if not self._needs_resend:
             return
         self._needs_resend = False
-        for node, outgoing in self._outgoing.items():
-            for pending in outgoing.pending:
+        for node, buffer in self._buffers.items():
+            for pending in buffer.pending:
                 if pending.publisher is None and pending.queue.role != ELSEWHERE:
                     continue
                 if not pending.is_refused and not self.can_have_leader(pending.queue):
                     pending.is_refused = True
                     self._refuse(pending)
             # Free refused publishes now, because this leader may be absent for a long time.
-            outgoing.drop_refused()
+            buffer.drop_refused()
             self.resend(node)
             self._needs_resend = self._needs_resend or any(
-                pending.sent_at > self._broker.journal.position for pending in outgoing.pending
+                pending.sent_at > self._broker.journal.position for pending in buffer.pending
             )
 
     def acknowledge(self, node: str, position: i64) -> None:
         """Drop the publishes that `node` has acknowledged, up to our `position`."""
-        outgoing = self._outgoing.get(node)
-        if outgoing is not None:
-            outgoing.acknowledge(position)
+        buffer = self._buffers.get(node)
+        if buffer is not None:
+            buffer.acknowledge(position)
 
     def resume(self, link: Link) -> None:
-        """Resume queues that were paused after a refusal, once their leader has seen enough."""
-        outgoing = self._outgoing.get(link.id)
-        if outgoing is not None:
-            outgoing.resume(link, self._broker.journal.position)
+        """Resume the queues that a refusal paused, once the leader has seen the pause position."""
+        buffer = self._buffers.get(link.id)
+        if buffer is not None:
+            buffer.resume(link, self._broker.journal.position)
 
     def acked_up_to(self) -> i64:
         """Return the position up to which leaders have acknowledged all publishes, or -1 for no
         limit.
         """
         limit: i64 = -1
-        for outgoing in self._outgoing.values():
-            awaited = outgoing.acked_up_to()
-            if awaited >= 0 and (limit < 0 or awaited < limit):
-                limit = awaited
+        for buffer in self._buffers.values():
+            acked = buffer.acked_up_to()
+            if acked >= 0 and (limit < 0 or acked < limit):
+                limit = acked
         return limit
 
     def has_unsent(self, queue: Queue) -> bool:
@@ -235,23 +235,23 @@ class Forwarding(ReplicaCountListener):
 
     def is_buffer_full(self) -> bool:
         """Return whether so many publishes are buffered that publishers must pause."""
-        return any(outgoing.bytes > BUFFERED_BYTES_MAX for outgoing in self._outgoing.values())
+        return any(buffer.bytes > BUFFERED_BYTES_MAX for buffer in self._buffers.values())
 
     def on_publish_refused(self, node: str, unpacker: Unpacker) -> None:
         """Handle a leader's refusal of a publish."""
         number, queue_id = unpacker.number(), unpacker.number()
-        outgoing, link = self._outgoing.get(node), self._nodes.link_to(node)
-        if outgoing is not None and link is not None:
+        buffer, link = self._buffers.get(node), self._nodes.link_to(node)
+        if buffer is not None and link is not None:
             position = self._broker.journal.position
-            pending = outgoing.mark_refused(link, number, queue_id, position)
+            pending = buffer.mark_refused(link, number, queue_id, position)
             if pending is not None:
                 self._refuse(pending)
 
     def on_resend_required(self, node: str, unpacker: Unpacker) -> None:
         """Mark a queue's publishes for resending, because `node` is not, or not yet, its leader."""
-        outgoing = self._outgoing.get(node)
-        if outgoing is not None:
-            outgoing.mark_for_resend(unpacker.number())
+        buffer = self._buffers.get(node)
+        if buffer is not None:
+            buffer.mark_for_resend(unpacker.number())
             self._needs_resend = True
 
     def on_too_few_replicas(self, node: str, unpacker: Unpacker) -> None:
@@ -263,9 +263,9 @@ class Forwarding(ReplicaCountListener):
         """Hold back or release the confirms for a queue, depending on whether it has too few
         replicas.
         """
-        outgoing = self._outgoing.get(node)
-        if outgoing is not None:
-            for pending in outgoing.set_too_few_replicas(queue_id, has_few):
+        buffer = self._buffers.get(node)
+        if buffer is not None:
+            for pending in buffer.set_too_few_replicas(queue_id, has_few):
                 self._refuse(pending)
 
     def _refuse(self, pending: PendingPublish) -> None:
@@ -278,7 +278,7 @@ class Forwarding(ReplicaCountListener):
     # Leaders.
 
     def can_have_leader(self, queue: Queue) -> bool:
-        """Return whether a node with all of the queue's messages is a member.
+        """Return whether some member has all of the queue's messages.
 
         A node that has not read the register yet assumes so.
         """
@@ -305,9 +305,9 @@ class Forwarding(ReplicaCountListener):
     def link_lost(self, node: str) -> None:
         """Discard the state of publishes from `node`, and mark those sent to it for resending."""
         self._incoming.pop(node, None)
-        outgoing = self._outgoing.get(node)
-        if outgoing is not None:
-            outgoing.link_lost()
+        buffer = self._buffers.get(node)
+        if buffer is not None:
+            buffer.link_lost()
             self._needs_resend = True
 
     # Incoming publishes.
@@ -318,21 +318,23 @@ class Forwarding(ReplicaCountListener):
         if incoming is None:
             incoming = IncomingPublishes(self._source_of(node))
             self._incoming[node] = incoming
-        arrived = read_publish(body, incoming.last_message)
-        incoming.last_message = arrived.message
-        queue = self._broker.queues_by_id.get(arrived.queue_id)
+        publish = read_publish(body, incoming.last_message)
+        incoming.last_message = publish.message
+        queue = self._broker.queues_by_id.get(publish.queue_id)
         if queue is None:
             # The queue was deleted, so publishes in flight to it are dropped.
             return
-        begun = incoming.started_queues
-        if arrived.flags & OLDEST != 0:
-            begun[arrived.queue_id] = True
+        started = incoming.started_queues
+        if publish.flags & OLDEST != 0:
+            started[publish.queue_id] = True
         if not self._accepts_publishes(queue):
-            begun.pop(arrived.queue_id, None)
-        if begun.get(arrived.queue_id, False):
-            self._admit_remote(node, incoming, queue, arrived)
-        elif arrived.queue_id in begun and arrived.flags & (IGNORE_LIMITS | CAPACITY_CHECKED) == 0:
-            self._send(node, protocol.PUBLISH_REFUSED, arrived.number, queue.id)
+            started.pop(publish.queue_id, None)
+        if started.get(publish.queue_id, False):
+            self._admit_remote(node, incoming, queue, publish)
+        elif (
+            publish.queue_id in started and publish.flags & (IGNORE_LIMITS | CAPACITY_CHECKED) == 0
+        ):
+            self._send(node, protocol.PUBLISH_REFUSED, publish.number, queue.id)
         else:
             self._send(node, protocol.RESEND_REQUIRED, queue.id)
 
@@ -347,8 +349,8 @@ class Forwarding(ReplicaCountListener):
     def stop_accepting(self, queue: Queue) -> None:
         """Stop accepting publishes for a queue that is moving to another leader.
 
-        Senders are told to resend, so that they do not consider publishes done that the next leader
-        lacks.
+        Senders are asked to resend. Otherwise they would consider publishes complete that the next
+        leader does not have.
         """
         for node, incoming in self._incoming.items():
             if queue.id in incoming.started_queues:
@@ -356,23 +358,23 @@ class Forwarding(ReplicaCountListener):
                 self._send(node, protocol.RESEND_REQUIRED, queue.id)
 
     def _admit_remote(
-        self, node: str, incoming: IncomingPublishes, queue: Queue, arrived: ForwardedPublish
+        self, node: str, incoming: IncomingPublishes, queue: Queue, publish: ForwardedPublish
     ) -> None:
-        message = arrived.message
+        message = publish.message
         flags = flags_of(message.header)
         if flags & EXPIRATION != 0:
             queue.expect_expiry()
         if flags & HEADERS != 0 and has_bcc(message.header):
             queue.expect_bcc()
-        source, number = incoming.source, arrived.number
-        taken = self._admit(queue, message, source, number, arrived.flags, NO_PUBLISHER)
-        if taken == REFUSED:
-            incoming.started_queues[arrived.queue_id] = False
-            self._send(node, protocol.PUBLISH_REFUSED, arrived.number, queue.id)
-        elif taken == DEFERRED:
-            del incoming.started_queues[arrived.queue_id]
+        source, number = incoming.source, publish.number
+        result = self._admit(queue, message, source, number, publish.flags, NO_PUBLISHER)
+        if result == REFUSED:
+            incoming.started_queues[publish.queue_id] = False
+            self._send(node, protocol.PUBLISH_REFUSED, publish.number, queue.id)
+        elif result == DEFERRED:
+            del incoming.started_queues[publish.queue_id]
             self._send(node, protocol.RESEND_REQUIRED, queue.id)
-        elif arrived.flags & RESENT != 0 and self._led.has_too_few_replicas(queue):
+        elif publish.flags & RESENT != 0 and self._led.has_too_few_replicas(queue):
             # This is a resend, so the sender may have missed the report of too few replicas.
             self._send(node, protocol.TOO_FEW_REPLICAS, queue.id, 1)
 
@@ -381,7 +383,7 @@ class Forwarding(ReplicaCountListener):
     ) -> i64:
         """Add a publish to a locally led queue, unless it is a duplicate.
 
-        Return the position to wait for, or REFUSED, `DEFERRED` or DUPLICATE.
+        Return the position to wait for, or REFUSED, DEFERRED or DUPLICATE.
         """
         # A first attempt from a local client cannot be a duplicate.
         is_new = publisher != NO_PUBLISHER and flags & RESENT == 0
@@ -406,7 +408,7 @@ class Forwarding(ReplicaCountListener):
             return _duplicate(led)
         self._led.source = source
         self._led.number = number
-        room_was_known = queue.turn.limits_checked
+        limits_were_checked = queue.turn.limits_checked
         queue.turn.limits_checked = flags & CAPACITY_CHECKED != 0
         if queue.role == ELSEWHERE:
             # The queue is not being served yet, because claims are still outstanding.
@@ -420,7 +422,7 @@ class Forwarding(ReplicaCountListener):
             position = queue.publish(message, publisher)
         if position != REFUSED and flags & RESENT != 0 and queue.role != ELSEWHERE:
             queue.mark_redelivered(message)
-        queue.turn.limits_checked = room_was_known
+        queue.turn.limits_checked = limits_were_checked
         self._led.source = 0
         self._led.number = 0
         if position != REFUSED:

@@ -114,9 +114,9 @@ class PendingPublish:
         return True
 
 
-def number_of(kept: PendingPublish) -> int:
+def number_of(publish: PendingPublish) -> int:
     """Return the sort key of a publish. Numbers and positions increase in the same order."""
-    return kept.number
+    return publish.number
 
 
 @final
@@ -143,26 +143,26 @@ class PublishBuffer:
         # The last message sent on the link, for SAME_MESSAGE.
         self._last_message: Message | None = None
 
-    def add(self, link: Link | None, kept: PendingPublish, position: i64) -> None:
+    def add(self, link: Link | None, publish: PendingPublish, position: i64) -> None:
         """Buffer a publish, and send it unless there is no link or older publishes are still
         unsent.
         """
         # Acknowledgements are cumulative, so the buffer must be ordered by both number and
         # position.
-        assert not self.pending or self.pending[-1].number < kept.number, kept.number
+        assert not self.pending or self.pending[-1].number < publish.number, publish.number
         assert not self.pending or self.pending[-1].position <= position, position
-        self.pending.append(kept)
-        self.bytes += kept.message.cost
-        if link is not None and kept.queue.id not in self._held_back:
-            self._send(link, kept, 0, position)
-        elif kept.sent_at == UNSENT:
-            self._held_back[kept.queue.id] = True
-            self._detach(kept)
-        if self._first_attached_position == 0 and not kept.is_detached:
-            self._first_attached_position = kept.position
+        self.pending.append(publish)
+        self.bytes += publish.message.cost
+        if link is not None and publish.queue.id not in self._held_back:
+            self._send(link, publish, 0, position)
+        elif publish.sent_at == UNSENT:
+            self._held_back[publish.queue.id] = True
+            self._detach(publish)
+        if self._first_attached_position == 0 and not publish.is_detached:
+            self._first_attached_position = publish.position
 
-    def _detach(self, kept: PendingPublish) -> None:
-        if kept.detach():
+    def _detach(self, publish: PendingPublish) -> None:
+        if publish.detach():
             self._detached_count += 1
             self._first_attached_position = -1
 
@@ -171,16 +171,16 @@ class PublishBuffer:
         self._last_message = None
         self._started_queues = {}
         self._refused_at = {}
-        for kept in self.pending:
-            self._hold_back(kept)
+        for publish in self.pending:
+            self._hold_back(publish)
 
-    def _hold_back(self, kept: PendingPublish) -> None:
-        if kept.sent_at != UNSENT:
-            kept.flags |= RESENT
-        kept.sent_at = UNSENT
-        kept.has_too_few_replicas = False
-        self._held_back[kept.queue.id] = True
-        self._detach(kept)
+    def _hold_back(self, publish: PendingPublish) -> None:
+        if publish.sent_at != UNSENT:
+            publish.flags |= RESENT
+        publish.sent_at = UNSENT
+        publish.has_too_few_replicas = False
+        self._held_back[publish.queue.id] = True
+        self._detach(publish)
 
     def set_too_few_replicas(self, queue_id: i64, has_few: bool) -> list[PendingPublish]:
         """Record whether a queue has too few replicas to confirm the publishes already sent to it.
@@ -189,31 +189,31 @@ class PublishBuffer:
         transactions.
         """
         refused: list[PendingPublish] = []
-        for kept in self.pending:
-            if kept.queue.id != queue_id or kept.sent_at == UNSENT or kept.is_refused:
+        for publish in self.pending:
+            if publish.queue.id != queue_id or publish.sent_at == UNSENT or publish.is_refused:
                 continue
             if has_few:
-                self._detach(kept)
-            kept.has_too_few_replicas = has_few and kept.is_detached
+                self._detach(publish)
+            publish.has_too_few_replicas = has_few and publish.is_detached
             # Dead letters, which have no publisher, make do with the available replicas.
-            if has_few and not kept.is_detached and kept.publisher is not None:
-                kept.is_refused = True
-                refused.append(kept)
+            if has_few and not publish.is_detached and publish.publisher is not None:
+                publish.is_refused = True
+                refused.append(publish)
         return refused
 
     def resend(self, link: Link, position: i64) -> None:
         """Send all unsent publishes, oldest first."""
         self._held_back = dict.fromkeys(self._refused_at, True)
-        for kept in self.pending:
-            is_due = kept.sent_at == UNSENT and kept.queue.id not in self._refused_at
-            if is_due and not kept.is_refused:
-                self._send(link, kept, RESENT, position)
+        for publish in self.pending:
+            is_due = publish.sent_at == UNSENT and publish.queue.id not in self._refused_at
+            if is_due and not publish.is_refused:
+                self._send(link, publish, RESENT, position)
 
     def has_unsent(self, queue_id: i64) -> bool:
         """Return whether a publish to this queue is still unsent."""
         return queue_id in self._held_back and any(
-            kept.queue.id == queue_id and kept.sent_at == UNSENT and not kept.is_refused
-            for kept in self.pending
+            publish.queue.id == queue_id and publish.sent_at == UNSENT and not publish.is_refused
+            for publish in self.pending
         )
 
     def mark_for_resend(self, queue_id: i64) -> None:
@@ -221,32 +221,34 @@ class PublishBuffer:
         leader.
         """
         self._started_queues.pop(queue_id, None)
-        for kept in self.pending:
-            if kept.queue.id == queue_id:
-                self._hold_back(kept)
+        for publish in self.pending:
+            if publish.queue.id == queue_id:
+                self._hold_back(publish)
 
     def acknowledge(self, position: i64) -> None:
         """Remove the publishes sent up to `position`, which the leader has acknowledged."""
-        kept = self.pending
+        pending = self.pending
         if self._detached_count == 0:
-            while kept and (kept[0].sent_at <= position or kept[0].is_refused):
-                self.bytes -= kept.popleft().message.cost
+            while pending and (pending[0].sent_at <= position or pending[0].is_refused):
+                self.bytes -= pending.popleft().message.cost
             return
-        left: deque[PendingPublish] = deque()
-        for each in kept:
-            if each.is_refused or (each.sent_at <= position and not each.has_too_few_replicas):
-                self._complete(each)
+        remaining: deque[PendingPublish] = deque()
+        for publish in pending:
+            if publish.is_refused or (
+                publish.sent_at <= position and not publish.has_too_few_replicas
+            ):
+                self._complete(publish)
             else:
-                left.append(each)
-        self.pending = left
+                remaining.append(publish)
+        self.pending = remaining
 
-    def _complete(self, kept: PendingPublish) -> None:
-        self.bytes -= kept.message.cost
+    def _complete(self, publish: PendingPublish) -> None:
+        self.bytes -= publish.message.cost
         self._first_attached_position = -1
-        if kept.is_detached:
+        if publish.is_detached:
             self._detached_count -= 1
-            if kept.publisher is not None and not kept.is_refused:
-                kept.publisher.accepted(kept.sequence)
+            if publish.publisher is not None and not publish.is_refused:
+                publish.publisher.accepted(publish.sequence)
 
     def mark_refused(
         self, link: Link, number: i64, queue_id: i64, position: i64
@@ -260,10 +262,10 @@ class PublishBuffer:
             self._held_back[queue_id] = True
             link.send(protocol.STORAGE_ACK_REQUEST, b"")
         found: PendingPublish | None = None
-        for kept in self.pending:
-            if kept.number == number and not kept.is_refused:
-                found = kept
-                kept.is_refused = True
+        for publish in self.pending:
+            if publish.number == number and not publish.is_refused:
+                found = publish
+                publish.is_refused = True
                 break
         self.drop_refused()
         return found
@@ -283,21 +285,25 @@ class PublishBuffer:
             del self._refused_at[queue_id]
             self._held_back.pop(queue_id, None)
             self._started_queues.pop(queue_id, None)
-            for kept in self.pending:
-                if kept.queue.id == queue_id and kept.sent_at == UNSENT and not kept.is_refused:
-                    self._send(link, kept, 0, position)
+            for publish in self.pending:
+                if (
+                    publish.queue.id == queue_id
+                    and publish.sent_at == UNSENT
+                    and not publish.is_refused
+                ):
+                    self._send(link, publish, 0, position)
 
     def check_progress(self, now: float) -> None:
         """Detach all publishes if the leader has stalled, so that they do not delay other
         confirms.
         """
-        awaited = self.acked_up_to()
-        if awaited != self._last_progress:
-            self._last_progress = awaited
+        acked = self.acked_up_to()
+        if acked != self._last_progress:
+            self._last_progress = acked
             self._last_progress_at = now
-        elif awaited >= 0 and now - self._last_progress_at >= STALL_TIMEOUT_S:
-            for kept in self.pending:
-                self._detach(kept)
+        elif acked >= 0 and now - self._last_progress_at >= STALL_TIMEOUT_S:
+            for publish in self.pending:
+                self._detach(publish)
 
     def acked_up_to(self) -> i64:
         """Return the position up to which all attached publishes are acknowledged, or -1 for no
@@ -307,9 +313,9 @@ class PublishBuffer:
             return self.pending[0].position - 1 if self.pending else -1
         if self._first_attached_position < 0:
             self._first_attached_position = 0
-            for kept in self.pending:
-                if not kept.is_detached and not kept.is_refused:
-                    self._first_attached_position = kept.position
+            for publish in self.pending:
+                if not publish.is_detached and not publish.is_refused:
+                    self._first_attached_position = publish.position
                     break
         return self._first_attached_position - 1
 
@@ -319,56 +325,56 @@ class PublishBuffer:
 
     def take(self, queues: dict[int, Queue]) -> list[PendingPublish]:
         """Remove and return the publishes for queues that have changed leader or were deleted."""
-        taken: list[PendingPublish] = []
-        left: deque[PendingPublish] = deque()
-        for kept in self.pending:
-            if kept.queue.id in queues:
-                self._started_queues.pop(kept.queue.id, None)
-                self._refused_at.pop(kept.queue.id, None)
-                self.bytes -= kept.message.cost
-                if kept.is_detached:
+        publishes: list[PendingPublish] = []
+        remaining: deque[PendingPublish] = deque()
+        for publish in self.pending:
+            if publish.queue.id in queues:
+                self._started_queues.pop(publish.queue.id, None)
+                self._refused_at.pop(publish.queue.id, None)
+                self.bytes -= publish.message.cost
+                if publish.is_detached:
                     self._detached_count -= 1
                 self._first_attached_position = -1
-                kept.sent_at = UNSENT
-                kept.has_too_few_replicas = False
-                if not kept.is_refused:
-                    taken.append(kept)
+                publish.sent_at = UNSENT
+                publish.has_too_few_replicas = False
+                if not publish.is_refused:
+                    publishes.append(publish)
             else:
-                left.append(kept)
-        if len(left) < len(self.pending):
-            self.pending = left
-        return taken
+                remaining.append(publish)
+        if len(remaining) < len(self.pending):
+            self.pending = remaining
+        return publishes
 
-    def put(self, taken: list[PendingPublish]) -> None:
+    def put(self, publishes: list[PendingPublish]) -> None:
         """Add publishes whose queues have moved to this buffer's leader."""
-        for kept in taken:
-            self.bytes += kept.message.cost
-            self._held_back[kept.queue.id] = True
-            if kept.is_detached:
+        for publish in publishes:
+            self.bytes += publish.message.cost
+            self._held_back[publish.queue.id] = True
+            if publish.is_detached:
                 self._detached_count += 1
             self._first_attached_position = -1
-            self._detach(kept)
-        everything = [*self.pending, *taken]
-        everything.sort(key=number_of)
-        self.pending = deque(everything)
+            self._detach(publish)
+        combined = [*self.pending, *publishes]
+        combined.sort(key=number_of)
+        self.pending = deque(combined)
 
-    def _send(self, link: Link, kept: PendingPublish, again: i64, position: i64) -> None:
-        message = kept.message
-        flags = kept.flags | again
+    def _send(self, link: Link, publish: PendingPublish, extra_flags: i64, position: i64) -> None:
+        message = publish.message
+        flags = publish.flags | extra_flags
         if message.bits & MOVED != 0:
             flags |= IS_MOVED
-        if kept.queue.id not in self._started_queues:
-            self._started_queues[kept.queue.id] = True
+        if publish.queue.id not in self._started_queues:
+            self._started_queues[publish.queue.id] = True
             flags |= OLDEST
-        kept.sent_at = position
+        publish.sent_at = position
         is_same = message is self._last_message
         size: i64 = FIXED_BYTES
         if not is_same:
             size += 8 + len(message.address) + len(message.header) + len(message.body)
             flags |= PERSISTENT if message.persistent else 0
         out = link.writer.begin(protocol.PUBLISH, size)
-        write_i64_be(out, kept.number)
-        write_i64_be(out, kept.queue.id)
+        write_i64_be(out, publish.number)
+        write_i64_be(out, publish.queue.id)
         out.append(int(flags | (SAME_MESSAGE if is_same else 0)))
         if not is_same:
             self._last_message = message
@@ -388,17 +394,17 @@ class ForwardedPublish:
         self.message = message
 
 
-def read_publish(body: bytes, before: Message | None) -> ForwardedPublish:
-    """Decode a PUBLISH. `before` is the message of the previous one. Raises PacketError."""
+def read_publish(body: bytes, previous: Message | None) -> ForwardedPublish:
+    """Decode a PUBLISH. `previous` is the message of the previous one. Raises PacketError."""
     if len(body) < FIXED_BYTES:
         raise PacketError("truncated PUBLISH message")
     flags = i64(body[16])
     if flags & SAME_MESSAGE == 0:
         message = read_message(body, FIXED_BYTES, flags & PERSISTENT != 0)
-    elif before is None:
+    elif previous is None:
         raise PacketError("PUBLISH refers to a previous message, but there is none")
     else:
-        message = before
+        message = previous
     if flags & IS_MOVED != 0:
         message.bits = MOVED
     return ForwardedPublish(read_i64_be(body, 0), read_i64_be(body, 8), flags, message)

@@ -1,10 +1,9 @@
-"""The inter-node messages of remote sessions, in which a proxy runs commands for a client of
-another node.
+"""The inter-node messages of remote sessions, in which a proxy runs a remote client's commands.
 
 The proxy side is in sessions/proxies.py, and the client side in sessions/remote_sessions.py.
 
 SESSION opens a session and identifies the client. SESSION_BYTES carries frames in both directions,
-another message grants credit for the bytes that the client has consumed, and SESSION_END closes the
+SESSION_CREDIT grants credit for the bytes that the client has consumed, and SESSION_END closes the
 session. Direct replies need no session.
 """
 
@@ -83,10 +82,10 @@ class RemoteSessions:
             return
         deliveries: list[tuple[int, int, int]] = []
         for entry in entries:
-            tag, place = int(entry.delivery_tag), (int(entry.queue_id), int(entry.index))
+            tag, message_key = int(entry.delivery_tag), (int(entry.queue_id), int(entry.index))
             # The client's node does not know the tags assigned to claimed messages.
-            is_claimed = channel.claimed.get(place) == tag
-            deliveries.append((0 if is_claimed else tag, place[0], place[1]))
+            is_claimed = channel.claimed.get(message_key) == tag
+            deliveries.append((0 if is_claimed else tag, message_key[0], message_key[1]))
         self.revoke(node, client_id, number, entries[0].line.queue, deliveries)
 
     def revoke(

@@ -126,7 +126,7 @@ class Reservations:
                 reservation.take_from(channel)
 
     def take(
-        self, node: str, client_id: int, number: int, places: list[tuple[int, int]]
+        self, node: str, client_id: int, number: int, message_keys: list[tuple[int, int]]
     ) -> dict[tuple[int, int], QueueEntry]:
         """Remove the given messages from a channel's reservation, and return them by (line, index).
 
@@ -135,7 +135,7 @@ class Reservations:
         found: dict[tuple[int, int], QueueEntry] = {}
         reservation = self._by_node.get(node)
         if reservation is not None:
-            for line_id, index in places:
+            for line_id, index in message_keys:
                 entry = reservation.entries.pop((client_id, number, line_id, index), None)
                 if entry is not None:
                     entry.line.queue.remove_unacked(entry)

@@ -110,24 +110,24 @@ class CommitProtocol:
         self._nodes.is_ready = False
         if before is None:
             return
-        unshared = self._host.take_changes()
+        unreplicated = self._host.take_changes()
         self._host.set_change_recording(False)
-        if unshared:
+        if unreplicated:
             # No other node has these changes, so they must be rolled back.
             self.log.mark_diverged()
             self.stored = NONE
             self._storing.clear()
-        if before.waiting or unshared:
+        if before.waiting or unreplicated:
             first = before.waiting[0][1] if before.waiting else int(self._journal.position)
             self._host.changes_abandoned(first)
 
     def become_controller(self, epoch: int, *, is_alone: bool) -> bool:
         """Become the controller, and return whether this founded a new cluster."""
         position = int(self._journal.position)
-        unshared: list[Change] = []
+        unreplicated: list[Change] = []
         if self.controller is not None:
             assert self.controller.epoch < epoch, "the epoch did not increase"
-            unshared = self._host.take_changes()
+            unreplicated = self._host.take_changes()
             if self.controller.waiting:
                 # Some changes from this node's previous epoch are not yet applied on all members.
                 position = self.controller.waiting[0][1]
@@ -142,8 +142,8 @@ class CommitProtocol:
         self._await_stored(self._journal.position, self.log.newest)
         self.controller.waiting.append((self.log.newest, position))
         self._nodes.is_ready = True
-        if unshared:
-            self._announce(self.log.log_applied(unshared))
+        if unreplicated:
+            self._announce(self.log.log_applied(unreplicated))
         self._host.definitions_applied()
         return has_founded
 
@@ -163,11 +163,11 @@ class CommitProtocol:
         if changes:
             self._announce(self.log.log_applied(changes))
 
-    def _announce(self, pending: LogEntry) -> None:
+    def _announce(self, entry: LogEntry) -> None:
         assert self.controller is not None
         position = int(self._journal.position)
-        self.controller.waiting.append((pending.version, position))
-        self._await_stored(position, pending.version)
+        self.controller.waiting.append((entry.version, position))
+        self._await_stored(position, entry.version)
         for link in self._nodes.links.values():
             self._send_missing(link)
         self._journal.advance_position()
@@ -181,12 +181,12 @@ class CommitProtocol:
         if controller is None or progress is None or not link.handshake_done:
             return
         known = progress.sent if progress.stored.is_before(progress.sent) else progress.stored
-        for before, pending in self.log.since(known):
+        for before, entry in self.log.since(known):
             packer = Packer()
             before.pack(packer)
-            pending.version.pack(packer)
-            packer.number(1 if pending.is_snapshot else 0)
-            packer.blob(pending.changes)
+            entry.version.pack(packer)
+            packer.number(1 if entry.is_snapshot else 0)
+            packer.blob(entry.changes)
             link.send(protocol.CHANGE, packer.take())
         progress.sent = self.log.newest
         if not controller.committed.is_same(progress.applied):
@@ -279,8 +279,8 @@ class CommitProtocol:
         if version.epoch != self._nodes.epoch:
             self._nodes.election.request_read()
             return
-        is_whole = unpacker.number() == 1
-        position = self.log.append(before, LogEntry(version, unpacker.blob(), is_whole))
+        is_snapshot = unpacker.number() == 1
+        position = self.log.append(before, LogEntry(version, unpacker.blob(), is_snapshot))
         if position < 0:
             # The change is a duplicate or follows a gap. Report our version once it is on disk.
             position = self._storing[-1][0] if self._storing else 0

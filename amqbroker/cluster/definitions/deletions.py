@@ -90,9 +90,9 @@ class Deletions:
         if controller is None:
             return
         for each in self._requests:
-            is_answered = each.sent_at <= controller.peer_done
+            is_acknowledged = each.sent_at <= controller.peer_done
             if each.link is not controller or (
-                is_answered and each.queue_id in self._broker.queues_by_id
+                is_acknowledged and each.queue_id in self._broker.queues_by_id
             ):
                 self._send(each)
 

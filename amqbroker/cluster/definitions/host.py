@@ -40,9 +40,7 @@ class ClusterHost:
         raise NotImplementedError
 
     def received(self, member_id: str, kind: int, body: bytes) -> None:
-        """Handle a message that is not about membership or definition commits. Raises
-        PacketError.
-        """
+        """Handle a message that is not about membership or commits. Raises PacketError."""
         raise NotImplementedError
 
     def resend_requests(self) -> None:

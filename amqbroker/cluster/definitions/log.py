@@ -122,10 +122,10 @@ class LogEntry:
 
     __slots__ = ("changes", "is_snapshot", "version")
 
-    def __init__(self, version: Version, changes: bytes, is_whole: bool) -> None:
+    def __init__(self, version: Version, changes: bytes, is_snapshot: bool) -> None:
         self.version = version
         self.changes = changes
-        self.is_snapshot = is_whole
+        self.is_snapshot = is_snapshot
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -156,7 +156,7 @@ class Definitions:
         """
         raise NotImplementedError
 
-    def on_pending(self, changes: list[Change], is_whole: bool) -> None:
+    def on_pending(self, changes: list[Change], is_snapshot: bool) -> None:
         """React to pending changes, which will be applied unless the controller fails.
 
         A snapshot supersedes all earlier pending changes.
@@ -189,11 +189,11 @@ class DefinitionLog:
             if name.startswith(PENDING_RECORD_PREFIX):
                 unpacker = Unpacker(value)
                 version = read_version(unpacker)
-                is_whole = unpacker.number() == 1
+                is_snapshot = unpacker.number() == 1
                 changes = read_changes(unpacker.blob())
                 # Transient definitions ended with the previous process.
                 durable = pack_changes([each for each in changes if not each.is_transient])
-                pending.append(LogEntry(version, durable, is_whole))
+                pending.append(LogEntry(version, durable, is_snapshot))
         pending.sort(key=_version_key)
         applied = (
             read_version(Unpacker(records[VERSION_RECORD])) if VERSION_RECORD in records else NONE
@@ -247,7 +247,7 @@ class DefinitionLog:
         """Apply the pending changes up to a committed version, and return whether there were
         any.
         """
-        done = False
+        has_applied = False
         while self.pending and not version.is_before(self.pending[0].version):
             pending = self.pending.popleft()
             changes = read_changes(pending.changes)
@@ -258,10 +258,10 @@ class DefinitionLog:
             self._definitions.write_local_record(_record_name(pending), None, can_wait=True)
             if self.applied.is_before(pending.version):
                 self.applied = pending.version
-            done = True
-        if done:
+            has_applied = True
+        if has_applied:
             self._persist_version(can_wait=True)
-        return done
+        return has_applied
 
     # Operations of the controller.
 
@@ -292,13 +292,13 @@ class DefinitionLog:
         """Remove pending changes to definitions that were just deleted, so that they are not
         recreated.
         """
-        gone = dict.fromkeys(deleted_keys, True)
+        deleted = dict.fromkeys(deleted_keys, True)
         pending, self.pending = self.pending, deque()
         for each in pending:
             planned = read_changes(each.changes)
-            left = [change for change in planned if change.key not in gone]
-            if len(left) < len(planned):
-                each = LogEntry(each.version, pack_changes(left), each.is_snapshot)
+            remaining = [change for change in planned if change.key not in deleted]
+            if len(remaining) < len(planned):
+                each = LogEntry(each.version, pack_changes(remaining), each.is_snapshot)
                 self._persist(each)
             self.pending.append(each)
 

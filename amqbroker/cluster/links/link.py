@@ -48,7 +48,7 @@ class Link:
         self.peer_done: i64 = 0
         # Our latest position with messages that the peer must store before they are confirmed.
         self.required_position: i64 = 0
-        # The peer's positions that we have acknowledged. `answers` holds a (peer position, our
+        # The peer's positions that we have acknowledged. `pending_acks` holds a (peer position, our
         # position) pair for each packet that is processed but not yet done.
         self.seen: i64 = 0
         self.stored: i64 = 0
@@ -113,12 +113,12 @@ class Link:
         """Advance our acknowledgements, given the positions up to which our own turns are stored
         locally and done.
         """
-        answers = self.pending_acks
-        while answers and answers[0][1] <= done:
+        pending = self.pending_acks
+        while pending and pending[0][1] <= done:
             self.ack_due = self.ack_due or self.done < self._awaited_position
-            self.done = answers.popleft()[0]
+            self.done = pending.popleft()[0]
             self.stored = max(self.stored, self.done)
-        for theirs, ours in answers:
+        for theirs, ours in pending:
             if ours > stored:
                 break
             if theirs > self.stored:

@@ -136,7 +136,7 @@ RESIGN: Final = 49
 # queue, placement version
 RESIGNED: Final = 50
 
-# Control commands, handled by the I/O layer. The last is a local event, never sent.
+# Control commands, handled by the I/O layer. LINK_LOST is a local event, never sent.
 CONTROL_REQUEST: Final = 64
 CONTROL_RESPONSE: Final = 65
 LINK_LOST: Final = 66

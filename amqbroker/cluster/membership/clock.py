@@ -25,31 +25,31 @@ class ClockComparison:
         self._requests_left = 0
         # The number of the latest request, and the local wall-clock time at which it was sent.
         self._number = 0
-        self._asked_at: float | None = None
+        self._requested_at: float | None = None
 
     def restart(self) -> None:
         """Restart the measurement for a new controller or a new link to it."""
         self._requests_left = REQUESTS_MAX
-        self._asked_at = None
+        self._requested_at = None
 
     def is_due(self) -> bool:
         """Return whether another time request should be sent now."""
-        return self._requests_left > 0 and self._asked_at is None
+        return self._requests_left > 0 and self._requested_at is None
 
     def start_request(self, own_s: float) -> int:
         """Record a request sent at local time `own_s`, and return its number."""
         self._requests_left -= 1
         self._number += 1
-        self._asked_at = own_s
+        self._requested_at = own_s
         return self._number
 
     def correction_s(self, number: int, controller_s: float, own_s: float) -> float:
         """Process a response, and return the number of seconds to add to the local clock."""
-        asked_at = self._asked_at
-        if asked_at is None or number != self._number:
+        requested_at = self._requested_at
+        if requested_at is None or number != self._number:
             return 0.0
-        self._asked_at = None
-        correction_s = controller_s - min(max(controller_s, asked_at), own_s)
-        if correction_s == 0 and own_s - asked_at <= GOOD_ROUND_TRIP_S:
+        self._requested_at = None
+        correction_s = controller_s - min(max(controller_s, requested_at), own_s)
+        if correction_s == 0 and own_s - requested_at <= GOOD_ROUND_TRIP_S:
             self._requests_left = 0
         return correction_s

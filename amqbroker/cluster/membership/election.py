@@ -7,8 +7,7 @@ nodes are alive. A node is in one of these states:
     follower     is in contact with the controller and applies its decisions
     controller   distributes definitions, admits nodes and removes unresponsive members
     outsider     is not a member, and waits to be admitted
-    cut off      is a member without controller contact for `CONTACT_TIMEOUT_S`; it serves no
-    clients
+    cut off      is a member without controller contact for CONTACT_TIMEOUT_S; serves no clients
 
 A failed member stays in sync until the register records its removal (in_sync.py). A member that
 loses contact with the controller takes over and removes the old controller in the same write.
@@ -87,17 +86,19 @@ class Neighbour:
 class Election:
     """One node's state machine for membership changes and controller election."""
 
-    def __init__(self, me: Member, life: int, remembered: Register | None, now: float) -> None:
+    def __init__(
+        self, me: Member, incarnation: int, saved_register: Register | None, now: float
+    ) -> None:
         """Initialize the election.
 
-        `remembered` is the register saved in the data directory, or None if the node has never been
-        in a cluster.
+        `saved_register` comes from the data directory. It is None if the node has never been in a
+        cluster.
         """
         self.me = me
-        self.incarnation = life
+        self.incarnation = incarnation
         self.former_ids: list[str] = []
-        self.saved_register = remembered
-        self.cluster_id = "" if remembered is None else remembered.cluster_id
+        self.saved_register = saved_register
+        self.cluster_id = "" if saved_register is None else saved_register.cluster_id
         self.register: Register | None = None
         self.neighbours: dict[str, Neighbour] = {}
         # The in-sync members. Set only while this node is the controller.
@@ -117,8 +118,8 @@ class Election:
         self.leaving: dict[str, bool] = {}
         self._read_at = -POLL_INTERVAL_S
         self._verified_at = now
-        # The maximum of `heard_at` so far. That value can decrease when this node is removed or
-        # changes role.
+        # The maximum of `last_controller_contact` so far. That value can decrease when this node is
+        # removed or changes role.
         self._last_contact_at = now
         self._proposed_at = now
         self._vacant_since = -1.0
@@ -163,8 +164,8 @@ class Election:
         """Return the ids of the nodes whose data `node` has inherited."""
         if node == self.me.id:
             return self.former_ids
-        found = self.neighbours.get(node)
-        return [] if found is None else found.former_ids
+        neighbour = self.neighbours.get(node)
+        return [] if neighbour is None else neighbour.former_ids
 
     def last_controller_contact(self, now: float) -> float:
         """Return the last time at which this node was certain who the controller is."""
@@ -172,8 +173,8 @@ class Election:
         if register is None or not self.is_member():
             return self._verified_at
         if self.in_sync is None:
-            found = self.neighbours.get(register.controller)
-            return self._verified_at if found is None else found.last_received_at
+            neighbour = self.neighbours.get(register.controller)
+            return self._verified_at if neighbour is None else neighbour.last_received_at
         if all(not self._is_silent(member, now) for member in self.in_sync.all()):
             return now
         return self._verified_at
@@ -202,39 +203,39 @@ class Election:
 
     def neighbour(self, member: Member, now: float) -> Neighbour:
         """Return the record for a peer, creating it if necessary."""
-        found = self.neighbours.get(member.id)
-        if found is None:
-            found = Neighbour(member, now)
-            self.neighbours[member.id] = found
-        return found
+        neighbour = self.neighbours.get(member.id)
+        if neighbour is None:
+            neighbour = Neighbour(member, now)
+            self.neighbours[member.id] = neighbour
+        return neighbour
 
     def record_contact(self, member_id: str, now: float) -> None:
         """Record that a packet arrived from a peer."""
-        found = self.neighbours.get(member_id)
-        if found is not None:
-            found.last_received_at = now
-            found.is_refused = False
+        neighbour = self.neighbours.get(member_id)
+        if neighbour is not None:
+            neighbour.last_received_at = now
+            neighbour.is_refused = False
 
     def link_lost(self, member_id: str) -> None:
         """Record a lost connection. The I/O layer reconnects at once, to detect a closed port."""
-        found = self.neighbours.get(member_id)
-        if found is not None:
-            found.is_linked = False
+        neighbour = self.neighbours.get(member_id)
+        if neighbour is not None:
+            neighbour.is_linked = False
 
     def set_disk_hangs(self, member_id: str, hangs: bool) -> None:
         """Record whether a peer's disk has stopped completing writes."""
-        found = self.neighbours.get(member_id)
-        if found is not None:
-            found.disk_hangs = hangs
+        neighbour = self.neighbours.get(member_id)
+        if neighbour is not None:
+            neighbour.disk_hangs = hangs
 
     def connection_refused(self, member_id: str, now: float) -> None:
         """Record a refused connection, which usually means that the peer's process has just died.
 
         A refusal after a long silence is ignored because it may come from a firewall.
         """
-        found = self.neighbours.get(member_id)
-        if found is not None and not found.is_linked and not found.is_silent(now):
-            found.is_refused = True
+        neighbour = self.neighbours.get(member_id)
+        if neighbour is not None and not neighbour.is_linked and not neighbour.is_silent(now):
+            neighbour.is_refused = True
 
     def unreachable_members(self, now: float) -> frozenset[str]:
         """Return the members that have timed out as seen from this node."""
@@ -280,9 +281,9 @@ class Election:
             self.in_sync.update(register.count, frozenset(register.members))
         if self.is_member():
             self.me = self.me.with_number(register.members[self.me.id].number)
-        wish = self.proposal
-        if wish is not None and (
-            register.count >= wish.count or register.version != wish.version - 1
+        proposal = self.proposal
+        if proposal is not None and (
+            register.count >= proposal.count or register.version != proposal.version - 1
         ):
             self.proposal = None
             self.is_stuck = False
@@ -307,15 +308,15 @@ class Election:
         register = self.register or self.saved_register
         assert register is not None
         members = dict(register.members)
-        is_copy = not register.knows(self.me.id)
-        if is_copy:
+        is_from_backup = not register.knows(self.me.id)
+        if is_from_backup:
             # This node was restored from a backup, and all original disks are lost.
             members = {}
         members.setdefault(self.me.id, self.me.with_number(register.next_number))
         proposal = register.next(members, self.me.id, self.incarnation)
         proposal.skip_epochs(TAKEOVER_EPOCH_SKIP if self.is_cut_off(now) else RESTORE_EPOCH_SKIP)
         proposal.version = 1
-        if is_copy:
+        if is_from_backup:
             proposal.absent = {each.id: each.with_number(0) for each in register.known_nodes()}
         self._propose(proposal, now)
 
@@ -365,9 +366,9 @@ class Election:
         self, register: Register, in_sync: InSyncSet, now: float, ready: dict[str, Member]
     ) -> None:
         members = dict(register.members)
-        heard, silent = self._count_reachable(register, now)
+        reachable, silent = self._count_reachable(register, now)
         # If this node is the isolated one, give the majority time to remove it first.
-        since = now - MINORITY_DELAY_S if silent > heard else now
+        since = now - MINORITY_DELAY_S if silent > reachable else now
         for member_id in list(members):
             if member_id != self.me.id and (
                 self.neighbours[member_id].has_failed(since) or member_id in self.leaving
@@ -412,20 +413,22 @@ class Election:
         """
         if member_id == self.me.id or self._is_silent(member_id, now):
             return 0
-        misses = self.neighbours[member_id].unreachable_members
+        unreachable = self.neighbours[member_id].unreachable_members
         count = 0
         for other in members:
             if other not in (member_id, self.me.id) and not self._is_silent(other, now):
-                count += other in misses or member_id in self.neighbours[other].unreachable_members
+                count += (
+                    other in unreachable or member_id in self.neighbours[other].unreachable_members
+                )
         return count
 
     def _update_addresses(self, members: dict[str, Member]) -> bool:
         """Update names and addresses that changed in a restart, and return whether any did."""
         has_moved = False
         for known in list(members.values()):
-            now = self.me if known.id == self.me.id else self.neighbours[known.id].member
-            if (known.name, known.address) != (now.name, now.address):
-                members[known.id] = now.with_number(known.number)
+            current = self.me if known.id == self.me.id else self.neighbours[known.id].member
+            if (known.name, known.address) != (current.name, current.address):
+                members[known.id] = current.with_number(known.number)
                 has_moved = True
         return has_moved
 
@@ -447,8 +450,8 @@ class Election:
         if self._vacant_since < 0:
             self._vacant_since = now
         delay = sorted(register.members).index(self.me.id) * RANK_DELAY_S
-        heard, silent = self._count_reachable(register, now)
-        if silent >= heard:
+        reachable, silent = self._count_reachable(register, now)
+        if silent >= reachable:
             delay += MINORITY_DELAY_S
         if self.lacks_definitions and any(
             self._may_have_definitions(member_id, now) for member_id in register.members
@@ -460,8 +463,8 @@ class Election:
         """Return whether a peer has all definitions, or is alive and has not reported yet."""
         if member_id == self.me.id:
             return False
-        found = self.neighbours[member_id]
-        return found.has_definitions if found.is_linked else not found.has_failed(now)
+        neighbour = self.neighbours[member_id]
+        return neighbour.has_definitions if neighbour.is_linked else not neighbour.has_failed(now)
 
     def _count_reachable(self, register: Register, now: float) -> tuple[int, int]:
         """Return the numbers of reachable members (including this node) and of silent members.
@@ -469,20 +472,20 @@ class Election:
         A single member that refuses connections has probably just died, and counts as neither.
         Several such members suggest a firewall, and count as silent.
         """
-        heard = 1
+        reachable = 1
         silent = 0
         refused = 0
         for member_id in register.members:
-            found = self.neighbours.get(member_id)
+            neighbour = self.neighbours.get(member_id)
             if member_id == self.me.id:
                 continue
-            if found is not None and found.is_refused and not found.is_silent(now):
+            if neighbour is not None and neighbour.is_refused and not neighbour.is_silent(now):
                 refused += 1
             elif self._is_silent(member_id, now):
                 silent += 1
             else:
-                heard += 1
-        return heard, silent + (refused if refused > 1 else 0)
+                reachable += 1
+        return reachable, silent + (refused if refused > 1 else 0)
 
     def _become_controller(self, register: Register, now: float) -> None:
         members = dict(register.members)
@@ -500,5 +503,5 @@ class Election:
     def _is_silent(self, member_id: str, now: float) -> bool:
         if member_id == self.me.id:
             return False
-        found = self.neighbours.get(member_id)
-        return found is None or now - found.last_received_at > CONTACT_TIMEOUT_S
+        neighbour = self.neighbours.get(member_id)
+        return neighbour is None or now - neighbour.last_received_at > CONTACT_TIMEOUT_S

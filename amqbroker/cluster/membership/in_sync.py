@@ -17,21 +17,21 @@ class InSyncSet:
 
     __slots__ = ("proposed", "recorded", "version")
 
-    def __init__(self, version: int, written: frozenset[str]) -> None:
+    def __init__(self, version: int, recorded: frozenset[str]) -> None:
         self.version = version
-        self.recorded = written
+        self.recorded = recorded
         self.proposed: frozenset[str] = frozenset()
 
     def propose(self, members: frozenset[str]) -> None:
         """Add nodes that are about to be proposed to the authority."""
         self.proposed |= members
 
-    def update(self, version: int, written: frozenset[str]) -> bool:
+    def update(self, version: int, recorded: frozenset[str]) -> bool:
         """Adopt the authority's set if its version is newer, and return whether it was."""
         if version <= self.version:
             return False
         self.version = version
-        self.recorded = written
+        self.recorded = recorded
         self.proposed = frozenset()
         return True
 

@@ -40,8 +40,8 @@ class Nodes:
     def absent(self) -> list[str]:
         """Return the sorted ids of the former members that may rejoin."""
         register = self.election.register
-        away = [] if register is None else sorted(register.absent)
-        return [node for node in away if self.may_rejoin(node)]
+        absent = [] if register is None else sorted(register.absent)
+        return [node for node in absent if self.may_rejoin(node)]
 
     def may_rejoin(self, node: str) -> bool:
         """Return whether a node that is not a member may rejoin."""
@@ -72,8 +72,8 @@ class Nodes:
         support them.
         """
         for node, found in self.election.neighbours.items():
-            is_in = found.is_linked or self.is_member(node)
-            if node == self.own_id or not is_in:
+            is_present = found.is_linked or self.is_member(node)
+            if node == self.own_id or not is_present:
                 continue
             if found.version == "":
                 return f"node '{found.member.name}' has not reported its version yet"

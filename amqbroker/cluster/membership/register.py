@@ -47,7 +47,7 @@ class Member:
 
 @final
 class Register:
-    """One version of the register. `away` holds former members that may rejoin."""
+    """One version of the register. `absent` holds former members that may rejoin."""
 
     def __init__(
         self,
@@ -55,20 +55,20 @@ class Register:
         cluster_id: str,
         epoch: int,
         controller: str,
-        life: int,
+        incarnation: int,
         members: dict[str, Member],
         next_number: int,
         count: int = 1,
-        away: dict[str, Member] | None = None,
+        absent: dict[str, Member] | None = None,
     ) -> None:
         self.version = version
         self.count = count
         self.cluster_id = cluster_id
         self.epoch = epoch
         self.controller = controller
-        self.incarnation = life
+        self.incarnation = incarnation
         self.members = members
-        self.absent = away or {}
+        self.absent = absent or {}
         self.next_number = next_number
 
     def encode(self) -> bytes:
@@ -90,12 +90,12 @@ class Register:
         self,
         members: dict[str, Member],
         controller: str | None = None,
-        life: int = 0,
+        incarnation: int = 0,
         forgotten: Container[str] = (),
     ) -> Register:
         """Return the next version of the register. Passing `controller` starts a new epoch."""
         is_elected = controller is not None
-        away = {
+        absent = {
             member_id: member
             for member_id, member in {**self.absent, **self.members}.items()
             if member_id not in members and member_id not in forgotten
@@ -105,11 +105,11 @@ class Register:
             self.cluster_id,
             self.epoch + 1 if is_elected else self.epoch,
             controller if controller is not None else self.controller,
-            life if is_elected else self.incarnation,
+            incarnation if is_elected else self.incarnation,
             members,
             max([self.next_number, *(member.number + 1 for member in members.values())]),
             self.count + 1,
-            away,
+            absent,
         )
 
     def skip_epochs(self, epochs: int) -> None:

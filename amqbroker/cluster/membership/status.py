@@ -93,18 +93,19 @@ def local_status(broker: Broker, is_draining: bool) -> Status:
     return status
 
 
-def apply_statuses(broker: Broker, by_name: dict[str, Status], out: dict[str, Status]) -> None:
+def apply_statuses(
+    broker: Broker, by_name: dict[str, Status], non_members: dict[str, Status]
+) -> None:
     """Apply the alarms and connection counts of other nodes to the local broker.
 
-    The nodes in `out` are not members. Their alarms block no publishers, but clients may be waiting
-    for these nodes.
+    The alarms of `non_members` block no publishers, but clients may be waiting for these nodes.
     """
     alarms = broker.alarms
     alarms.nodes_low_on_memory = [name for name, status in by_name.items() if status.memory_is_low]
     alarms.nodes_low_on_disk = [name for name, status in by_name.items() if status.disk_is_low]
-    nodes_out = [name for name, status in out.items() if status.disk_is_low]
-    if nodes_out != alarms.excluded_nodes_low_on_disk:
-        alarms.excluded_nodes_low_on_disk = nodes_out
+    excluded = [name for name, status in non_members.items() if status.disk_is_low]
+    if excluded != alarms.excluded_nodes_low_on_disk:
+        alarms.excluded_nodes_low_on_disk = excluded
         alarms.changed = True
     broker.alarms_changed()
     known = list(by_name.values())
@@ -137,17 +138,15 @@ class StatusExchange:
         """Return a node's last reported status, or an empty status if there is none."""
         return self._by_node.get(node) or Status()
 
-    def broadcast(self, *, is_draining: bool, lacking: int) -> None:
-        """Broadcast the local status if it has changed. `lacking` is the number of under-replicated
-        queues.
-        """
+    def broadcast(self, *, is_draining: bool, under_replicated: int) -> None:
+        """Broadcast the local status if it has changed. `under_replicated` counts queues."""
         status = local_status(self._broker, is_draining)
         status.disk_hangs = self._disk_hangs()
         if self._broker.now - self._counted_at >= RECOUNT_INTERVAL_S:
             self._counted_at = self._broker.now
             queues = self._broker.queues_by_id.values()
             self._leader_count = sum(queue.role != ELSEWHERE for queue in queues)
-            self._under_replicated_count = lacking
+            self._under_replicated_count = under_replicated
         status.leader_count = self._leader_count
         status.under_replicated_count = self._under_replicated_count
         self._by_node[self._nodes.own_id] = status
@@ -188,8 +187,8 @@ class StatusExchange:
         """Apply the alarms and connection counts of the other members to the local broker."""
         nodes = self._nodes
         members: dict[str, Status] = {}
-        out: dict[str, Status] = {}
+        non_members: dict[str, Status] = {}
         for node, status in self._by_node.items():
             if node != nodes.own_id:
-                (members if nodes.is_member(node) else out)[nodes.name_of(node)] = status
-        apply_statuses(self._broker, members, out)
+                (members if nodes.is_member(node) else non_members)[nodes.name_of(node)] = status
+        apply_statuses(self._broker, members, non_members)

@@ -95,10 +95,10 @@ class _Server(NamedTuple):
 class ZooKeeper(Coordinator):
     """A coordinator backed by ZooKeeper."""
 
-    def __init__(self, access: ZooKeeperSettings) -> None:
-        self._access = access
-        self._path = access.path
-        self._parent = access.path.rpartition("/")[0]
+    def __init__(self, settings: ZooKeeperSettings) -> None:
+        self._settings = settings
+        self._path = settings.path
+        self._parent = settings.path.rpartition("/")[0]
         self._is_open = False
         self._session: Session | None = None
         self._server: _Server | None = None
@@ -144,7 +144,7 @@ class ZooKeeper(Coordinator):
             return False
         except NoAuthError:
             raise (self._access_error() if version > 1 else self._create_error()) from None
-        self._must_protect = bool(self._access.login)
+        self._must_protect = bool(self._settings.login)
         await self._protect()
         return True
 
@@ -190,10 +190,10 @@ class ZooKeeper(Coordinator):
         reasons = []
         for server in await self._servers():
             self._server = server
-            session = Session(server.host, server.address, server.port, self._access.tls)
+            session = Session(server.host, server.address, server.port, self._settings.tls)
             try:
                 async with asyncio.timeout(REQUEST_TIMEOUT_S):
-                    await session.connect(self._access.login)
+                    await session.connect(self._settings.login)
             except BaseException as error:
                 session.abort()
                 self._avoid(error)
@@ -216,7 +216,7 @@ class ZooKeeper(Coordinator):
         """Return the servers to try, starting after the one used last."""
         loop = asyncio.get_running_loop()
         found: set[_Server] = set()
-        for each in self._access.hosts.split(","):
+        for each in self._settings.hosts.split(","):
             host, _, port = each.rpartition(":")
             host = host.strip("[]")
             with suppress(OSError, ValueError):
@@ -239,9 +239,9 @@ class ZooKeeper(Coordinator):
             self._skip_until[self._server] = asyncio.get_running_loop().time() + AVOID_S
 
     def _unreachable_error(self) -> CoordinatorError:
-        over_tls = " over TLS" if self._access.tls is not None else ""
+        over_tls = " over TLS" if self._settings.tls is not None else ""
         return CoordinatorError(
-            f"ZooKeeper does not answer at {self._access.hosts}{over_tls}: check "
+            f"ZooKeeper does not answer at {self._settings.hosts}{over_tls}: check "
             "cluster.zookeeper.hosts, and that a majority of the servers are running"
         )
 
@@ -262,16 +262,16 @@ class ZooKeeper(Coordinator):
 
     async def _create(self, session: Session, data: bytes) -> None:
         """Create the register's znode, and its parent if this is the first cluster."""
-        client, own = session.client, self._access.acl
+        client, acl = session.client, self._settings.acl
         with suppress(NoNodeError):
-            await session.wait_for(client.create_async(self._path, data, own))
+            await session.wait_for(client.create_async(self._path, data, acl))
             return
         with suppress(NodeExistsError):
             await session.wait_for(client.create_async(self._parent, b"", self._parent_acl()))
-        await session.wait_for(client.create_async(self._path, data, own))
+        await session.wait_for(client.create_async(self._path, data, acl))
 
     def _parent_acl(self) -> list[ACL]:
-        return [_SHARED_ACL, *self._access.acl] if self._access.login else OPEN_ACL_UNSAFE
+        return [_SHARED_ACL, *self._settings.acl] if self._settings.login else OPEN_ACL_UNSAFE
 
     async def _protect(self) -> None:
         """Restrict the register to the configured user after this node has written it.
@@ -294,13 +294,13 @@ class ZooKeeper(Coordinator):
         self._must_protect = False
 
     async def _restrict_acl(self, session: Session) -> None:
-        client, own = session.client, self._access.acl
+        client, acl = session.client, self._settings.acl
         found, _ = await session.wait_for(client.get_acls_async(self._path))
         if any(each.id.scheme == "world" and each.perms != Permissions.READ for each in found):
-            await session.wait_for(client.set_acls_async(self._path, own))
+            await session.wait_for(client.set_acls_async(self._path, acl))
         with suppress(NodeExistsError):
-            await session.wait_for(client.create_async(f"{self._path}/{GUARD}", b"", own))
+            await session.wait_for(client.create_async(f"{self._path}/{GUARD}", b"", acl))
         found, _ = await session.wait_for(client.get_acls_async(self._parent))
-        if found == own:
+        if found == acl:
             # Early releases made the parent private, which locked out the clusters of other users.
             await session.wait_for(client.set_acls_async(self._parent, self._parent_acl()))

@@ -71,25 +71,25 @@ class CatchUpTarget:
 
 
 def send_withdrawn(
-    mirror: CatchUpTarget, queue: Queue, has: dict[int, list[tuple[int, int]]]
+    mirror: CatchUpTarget, queue: Queue, mirror_ranges: dict[int, list[tuple[int, int]]]
 ) -> None:
     """Tell a mirror to withdraw messages of earlier terms that the leader has no record of.
 
-    `has` holds the mirror's index ranges by line. If the leader has neither a message nor its
-    deduplication id, the publisher will resend it, and the mirror must not drop it as a duplicate
-    if it has become the leader by then. All other ids are kept, because their messages were
-    consumed.
+    `mirror_ranges` holds the mirror's index ranges by line. If the leader has neither a message nor
+    its deduplication id, the publisher will resend it, and the mirror must not drop it as a
+    duplicate if it has become the leader by then. All other ids are kept, because their messages
+    were consumed.
     """
-    seen, placement = queue.deduplication, queue.placement
-    if seen is None or placement is None:
+    cache, placement = queue.deduplication, queue.placement
+    if cache is None or placement is None:
         return
     own = {int(line.id): attach(line, queue.replicator).indexes() for line in queue.lines()}
-    for line_id, ranges in has.items():
+    for line_id, ranges in mirror_ranges.items():
         priority = line_id - queue.id
         # A leader has seen every message of its own term.
         earlier = split(ranges, placement.term << TERM_BITS)[0]
-        gone = difference(earlier, own.get(line_id, []))
-        unknown = seen.ranges_without_ids(priority, gone) if gone else gone
+        extra = difference(earlier, own.get(line_id, []))
+        unknown = cache.ranges_without_ids(priority, extra) if extra else extra
         if unknown:
             mirror.link.send(protocol.WITHDRAWN, pack_ranges(queue.id, priority, unknown))
 
@@ -147,16 +147,18 @@ class IdTransfer(Transfer):
 class MissingMessages:
     """What a mirror is missing from one line.
 
-    `ranges` holds the missing indexes. `returned` lists messages that the mirror has, but that may
+    `ranges` holds the missing indexes. `requeued` lists messages that the mirror has, but that may
     have been requeued while it was disconnected.
     """
 
     __slots__ = ("ranges", "replica", "requeued")
 
-    def __init__(self, copy: Replica, ranges: list[tuple[int, int]], returned: list[int]) -> None:
-        self.replica = copy
+    def __init__(
+        self, replica: Replica, ranges: list[tuple[int, int]], requeued: list[int]
+    ) -> None:
+        self.replica = replica
         self.ranges = ranges
-        self.requeued = returned
+        self.requeued = requeued
 
 
 @final
@@ -165,9 +167,9 @@ class DeliveryCountTransfer(Transfer):
 
     __slots__ = ("_indexes", "_replica")
 
-    def __init__(self, mirror: CatchUpTarget, copy: Replica, indexes: list[int]) -> None:
+    def __init__(self, mirror: CatchUpTarget, replica: Replica, indexes: list[int]) -> None:
         super().__init__(mirror)
-        self._replica = copy
+        self._replica = replica
         self._indexes = deque(indexes)
 
     def is_done(self) -> bool:
@@ -198,10 +200,10 @@ class CatchUp(Transfer):
     )
 
     def __init__(
-        self, mirror: CatchUpTarget, copy: Replica, missing: list[tuple[int, int]]
+        self, mirror: CatchUpTarget, replica: Replica, missing: list[tuple[int, int]]
     ) -> None:
         super().__init__(mirror)
-        self._replica = copy
+        self._replica = replica
         self._missing = Ranges()
         for first, last in missing:
             self._missing.add(first, last)
@@ -363,7 +365,7 @@ class CatchUps:
         """Advance each transfer whose link has capacity, in round-robin order."""
         if not self._transfers:
             return
-        left: list[Transfer] = []
+        idle: list[Transfer] = []
         busy: list[Transfer] = []
         ended: list[Transfer] = []
         for each in self._transfers:
@@ -381,8 +383,8 @@ class CatchUps:
             elif size > 0:
                 busy.append(each)
             else:
-                left.append(each)
-        self._transfers = left + busy
+                idle.append(each)
+        self._transfers = idle + busy
         for each in ended:
             if all(other.mirror is not each.mirror for other in self._transfers):
                 each.mirror.caught_up()

@@ -29,10 +29,10 @@ def endangered_queues(broker: Broker, nodes: Nodes, *, can_change: bool) -> list
             if queue.leader == nodes.own_id and is_unreplicated(queue):
                 found.append(queue)
         elif nodes.own_id in placement.in_sync:
-            left = [
+            remaining = [
                 each for each in placement.in_sync if each != nodes.own_id and nodes.is_up(each)
             ]
-            if not can_change or len(left) < required_in_sync(queue):
+            if not can_change or len(remaining) < required_in_sync(queue):
                 found.append(queue)
     return found
 

@@ -27,9 +27,9 @@ def lagging_queues(broker: Broker, nodes: Nodes) -> list[Queue]:
 
 def _needs_replica(broker: Broker, nodes: Nodes, queue: Queue) -> bool:
     """Return whether the controller has yet to assign a replica that this node could get."""
-    wanted, placement = configured_replicas(broker, queue), queue.placement
-    if wanted is None or placement is None:
+    spec, placement = configured_replicas(broker, queue), queue.placement
+    if spec is None or placement is None:
         return False
-    if wanted.names:
-        return nodes.is_named(nodes.own_id, wanted.names)
-    return wanted.count == 0 or len(placement.replicas) < wanted.count
+    if spec.names:
+        return nodes.is_named(nodes.own_id, spec.names)
+    return spec.count == 0 or len(placement.replicas) < spec.count

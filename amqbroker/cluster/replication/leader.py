@@ -294,10 +294,10 @@ class QueueLeader(Replicator):
 
     def refresh(self) -> None:
         """Recompute which mirrors confirms wait for, after a change of mirrors or policies."""
-        had_few_copies = self.has_too_few_replicas()
+        had_too_few = self.has_too_few_replicas()
         self.is_async = is_async(self.queue) and self.handover_position == 0
         self.is_below_min_in_sync = len(self.in_sync.recorded) < required_in_sync(self.queue)
-        if self.has_too_few_replicas() != had_few_copies:
+        if self.has_too_few_replicas() != had_too_few:
             self._led_queues.publishers.replica_count_changed(
                 self.queue, has_few=self.has_too_few_replicas()
             )
@@ -451,7 +451,9 @@ class QueueLeader(Replicator):
             self._requested_at[""] = now
             self._led_queues.placements.propose_in_sync(self.queue, self.placement.version, in_sync)
 
-    def add_mirror(self, node: str, link: Link, has: dict[int, list[tuple[int, int]]]) -> None:
+    def add_mirror(
+        self, node: str, link: Link, mirror_ranges: dict[int, list[tuple[int, int]]]
+    ) -> None:
         """Start synchronizing a mirror, given its index ranges by line.
 
         The mirror receives its missing messages and drops those that are no longer in the queue. If
@@ -461,8 +463,8 @@ class QueueLeader(Replicator):
             return
         mirror = Mirror(node, link, self)
         self.mirrors[node] = mirror
-        send_withdrawn(mirror, self.queue, has)
-        missing = self._compare(mirror, has)
+        send_withdrawn(mirror, self.queue, mirror_ranges)
+        missing = self._compare(mirror, mirror_ranges)
         if missing:
             self._led_queues.catch_ups.begin(mirror, missing)
             self.refresh()
@@ -470,34 +472,34 @@ class QueueLeader(Replicator):
             self.caught_up(mirror)
 
     def _compare(
-        self, mirror: Mirror, has: dict[int, list[tuple[int, int]]]
+        self, mirror: Mirror, mirror_ranges: dict[int, list[tuple[int, int]]]
     ) -> list[MissingMessages]:
         """Return what a mirror is missing, and tell it to drop messages that the leader does not
         have.
         """
         link = mirror.link
         missing: list[MissingMessages] = []
-        has_more = False
+        has_strays = False
         for line in self.queue.lines():
             replica = attach(line, self)
             own = replica.indexes()
-            theirs = has.pop(int(line.id), [])
-            gone = difference(theirs, own)
-            if gone:
-                self._drop(mirror, line.id, gone)
+            theirs = mirror_ranges.pop(int(line.id), [])
+            extra = difference(theirs, own)
+            if extra:
+                self._drop(mirror, line.id, extra)
                 newest = theirs[-1][1]
-                is_stray = gone[-1][1] == newest and replica.may_have_missed(newest)
-                has_more = has_more or is_stray or bool(replica.missed_ranges(gone))
-            lacks = difference(own, theirs)
-            returned = replica.requeued_in(difference(own, lacks))
-            if lacks or returned:
-                missing.append(MissingMessages(replica, lacks, returned))
-            mirror.send_catch_up_limit(line, line.next_index if lacks else 0)
-        for line_id, ranges in has.items():
+                is_stray = extra[-1][1] == newest and replica.may_have_missed(newest)
+                has_strays = has_strays or is_stray or bool(replica.missed_ranges(extra))
+            missing_ranges = difference(own, theirs)
+            requeued = replica.requeued_in(difference(own, missing_ranges))
+            if missing_ranges or requeued:
+                missing.append(MissingMessages(replica, missing_ranges, requeued))
+            mirror.send_catch_up_limit(line, line.next_index if missing_ranges else 0)
+        for line_id, ranges in mirror_ranges.items():
             if ranges:
                 self._drop(mirror, line_id, ranges)
-                has_more = True
-        if has_more:
+                has_strays = True
+        if has_strays:
             # The mirror has publishes that reached no other node. Reset its publish numbers, since
             # they will be resent.
             link.send(protocol.PUBLISH_NUMBERS, pack_integers(self.queue.id, 0))
@@ -520,8 +522,8 @@ class QueueLeader(Replicator):
         """
         if not mirror.has_ids:
             mirror.has_ids = True
-            seen = self.queue.deduplication
-            records = [] if seen is None else seen.records()
+            cache = self.queue.deduplication
+            records = [] if cache is None else cache.records()
             if records:
                 self._led_queues.catch_ups.send_ids(mirror, records)
                 self.refresh()
@@ -691,17 +693,17 @@ class QueueLeaders:
     def on_mirror_ranges(self, node: str, unpacker: Unpacker) -> None:
         """Process a mirror's list of index ranges."""
         queue_id, term = unpacker.number(), unpacker.number()
-        has: dict[int, list[tuple[int, int]]] = {}
+        mirror_ranges: dict[int, list[tuple[int, int]]] = {}
         while unpacker.has_more():
             priority, count = unpacker.number(), unpacker.number()
             ranges: list[tuple[int, int]] = []
             for _ in range(count):
                 first = unpacker.number()
                 ranges.append((first, unpacker.number()))
-            has[queue_id + priority] = ranges
+            mirror_ranges[queue_id + priority] = ranges
         led, link = self.queues.get(queue_id), self.nodes.link_to(node)
         if led is not None and led.placement.term == term and link is not None:
-            led.add_mirror(node, link, has)
+            led.add_mirror(node, link, mirror_ranges)
 
     def on_not_following(self, node: str, unpacker: Unpacker) -> None:
         """Remove a mirror that has stopped following."""

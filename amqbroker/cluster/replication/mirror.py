@@ -85,10 +85,10 @@ class MirroredQueues:
         for queue_id in self._pending_terms:
             queue = self._broker.queues_by_id.get(queue_id)
             if queue is not None and queue.placement is not None:
-                self._send_left(queue.placement.leader, queue_id)
+                self._send_not_following(queue.placement.leader, queue_id)
         self._pending_terms = {}
 
-    def _send_left(self, node: str, queue_id: i64) -> None:
+    def _send_not_following(self, node: str, queue_id: i64) -> None:
         packer = Packer()
         packer.number(queue_id)
         self._nodes.send(node, protocol.NOT_FOLLOWING, packer)
@@ -189,7 +189,7 @@ class MirroredQueues:
         """
         queue = self._broker.queues_by_id.get(queue_id)
         if queue is None or self._follows.get(queue_id) != node:
-            self._send_left(node, queue_id)
+            self._send_not_following(node, queue_id)
             return None
         return attach(_line(queue, priority), None)
 
@@ -202,20 +202,20 @@ class MirroredQueues:
         if append.is_catch_up:
             replica.caught_up_to = append.index
         self._numbers.record_replicated(
-            append.queue_id, append.source, append.number, is_old=append.is_catch_up
+            append.queue_id, append.source, append.number, is_catch_up=append.is_catch_up
         )
         replica.put(append.message, append.index, append.expires_at, append.deliveries)
-        seen = replica.line.queue.deduplication
-        if seen is not None:
-            seen.record(append.message, append.priority, append.index)
+        cache = replica.line.queue.deduplication
+        if cache is not None:
+            cache.record(append.message, append.priority, append.index)
 
     def on_ids(self, node: str, unpacker: Unpacker) -> None:
         """Store deduplication ids from the leader."""
-        seen = self._seen_ids(node, unpacker.number())
-        if seen is not None:
-            seen.add_records(unpacker.blob())
+        cache = self._deduplication_cache(node, unpacker.number())
+        if cache is not None:
+            cache.add_records(unpacker.blob())
 
-    def _seen_ids(self, node: str, queue_id: i64) -> DeduplicationCache | None:
+    def _deduplication_cache(self, node: str, queue_id: i64) -> DeduplicationCache | None:
         """Return a queue's deduplication ids, or None if it has none or `node` is not the leader
         being followed.
         """
@@ -226,17 +226,17 @@ class MirroredQueues:
         """Drop messages that the leader may never have had, together with their ids."""
         queue_id = unpacker.number()
         replica = self._replica(node, queue_id, unpacker.number())
-        seen = self._seen_ids(node, queue_id)
-        if replica is None or seen is None:
+        cache = self._deduplication_cache(node, queue_id)
+        if replica is None or cache is None:
             return
         ranges: list[tuple[int, int]] = []
         while unpacker.has_more():
             first = unpacker.number()
             ranges.append((first, unpacker.number()))
         # The leader has not sent its ids yet.
-        seen.abort_sync()
+        cache.abort_sync()
         replica.withdraw(ranges)
-        seen.begin_sync()
+        cache.begin_sync()
 
     def on_settled(self, node: str, unpacker: Unpacker) -> None:
         """Drop settled messages."""
@@ -271,9 +271,9 @@ class MirroredQueues:
         queue_id = unpacker.number()
         if self._follows.get(queue_id) == node:
             is_complete = unpacker.number() != 0
-            seen = self._seen_ids(node, queue_id)
-            if is_complete and seen is not None:
-                seen.finish_sync()
+            cache = self._deduplication_cache(node, queue_id)
+            if is_complete and cache is not None:
+                cache.finish_sync()
             numbers: dict[int, int] = {}
             while unpacker.has_more():
                 source = unpacker.number()

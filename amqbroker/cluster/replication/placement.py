@@ -87,11 +87,11 @@ class Placements:
         self._check_all = True
         uncommitted, self._uncommitted = self._uncommitted, {}
         changes: list[Change] = []
-        has_given_up = self._commits.log.was_forced
+        was_forced = self._commits.log.was_forced
         era = self._nodes.election.epoch() // TAKEOVER_EPOCH_SKIP
         for queue in self._broker.queues_by_id.values():
             placement = uncommitted.get(queue.id)
-            if has_given_up:
+            if was_forced:
                 known = placement or queue.placement
                 placement = None if known is None else known.after_forced_recovery(era)
             if placement is not None:
@@ -114,11 +114,11 @@ class Placements:
     def latest(self, queue: Queue) -> Placement | None:
         """Return a queue's newest placement, even if it is not applied yet."""
         found = self._decided.get(queue.id)
-        held = queue.placement
-        if found is not None and held is not None and held.version >= found.version:
+        applied = queue.placement
+        if found is not None and applied is not None and applied.version >= found.version:
             del self._decided[queue.id]
-            return held
-        return found if found is not None else held
+            return applied
+        return found if found is not None else applied
 
     def tick(self, now: float) -> None:
         """Re-evaluate the scheduled queues and replicate any new placements."""
@@ -155,21 +155,19 @@ class Placements:
         if changes:
             self._commits.propose(changes)
 
-    def first_leader(self, queue: Queue, home: str) -> str:
-        """Choose the leader of a new queue declared by a client of `home`, avoiding draining
-        nodes.
-        """
+    def first_leader(self, queue: Queue, client_node: str) -> str:
+        """Choose the leader of a queue declared on `client_node`, avoiding draining nodes."""
         members = self._nodes.members()
         eligible = [node for node in members if self.may_lead(node)]
-        copies = configured_replicas(self._broker, queue)
-        if copies is not None and copies.names:
+        spec = configured_replicas(self._broker, queue)
+        if spec is not None and spec.names:
             eligible = [
-                node for node in eligible if self._nodes.is_named(node, copies.names)
+                node for node in eligible if self._nodes.is_named(node, spec.names)
             ] or eligible
         return (
-            first_leader(queue, home, eligible, lambda: self._loads.of(members))
+            first_leader(queue, client_node, eligible, lambda: self._loads.of(members))
             if eligible
-            else home
+            else client_node
         )
 
     def _create_delay_queues(self) -> None:
@@ -180,12 +178,12 @@ class Placements:
 
     def initial_placement(self, queue: Queue, leader: str) -> Placement | None:
         """Return the placement of a new queue, or None if it is not replicated."""
-        copies = configured_replicas(self._broker, queue)
-        if not queue.durable or copies is None or self._nodes.incarnation_of(leader) == 0:
+        spec = configured_replicas(self._broker, queue)
+        if not queue.durable or spec is None or self._nodes.incarnation_of(leader) == 0:
             return None
         members = self._nodes.members()
-        nodes = self._choose_replicas(copies, leader, [leader], members, self._loads.of(members))
-        nodes = self._fill_with_absent(copies, nodes, [])
+        nodes = self._choose_replicas(spec, leader, [leader], members, self._loads.of(members))
+        nodes = self._fill_with_absent(spec, nodes, [])
         # The queue is empty, so all reachable replicas are in sync.
         in_sync = [node for node in nodes if self._nodes.incarnation_of(node) != 0]
         return Placement(
@@ -253,14 +251,14 @@ class Placements:
         placement = None if queue is None else self.latest(queue)
         if queue is None or placement is None or node not in placement.in_sync:
             return
-        left = [each for each in placement.in_sync if each != node]
-        life = self._nodes.incarnation_of(node)
-        if left:
-            self.propose(queue, placement.next(left, placement.replicas))
+        remaining = [each for each in placement.in_sync if each != node]
+        incarnation = self._nodes.incarnation_of(node)
+        if remaining:
+            self.propose(queue, placement.next(remaining, placement.replicas))
             self.rules_changed(queue)
-        elif placement is queue.placement and life != 0:
+        elif placement is queue.placement and incarnation != 0:
             # No other replica is in sync, so the node leads with whatever it has.
-            self.propose(queue, placement.next([node], placement.replicas, node, life))
+            self.propose(queue, placement.next([node], placement.replicas, node, incarnation))
 
     # Operator commands.
 
@@ -271,9 +269,9 @@ class Placements:
         found: list[Queue] = []
         for queue in self._broker.queues_by_id.values():
             placement = self.latest(queue)
-            copies = [queue.leader] if placement is None else placement.replicas
+            replicas = [queue.leader] if placement is None else placement.replicas
             in_sync = [queue.leader] if placement is None else placement.in_sync
-            if queue.durable and any(each in copies for each in nodes):
+            if queue.durable and any(each in replicas for each in nodes):
                 present = [each for each in in_sync if each in members]
                 if not any(self._nodes.incarnation_of(each) != 0 for each in present):
                     found.append(queue)
@@ -311,14 +309,14 @@ class Placements:
         unreachable.
         """
         placement = self.latest(queue)
-        life = self._nodes.incarnation_of(leader)
-        if life == 0:
+        incarnation = self._nodes.incarnation_of(leader)
+        if incarnation == 0:
             return False
         if placement is None:
-            placement = single_replica_placement(leader, life)
+            placement = single_replica_placement(leader, incarnation)
         else:
-            copies = [leader, *[node for node in placement.replicas if node != leader]]
-            placement = placement.next([leader], copies, leader, life)
+            replicas = [leader, *[node for node in placement.replicas if node != leader]]
+            placement = placement.next([leader], replicas, leader, incarnation)
         self.propose(queue, placement)
         return True
 
@@ -359,52 +357,59 @@ class Placements:
         self, queue: Queue, members: list[str], loads: dict[str, int], now: float
     ) -> Placement | None:
         """Return a queue's next placement, or None if no change is needed or possible."""
-        copies = configured_replicas(self._broker, queue)
+        spec = configured_replicas(self._broker, queue)
         placement = self.latest(queue)
-        life_of = self._nodes.incarnation_of
+        incarnation_of = self._nodes.incarnation_of
         if placement is None:
-            if copies is None or life_of(queue.leader) == 0:
+            if spec is None or incarnation_of(queue.leader) == 0:
                 return None
             # The current node remains the leader, and the new mirrors catch up from it.
-            nodes = self._choose_replicas(copies, queue.leader, [queue.leader], members, loads)
+            nodes = self._choose_replicas(spec, queue.leader, [queue.leader], members, loads)
             leader = queue.leader
             return Placement(
-                1, 0, leader, life_of(leader), [leader], self._fill_with_absent(copies, nodes, [])
+                1,
+                0,
+                leader,
+                incarnation_of(leader),
+                [leader],
+                self._fill_with_absent(spec, nodes, []),
             )
-        names = [] if copies is None else copies.names
+        names = [] if spec is None else spec.names
         present = [
             node
             for node in placement.replicas
-            if self._is_present(node, members, now) or self._is_awaited(node, names)
+            if self._is_present(node, members, now) or self._is_named_and_may_rejoin(node, names)
         ]
         in_sync = [node for node in placement.in_sync if node in members]
         leader = placement.leader
         # A leader that has restarted or lost its replica must be replaced.
-        has_leader = leader in in_sync and life_of(leader) in (0, placement.incarnation)
+        has_leader = leader in in_sync and incarnation_of(leader) in (0, placement.incarnation)
         if not has_leader:
-            eligible = [node for node in in_sync if life_of(node) != 0]
+            eligible = [node for node in in_sync if incarnation_of(node) != 0]
             if not eligible:
                 return None
             leader = self.next_leader(eligible, leader, loads)
-        nodes = self._choose_replicas(copies or ReplicaSpec(1), leader, present, members, loads)
-        nodes = self._fill_with_absent(copies or ReplicaSpec(1), nodes, placement.replicas)
+        nodes = self._choose_replicas(spec or ReplicaSpec(1), leader, present, members, loads)
+        nodes = self._fill_with_absent(spec or ReplicaSpec(1), nodes, placement.replicas)
         if not all(node in placement.in_sync for node in nodes):
             # Keep the old in-sync replicas until the new ones have caught up.
             nodes += [each for each in placement.in_sync if each in present and each not in nodes]
         in_sync = [node for node in in_sync if node in nodes]
         if not has_leader:
-            return placement.next(in_sync, nodes, leader, life_of(leader))
+            return placement.next(in_sync, nodes, leader, incarnation_of(leader))
         if in_sync == placement.in_sync and nodes == placement.replicas:
             return None
         return placement.next(in_sync, nodes)
 
-    def next_leader(self, eligible: list[str], before: str, loads: dict[str, int]) -> str:
+    def next_leader(self, eligible: list[str], previous_leader: str, loads: dict[str, int]) -> str:
         """Choose the eligible node that leads the fewest queues, avoiding draining nodes and the
         previous leader.
         """
-        others = [node for node in eligible if node != before and self.may_lead(node)]
-        others = others or [node for node in eligible if node != before] or eligible
-        chosen = min(others, key=lambda node: (loads.get(node, 0), node))
+        candidates = [node for node in eligible if node != previous_leader and self.may_lead(node)]
+        candidates = (
+            candidates or [node for node in eligible if node != previous_leader] or eligible
+        )
+        chosen = min(candidates, key=lambda node: (loads.get(node, 0), node))
         loads[chosen] = loads.get(chosen, 0) + 1
         return chosen
 
@@ -418,7 +423,7 @@ class Placements:
         self._replace_at = min(self._replace_at, replace_at)
         return True
 
-    def _is_awaited(self, node: str, names: list[str]) -> bool:
+    def _is_named_and_may_rejoin(self, node: str, names: list[str]) -> bool:
         """Return whether an absent node keeps its replica because a policy names it and it may
         rejoin.
         """
@@ -429,7 +434,7 @@ class Placements:
 
     def _choose_replicas(
         self,
-        copies: ReplicaSpec,
+        spec: ReplicaSpec,
         leader: str,
         present: list[str],
         members: list[str],
@@ -439,8 +444,8 @@ class Placements:
 
         Existing replicas are preferred, including those on briefly absent nodes.
         """
-        if copies.names:
-            named = [node for node in members if self._nodes.is_named(node, copies.names)]
+        if spec.names:
+            named = [node for node in members if self._nodes.is_named(node, spec.names)]
             # An absent node that the policy names is not replaced.
             named += [node for node in present if node not in members]
             return [leader, *[node for node in named if node != leader]]
@@ -449,23 +454,23 @@ class Placements:
         free = [node for node in members if node not in kept]
         free.sort(key=lambda node: (loads.get(node, 0), node))
         nodes = [*kept, *free]
-        return nodes[: copies.count] if copies.count > 0 else nodes
+        return nodes[: spec.count] if spec.count > 0 else nodes
 
     def _fill_with_absent(
-        self, copies: ReplicaSpec, chosen: list[str], before: list[str]
+        self, spec: ReplicaSpec, chosen: list[str], before: list[str]
     ) -> list[str]:
         """Add absent nodes to `chosen` until the replica count is reached, preferring those in
         `before`.
         """
-        if 0 < copies.count <= len(chosen):
+        if 0 < spec.count <= len(chosen):
             return chosen
         nodes = self._nodes
         absent = nodes.absent()
         filled = list(chosen)
         for node in [*[each for each in before if each in absent], *absent]:
-            if copies.names and not nodes.is_named(node, copies.names):
+            if spec.names and not nodes.is_named(node, spec.names):
                 continue
             # A node whose disk was replaced is listed twice under the same name.
             if all(nodes.name_of(node) != nodes.name_of(each) for each in filled):
                 filled.append(node)
-        return filled[: copies.count] if copies.count > 0 else filled
+        return filled[: spec.count] if spec.count > 0 else filled

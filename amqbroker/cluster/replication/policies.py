@@ -54,13 +54,13 @@ def configured_replicas(broker: Broker, queue: Queue) -> ReplicaSpec | None:
     if count is not None:
         return ReplicaSpec(count)
     definition = effective_policy(queue)
-    mode, wanted = definition.get("ha-mode"), definition.get("ha-params")
+    mode, params = definition.get("ha-mode"), definition.get("ha-params")
     if mode == "all":
         return ReplicaSpec(0)
-    if mode == "exactly" and isinstance(wanted, int):
-        return ReplicaSpec(max(wanted, 1))
-    if mode == "nodes" and isinstance(wanted, list):
-        return ReplicaSpec(0, [str(name) for name in wanted])
+    if mode == "exactly" and isinstance(params, int):
+        return ReplicaSpec(max(params, 1))
+    if mode == "nodes" and isinstance(params, list):
+        return ReplicaSpec(0, [str(name) for name in params])
     default = broker.config.cluster.copies
     return ReplicaSpec(default) if default > 1 else None
 
@@ -74,10 +74,10 @@ def required_in_sync(queue: Queue) -> int:
     placement = queue.placement
     if placement is None:
         return 1
-    wanted = effective_policy(queue).get(MIN_IN_SYNC)
-    if not isinstance(wanted, int) or wanted < 1:
-        wanted = 2 if len(placement.replicas) >= QUORUM_REPLICAS else 1
-    return min(wanted, int(placement.peak_in_sync))
+    required = effective_policy(queue).get(MIN_IN_SYNC)
+    if not isinstance(required, int) or required < 1:
+        required = 2 if len(placement.replicas) >= QUORUM_REPLICAS else 1
+    return min(required, int(placement.peak_in_sync))
 
 
 def is_async(queue: Queue) -> bool:
@@ -86,9 +86,9 @@ def is_async(queue: Queue) -> bool:
 
 
 def first_leader(
-    queue: Queue, home: str, eligible: list[str], loads: Callable[[], dict[str, int]]
+    queue: Queue, client_node: str, eligible: list[str], loads: Callable[[], dict[str, int]]
 ) -> str:
-    """Choose the leader of a new queue that a client of `home` declares.
+    """Choose the leader of a new queue that a client of `client_node` declares.
 
     `eligible` is the sorted list of candidates, and `loads` returns how many queues each node
     leads.
@@ -100,12 +100,12 @@ def first_leader(
     strategy = CLIENT_LOCAL
     if queue.owner == 0:
         strategy = queue.type.leader_strategy(queue.arguments, effective_policy(queue))
-    if strategy == CLIENT_LOCAL and home in eligible:
-        return home
+    if strategy == CLIENT_LOCAL and client_node in eligible:
+        return client_node
     if strategy == RANDOM:
         return eligible[_hash(queue.name) % len(eligible)]
     counts = loads()
-    return min(eligible, key=lambda node: (counts.get(node, 0), node != home, node))
+    return min(eligible, key=lambda node: (counts.get(node, 0), node != client_node, node))
 
 
 def _hash(name: str) -> int:

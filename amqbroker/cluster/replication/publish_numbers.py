@@ -19,9 +19,9 @@ INCARNATION_BITS: Final = 31
 INCARNATION_MASK: Final = (1 << INCARNATION_BITS) - 1
 
 
-def source_id(node: str, life: int) -> int:
+def source_id(node: str, incarnation: int) -> int:
     """Return the source id for one incarnation of a node."""
-    return crc32(node.encode()) << INCARNATION_BITS | (life & INCARNATION_MASK)
+    return crc32(node.encode()) << INCARNATION_BITS | (incarnation & INCARNATION_MASK)
 
 
 @final
@@ -84,13 +84,15 @@ class PublishNumbers:
         """Start tracking individual publishes, because this mirror may have gaps."""
         self._partial.setdefault(int(queue_id), {})
 
-    def record_replicated(self, queue_id: i64, source: i64, number: i64, *, is_old: bool) -> None:
-        """Record a replicated publish. `is_old` means that it arrived through catch-up."""
+    def record_replicated(
+        self, queue_id: i64, source: i64, number: i64, *, is_catch_up: bool
+    ) -> None:
+        """Record a publish that the leader has replicated to this mirror."""
         partial = self._partial.get(queue_id)
         if partial is None:
             if number != 0:
                 self.record(queue_id, source, number)
-        elif is_old:
+        elif is_catch_up:
             partial[(int(source), int(number))] = True
 
     def replace(self, queue_id: int, numbers: dict[int, int], *, is_complete: bool) -> None:

@@ -25,7 +25,7 @@ IDS_RECORD: Final = "cluster.ids"
 
 
 def former_ids(
-    definitions: Definitions, records: dict[str, bytes], me: Member, remembered: Register | None
+    definitions: Definitions, records: dict[str, bytes], me: Member, saved_register: Register | None
 ) -> list[str]:
     """Return the former ids of this node's data, newest first, and add the current id to the record
     on disk.
@@ -35,9 +35,9 @@ def former_ids(
         unpacker = Unpacker(records[IDS_RECORD])
         while unpacker.has_more():
             ids.append(unpacker.text())
-    elif remembered is not None and not remembered.knows(me.id):
+    elif saved_register is not None and not saved_register.knows(me.id):
         # Older releases did not record ids, so match by node name.
-        ids = [member.id for member in remembered.known_nodes() if member.name == me.name]
+        ids = [member.id for member in saved_register.known_nodes() if member.name == me.name]
     former = [each for each in ids if each != me.id]
     if ids != [me.id, *former]:
         packer = Packer()
@@ -66,8 +66,8 @@ class Replacements:
         name_of = self._nodes.name_of
         for lost, new in self.by_lost_node.items():
             if self._nodes.may_rejoin(lost):
-                what = f"node '{name_of(new)}' has a backup of the lost node '{name_of(lost)}'"
-                broker.log(log.INFO, f"{what} and replaces it")
+                text = f"node '{name_of(new)}' has a backup of the lost node '{name_of(lost)}'"
+                broker.log(log.INFO, f"{text} and replaces it")
                 self._nodes.forget(lost)
 
     def updated_placement(self, queue: Queue, placement: Placement | None) -> Placement | None:
@@ -83,7 +83,7 @@ class Replacements:
         in_sync = [node for node in placement.in_sync if self._nodes.is_member(node)]
         # If an in-sync replica survives, the replacement catches up like any other mirror.
         in_sync = in_sync or _unique([by_lost_node.get(node, node) for node in placement.in_sync])
-        copies = _unique([by_lost_node.get(node, node) for node in placement.replicas])
+        replicas = _unique([by_lost_node.get(node, node) for node in placement.replicas])
         leader = by_lost_node.get(placement.leader, placement.leader)
         return Placement(
             placement.version + 1,
@@ -92,14 +92,14 @@ class Replacements:
             # A replacement has not started leading yet.
             placement.incarnation if leader == placement.leader else 0,
             in_sync,
-            copies,
+            replicas,
             placement.peak_in_sync,
         )
 
 
-def single_replica_placement(node: str, life: int) -> Placement:
+def single_replica_placement(node: str, incarnation: int) -> Placement:
     """Return the first placement for a queue whose only replica is on `node`."""
-    return Placement(1, 1, node, life, [node], [node])
+    return Placement(1, 1, node, incarnation, [node], [node])
 
 
 def _unique(nodes: list[str]) -> list[str]:

@@ -38,15 +38,15 @@ class ReplicationReports:
             return
         self._checked_at = now
         refusing = 0
-        lacking: dict[str, int] = {}
+        out_of_sync: dict[str, int] = {}
         for led in self._led.queues.values():
             if led.is_below_min_in_sync:
                 refusing += 1
             for node in led.placement.replicas:
                 if node not in led.in_sync.recorded:
-                    lacking[node] = lacking.get(node, 0) + 1
+                    out_of_sync[node] = out_of_sync.get(node, 0) + 1
         self._report_refusing(refusing)
-        self._report_lagging(lacking, now)
+        self._report_lagging(out_of_sync, now)
 
     def _report_refusing(self, count: int) -> None:
         if (count > 0) == self._refusing:
@@ -55,9 +55,10 @@ class ReplicationReports:
         if count > 0:
             self._broker.log(
                 log.WARNING,
-                f"{_format_count(count)} led by this node refuse publishes: too few replicas "
-                "are in sync. Start the nodes that are down (`amqbroker ctl cluster_status`), "
-                "or remove those that will not return (`amqbroker ctl forget_cluster_node`)",
+                f"publishes to {_format_count(count)} led by this node are refused: too few "
+                "replicas are in sync. Start the nodes that are down "
+                "(`amqbroker ctl cluster_status`), or remove those that will not return "
+                "(`amqbroker ctl forget_cluster_node`)",
             )
         else:
             self._broker.log(
@@ -65,19 +66,20 @@ class ReplicationReports:
                 "all queues led by this node have enough in-sync replicas and accept publishes",
             )
 
-    def _report_lagging(self, lacking: dict[str, int], now: float) -> None:
-        for node, count in lacking.items():
+    def _report_lagging(self, out_of_sync: dict[str, int], now: float) -> None:
+        for node, count in out_of_sync.items():
             since = self._out_of_sync_since.setdefault(node, now)
             if now - since >= LAG_WARNING_S and node not in self._lagging:
                 self._lagging[node] = True
+                verb = "has" if count == 1 else "have"
                 self._broker.log(
                     log.WARNING,
-                    f"{_format_count(count)} led by this node have had no in-sync replica on node "
-                    f"{self._nodes.name_of(node)} for {LAG_WARNING_S:.0f} s: that node may be down "
-                    "or have a slow disk",
+                    f"{_format_count(count)} led by this node {verb} had no in-sync replica on "
+                    f"node {self._nodes.name_of(node)} for {LAG_WARNING_S:.0f} s: that node may be "
+                    "down or have a slow disk",
                 )
         for node in list(self._out_of_sync_since):
-            if node not in lacking:
+            if node not in out_of_sync:
                 del self._out_of_sync_since[node]
                 if self._lagging.pop(node, False):
                     self._broker.log(

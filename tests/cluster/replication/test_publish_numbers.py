@@ -63,11 +63,11 @@ def test_each_publish_comes_in_once_whatever_comes_between():
 def test_a_mirror_that_lacks_messages_knows_those_that_it_has():
     numbers = PublishNumbers(MemoryDisk().open()[0], {})
     numbers.begin_catch_up(QUEUE)
-    numbers.record_replicated(QUEUE, SOURCE, 9, is_old=False)
-    numbers.record_replicated(QUEUE, SOURCE, 5, is_old=True)
+    numbers.record_replicated(QUEUE, SOURCE, 9, is_catch_up=False)
+    numbers.record_replicated(QUEUE, SOURCE, 5, is_catch_up=True)
     assert [number for number in range(10) if numbers.has(QUEUE, SOURCE, number)] == [0, 5]
     numbers.replace(QUEUE, {SOURCE: 9}, is_complete=True)
-    numbers.record_replicated(QUEUE, SOURCE, 10, is_old=False)
+    numbers.record_replicated(QUEUE, SOURCE, 10, is_catch_up=False)
     assert numbers.has(QUEUE, SOURCE, 10)
 
 

@@ -58,8 +58,8 @@ def test_queues_that_refuse_publishes_have_one_line(cluster):
         cluster.nodes[node].stop()
         cluster.advance(5.0)
     assert said(cluster) == [
-        "2 queues led by this node refuse publishes: too few replicas are in sync. Start the "
-        "nodes that are down (`amqbroker ctl cluster_status`), or remove those that will not "
+        "publishes to 2 queues led by this node are refused: too few replicas are in sync. Start "
+        "the nodes that are down (`amqbroker ctl cluster_status`), or remove those that will not "
         "return (`amqbroker ctl forget_cluster_node`)"
     ]
     for node in "ac":
