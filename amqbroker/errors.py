@@ -160,9 +160,7 @@ def unexpected_frame(explanation: str) -> ConnectionException:
 
 
 def not_allowed(explanation: str) -> ConnectionException:
-    """Return a 530 error: vhost refused, limit reached, bad tune value or duplicate consumer
-    tag.
-    """
+    """Return a 530 error: refused vhost, limit reached, bad tune value, duplicate consumer tag."""
     return ConnectionException(NOT_ALLOWED, explanation)
 
 
@@ -173,7 +171,7 @@ def not_implemented(explanation: str) -> ConnectionException:
 
 # The error text for a definition change that may have been lost in a controller failover.
 CONTROLLER_CHANGED: Final = (
-    "another node became the controller of the cluster, and may not have the change: ask again"
+    "another node became the controller of the cluster, and may not have the change: try again"
 )
 
 

@@ -125,7 +125,7 @@ class Node:
         # Whether clients can connect. False while the node is joining a cluster.
         self.is_serving = False
         self._batch_bytes: i64 = 0
-        self._alarm_watch = AlarmNotifier(self._broker)
+        self._alarm_notifier = AlarmNotifier(self._broker)
         if recovered is not None:
             restore(self._broker, recovered)
         self.cluster: Cluster | None = None
@@ -210,12 +210,12 @@ class Node:
             del broker.clients[connection_id]
             client.on_socket_closed()
 
-    def password_checked(self, check: PasswordCheck, right: bool, now: float) -> None:
+    def password_checked(self, check: PasswordCheck, is_valid: bool, now: float) -> None:
         """Continue a login with the result of its password check."""
         self._broker.now = now
         client = self._broker.clients.get(check.connection_id)
         if client is not None:
-            connection_methods.password_checked(client, check, right)
+            connection_methods.password_checked(client, check, is_valid)
 
     def journal_synced(self, position: int) -> None:
         """Record that all batches up to this position are durable."""
@@ -312,9 +312,9 @@ class Node:
     def memory_measured(self, resident_bytes: int, now: float) -> None:
         """Update the memory alarm from the resident memory of the process."""
         self._broker.now = now
-        account, alarms = self.memory_usage(), self._broker.alarms
-        alarms.id_bytes, alarms.top_id_queue = account.ids, account.top_id_queue
-        alarms.measure_memory(resident_bytes, account.used())
+        usage, alarms = self.memory_usage(), self._broker.alarms
+        alarms.id_bytes, alarms.top_id_queue = usage.ids, usage.top_id_queue
+        alarms.measure_memory(resident_bytes, usage.used())
         self._broker.alarms_changed()
 
     def check_clock(self, now: float) -> None:
@@ -356,7 +356,7 @@ class Node:
         elif broker.turn.uncommitted:
             advance_watermarks(broker.turn)
         if broker.alarms.changed:
-            self._alarm_watch.alarms_changed()
+            self._alarm_notifier.alarms_changed()
         if broker.deferred_publishers and not broker.must_publishers_wait():
             broker.deferred.extend(broker.deferred_publishers)
             broker.deferred_publishers = []
@@ -380,13 +380,13 @@ class Node:
         broker = self._broker
         channels = broker.confirming
         broker.confirming = []
-        reached = broker.durable_position()
+        durable = broker.durable_position()
         for channel in channels:
             channel.confirms_due = False
             confirms = channel.confirms
             if confirms is None:
                 continue
-            if confirms.flush(channel.client.output, channel.number, reached):
+            if confirms.flush(channel.client.output, channel.number, durable):
                 channel.client.mark_output()
             if self._journal.broken and confirms.has_pending():
                 confirms.nack_pending(channel.client.output, channel.number)
@@ -399,16 +399,16 @@ class Node:
         """Run deferred tasks in order until the turn's work budget is used up."""
         broker = self._broker
         turn = broker.turn
-        works = broker.deferred
+        tasks = broker.deferred
         broker.deferred = []
         turn.work = 0
         done = 0
-        for work in works:
-            work.resume()
+        for task in tasks:
+            task.resume()
             done += 1
             if turn.work >= turn.work_max:
                 break
-        broker.deferred = works[done:] + broker.deferred
+        broker.deferred = tasks[done:] + broker.deferred
 
     def _serve_queues(self) -> None:
         """Deliver messages and enforce queue rules, until the turn's work budget is used up.
@@ -457,10 +457,10 @@ class Node:
         broker = self._broker
         if broker.turn.uncommitted:
             advance_watermarks(broker.turn)
-        reached = broker.durable_position()
+        durable = broker.durable_position()
         if self._journal.change_positions:
-            self._journal.forget_committed_changes(reached)
-        broker.dead_letters.synced(reached)
+            self._journal.forget_committed_changes(durable)
+        broker.dead_letters.synced(durable)
         if broker.unconfirmed:
             channels = broker.unconfirmed
             broker.unconfirmed = []
@@ -481,9 +481,9 @@ class Node:
 
     def _retry_closes(self) -> None:
         """Retry the connection closes that were waiting for exclusive queues to be deleted."""
-        parting = self._broker.closing_clients
+        closing = self._broker.closing_clients
         self._broker.closing_clients = []
-        for client in parting:
+        for client in closing:
             if client.state != DONE:
                 client.closed_by_peer(0, "")
 
@@ -557,9 +557,9 @@ class Node:
 
         The I/O layer must report when each of them last sent data.
         """
-        unheard = self._broker.silent_connections
+        silent = self._broker.silent_connections
         self._broker.silent_connections = []
-        return unheard
+        return silent
 
     def awaits_large_frame(self, connection_id: int) -> bool:
         """Return whether the connection is in the middle of a frame too large for a small read."""
@@ -607,9 +607,9 @@ class Node:
         if self._gateway is not None:
             self._gateway.numbers.flush()
         if journal.is_idle():
-            remembering, self._broker.turn.dirty_caches = self._broker.turn.dirty_caches, []
-            for seen in remembering:
-                seen.write()
+            caches, self._broker.turn.dirty_caches = self._broker.turn.dirty_caches, []
+            for cache in caches:
+                cache.write()
             self._prepare_batch()
         if not journal.due(now):
             return None

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 def pytest_configure(config: pytest.Config) -> None:
     """Register the `amqp_broker` marker."""
     config.addinivalue_line(
-        "markers", "amqp_broker(**settings): settings of the broker of the fixture amqp_broker"
+        "markers", "amqp_broker(**settings): settings for the amqp_broker fixture"
     )
 
 

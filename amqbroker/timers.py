@@ -24,9 +24,7 @@ class TimerTarget:
 
 @final
 class Timer:
-    """A scheduled callback. Timers with equal deadlines fire in the order in which they were
-    set.
-    """
+    """A scheduled callback. Timers with equal deadlines fire in creation order."""
 
     __slots__ = ("cancelled", "deadline", "kind", "sequence", "target")
 

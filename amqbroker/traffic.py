@@ -52,16 +52,16 @@ class History:
             self._moments.append(moment)
             rows.append(row)
         # Keep the last row before the window, because it gives the values at the window's start.
-        old: i64 = 0
-        while old + 1 < len(rows) and self._moments[old + 1] <= moment - rows_max:
-            old += 1
-        if old > 0:
+        expired: i64 = 0
+        while expired + 1 < len(rows) and self._moments[expired + 1] <= moment - rows_max:
+            expired += 1
+        if expired > 0:
             self._started_at_zero = False
-            del self._moments[:old]
-            del rows[:old]
+            del self._moments[:expired]
+            del rows[:expired]
 
-    def at(self, moment: i64, place: i64) -> i64:
-        """Return counter number `place` at this moment.
+    def at(self, moment: i64, index: i64) -> i64:
+        """Return counter number `index` at this moment.
 
         Before the oldest retained sample, the counter is assumed to have been constant.
         """
@@ -77,18 +77,16 @@ class History:
                 end = middle
             else:
                 found = middle
-        return rows[found][place]
+        return rows[found][index]
 
-    def change(self, moment: i64, place: i64) -> i64:
-        """Return the increase of counter number `place` between the previous moment and this
-        one.
-        """
+    def change(self, moment: i64, index: i64) -> i64:
+        """Return the increase of counter number `index` since the previous moment."""
         rows = self._rows
         if not rows or moment > self._moments[-1]:
             return 0
         if moment == self._moments[-1] and len(rows) > 1:
-            return rows[-1][place] - rows[-2][place]
-        return self.at(moment, place) - self.at(moment - 1, place)
+            return rows[-1][index] - rows[-2][index]
+        return self.at(moment, index) - self.at(moment - 1, index)
 
 
 @final
@@ -135,7 +133,7 @@ class Traffic:
         self.history = History()
 
     def counters(self) -> list[int]:
-        """Return all counters, in the order of the name tuple below this class."""
+        """Return all counters, in the order of TRAFFIC_COUNTERS."""
         return [
             int(self.published),
             int(self.confirmed),
@@ -225,7 +223,7 @@ class Churn:
         self.logins[protocol][int(is_refused)] += 1
 
     def counters(self) -> list[int]:
-        """Return all counters, in the order of the name tuple below this class."""
+        """Return all counters, in the order of CHURN_COUNTERS."""
         return [
             self.connections_opened,
             self.connections_closed,
@@ -262,10 +260,10 @@ class WaitHistogram:
 
     def add(self, seconds: float) -> None:
         """Record the waiting time of one delivered message."""
-        place = 0
-        while place < len(BOUNDS_S) and seconds > BOUNDS_S[place]:
-            place += 1
-        self.counts[place] += 1
+        index = 0
+        while index < len(BOUNDS_S) and seconds > BOUNDS_S[index]:
+            index += 1
+        self.counts[index] += 1
         self.seconds += seconds
 
 

@@ -80,8 +80,8 @@ class _Member:
         Scores are exponentially distributed with the weight as their rate, so the probability of
         winning is proportional to the weight.
         """
-        drawn = mix(mix(slot ^ self.low) ^ self.high)
-        return -math.log((float(drawn) + 0.5) / RANGE) * self.scale
+        uniform = mix(mix(slot ^ self.low) ^ self.high)
+        return -math.log((float(uniform) + 0.5) / RANGE) * self.scale
 
     def precedes(self, other: _Member) -> bool:
         """Return whether this member wins a tie. The result does not depend on binding order."""

@@ -195,14 +195,14 @@ class Handshake:
         """Handle connection.start-ok. The caller verifies the login, then calls `authenticated`."""
         if self.state != STARTING or not isinstance(frame, ConnectionStartOk):
             raise self.out_of_order(frame)
-        introduction = ClientHello(frame)
-        if introduction.mechanism not in self.offer.mechanisms:
+        hello = ClientHello(frame)
+        if hello.mechanism not in self.offer.mechanisms:
             raise blame(
-                command_invalid(f"unknown authentication mechanism '{introduction.mechanism}'"),
+                command_invalid(f"unknown authentication mechanism '{hello.mechanism}'"),
                 frame,
             )
         self.state = SECURING
-        return introduction
+        return hello
 
     def authenticated(self) -> ConnectionTune:
         """Record a successful login and return the connection.tune method to send."""

@@ -30,14 +30,14 @@ GROWN_BUFFER_MAX_BYTES: Final = 262_144
 
 @final
 class Outbox:
-    """Output waiting to be sent. `grown` is a shared pool of large, empty buffers."""
+    """Output waiting to be sent. `pool` is a shared list of large, empty buffers."""
 
     __slots__ = ("_closed_size", "_pieces", "_pool", "reply_bytes", "small", "uses_pooled_buffer")
 
-    def __init__(self, grown: list[BytesWriter]) -> None:
+    def __init__(self, pool: list[BytesWriter]) -> None:
         self.small = BytesWriter()
         self.uses_pooled_buffer = False
-        self._pool = grown
+        self._pool = pool
         self._pieces: list[Piece] = []
         self._closed_size: i64 = 0
         # The number of buffered bytes that are replies to the client rather than deliveries.

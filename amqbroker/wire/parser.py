@@ -149,11 +149,11 @@ class Parser:
 
     def forget_channel(self, channel: i64) -> None:
         """Discard the partial message of a channel that was closed or reopened."""
-        known = self._assemblies.get(channel)
-        if known is not None:
-            known.state = METHOD_DUE
-            known.parts = []
-            if channel != 0 and known is not self._assembly:
+        assembly = self._assemblies.get(channel)
+        if assembly is not None:
+            assembly.state = METHOD_DUE
+            assembly.parts = []
+            if channel != 0 and assembly is not self._assembly:
                 del self._assemblies[channel]
 
     def receive(self, data: bytes) -> list[object]:
@@ -242,7 +242,7 @@ class Parser:
         available: i64 = len(data) - start
         if length < LARGE_FRAME_BYTES or available <= SNIPPET_SIZE or data[position] != frames.BODY:
             return False
-        assembly = self._switch(i64(read_i16_be(data, position + 1)) & 0xFFFF)
+        assembly = self._switch_channel(i64(read_i16_be(data, position + 1)) & 0xFFFF)
         if assembly.state != BODY_DUE or length > assembly.remaining or self.error is not None:
             return False
         self._large = assembly
@@ -286,7 +286,7 @@ class Parser:
         channel: i64 = i64(read_i16_be(data, position + 1)) & 0xFFFF
         assembly = self._assembly
         if assembly.channel != channel:
-            assembly = self._switch(channel)
+            assembly = self._switch_channel(channel)
         start: i64 = position + frames.PREFIX_SIZE
         if kind == frames.METHOD:
             if assembly.state != METHOD_DUE:
@@ -329,7 +329,7 @@ class Parser:
                 # Even a malformed close ends the connection.
                 self.framing_lost = True
 
-    def _switch(self, channel: i64) -> Assembly:
+    def _switch_channel(self, channel: i64) -> Assembly:
         """Make the channel's assembly the current one, creating it if necessary, and return it."""
         found = self._assemblies.get(channel)
         if found is None:

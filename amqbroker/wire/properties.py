@@ -218,8 +218,8 @@ def with_first_entries(header: bytes, entries: bytes, removed: list[str]) -> byt
 
 def with_last_entries(header: bytes, moved: list[str]) -> bytes:
     """Return the header with any entries named in `moved` at the end of its headers table."""
-    kept, taken = _split_headers(header, moved)
-    return _with_entries(header, kept + taken)
+    kept, last = _split_headers(header, moved)
+    return _with_entries(header, kept + last)
 
 
 def may_contain_field(header: bytes, field: bytes) -> bool:
@@ -248,8 +248,8 @@ def find_header(header: bytes, name: str) -> i64:
 
 def _split_headers(header: bytes, names: list[str]) -> tuple[bytes, bytes]:
     """Split the encoded header entries into (those not named in `names`, those named in it)."""
-    others = BytesWriter()
-    found = BytesWriter()
+    unnamed = BytesWriter()
+    named = BytesWriter()
     position = find(header, HEADERS)
     if position >= 0:
         end = _end_of(header, HEADERS, position)
@@ -258,11 +258,11 @@ def _split_headers(header: bytes, names: list[str]) -> tuple[bytes, bytes]:
             key_end: i64 = position + 1 + i64(header[position])
             entry_end = checked_value_end(header, key_end)
             if header[position + 1 : key_end].decode() in names:
-                found.write(header[position:entry_end])
+                named.write(header[position:entry_end])
             else:
-                others.write(header[position:entry_end])
+                unnamed.write(header[position:entry_end])
             position = entry_end
-    return others.getvalue(), found.getvalue()
+    return unnamed.getvalue(), named.getvalue()
 
 
 def _with_entries(header: bytes, entries: bytes) -> bytes:
