@@ -31,7 +31,7 @@ class OtherNodes:
     """Two nodes that hand each other what they call, a turn later."""
 
     def __init__(self, home):
-        self.home = home
+        self.node_id = home
         self.life = 1
         self.other = None
         self.controls = False
@@ -44,20 +44,20 @@ class OtherNodes:
         return self.controls
 
     def controller(self):
-        return self.other.home if self.other.controls else ""
+        return self.other.node_id if self.other.controls else ""
 
     def name_of(self, node):
         return f"node-{node}"
 
     def linked_nodes(self):
-        return [self.other.home]
+        return [self.other.node_id]
 
-    def call(self, node, kind, body):
+    def send_control(self, node, kind, body):
         if self.is_there:
-            self.other._calls.append(Call(self.home, kind, body))
+            self.other._calls.append(Call(self.node_id, kind, body))
         return self.is_there
 
-    def under_way(self, node):
+    def bytes_in_flight(self, node):
         return self.bytes_under_way
 
     def member_named(self, name, *, is_running):
@@ -66,7 +66,7 @@ class OtherNodes:
     def is_up(self, node):
         return node in "ab"
 
-    def take_calls(self):
+    def take_control_messages(self):
         calls, self._calls = self._calls, []
         return calls
 
@@ -105,7 +105,7 @@ async def ask(others, runner, name, *further):
     """What a node gets that asks for a command: each answer as a document, and whether more follow.
     With no further number it asks as one that takes whole answers only."""
     answers = []
-    others.call = lambda _node, kind, body: answers.append((kind, Unpacker(body)))
+    others.send_control = lambda _node, kind, body: answers.append((kind, Unpacker(body)))
     packer = Packer()
     packer.number(7)
     packer.text(name)
@@ -217,7 +217,7 @@ def test_what_is_about_one_node_goes_to_the_one_that_is_named():
 def test_who_asked_a_node_that_goes_away_hears_so():
     async def test():
         commands, _, others, runner = pair()
-        others.other.call = lambda *_: True
+        others.other.send_control = lambda *_: True
         asked = asyncio.ensure_future(commands.run("add_user", {"name": "ann"}))
         await asyncio.sleep(0)
         await asyncio.sleep(0)
@@ -327,7 +327,7 @@ def test_an_earlier_version_is_not_asked_for_what_it_refuses():
     async def test():
         commands, _, others, _ = pair()
         calls = []
-        others.call = lambda _node, _kind, body: calls.append(Unpacker(body))
+        others.send_control = lambda _node, _kind, body: calls.append(Unpacker(body))
         with pytest.raises(CommandError):
             await commands.run("declare_queue", {"name": "q"})
         (call,) = calls
@@ -356,7 +356,7 @@ def test_consumers_of_an_earlier_version_are_listed_without_the_columns_that_it_
             others._calls.append(Call("b", protocol.CONTROL_RESPONSE, answer.take()))
             return True
 
-        others.call = call
+        others.send_control = call
         found.add(On.ALL_NODES, list_consumers, listing=CONSUMERS)
         runner.everywhere = [CommandDispatcher(runner, found, others)]
         answer = await found.run("list_consumers", {"columns": columns})

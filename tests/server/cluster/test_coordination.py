@@ -77,7 +77,7 @@ def test_a_node_asks_when_it_has_a_cause_and_disconnects_at_the_end(shelf):
             shelf.value = VersionedValue(register.encode(), register.version)
             for moved_s, epoch in ((0, 1), (POLL_INTERVAL_S, 2)):
                 runner.now += moved_s
-                each.look()
+                each.wake_if_needed()
                 await anyio.wait_all_tasks_blocked()
                 assert runner.node.cluster.election.epoch() == epoch
             tasks.cancel_scope.cancel()
@@ -122,10 +122,10 @@ def test_a_coordinator_that_answers_and_lets_nobody_write_has_one_line(shelf, ca
         runner.now += ERROR_GRACE_S + 1
         assert await ask(each, 5) == [False] * 5
         assert caplog.messages == ["no"]
-        assert not each.answers()
+        assert not each.is_available()
         each._coordinator.write = write
         assert await ask(each) == [True]
-        assert each.answers()
+        assert each.is_available()
 
     run(test)
     assert caplog.messages == ["no", "ZooKeeper is available again"]

@@ -32,18 +32,18 @@ class Cluster:
     def addresses(self):
         return self.known
 
-    def linked(self, peer_id, now):
+    def link_opened(self, peer_id, now):
         self.links[peer_id] = self.links.get(peer_id, 0) + 1
         self.refusing.discard(peer_id)
         self.is_linked = True
 
-    def unlinked(self, peer_id, now):
+    def link_closed(self, peer_id, now):
         self.is_linked = False
 
-    def clog(self, peer_id, is_clogged):
+    def set_socket_full(self, peer_id, is_clogged):
         (self.clogged.add if is_clogged else self.clogged.discard)(peer_id)
 
-    def refused(self, peer_id, now):
+    def connection_refused(self, peer_id, now):
         self.refusing.add(peer_id)
 
     def take_outputs(self, now):
