@@ -133,7 +133,7 @@ class Client(TimerTarget):
         self.pending = PendingCommands(self)
         self.read_ahead: ReadAhead | None = None
         # The job that deletes the exclusive queues once the connection closes.
-        self._exclusive: ExclusiveQueueCleanup | None = None
+        self._exclusive_cleanup: ExclusiveQueueCleanup | None = None
         self.byte_counters = SocketCounters()
         self.output = Outbox(broker.buffer_pool)
         self.output_size_max: i64 = limits.outbox_bytes_max
@@ -246,9 +246,9 @@ class Client(TimerTarget):
         if self.credentials is not None or self.deferred_bytes > DEFERRED_BYTES_MAX:
             return True
         if self.last_publish_node and not self.broker.alarm:
-            others = self.broker.cluster
-            assert others is not None, self.last_publish_node
-            if others.is_link_full(self.last_publish_node):
+            cluster = self.broker.cluster
+            assert cluster is not None, self.last_publish_node
+            if cluster.is_link_full(self.last_publish_node):
                 return True
         return self.has_published and self.broker.must_publishers_wait()
 
@@ -310,9 +310,9 @@ class Client(TimerTarget):
                 self._forward_command(command, redirect)
             except ChannelException as error:
                 self._channel_error(command, error)
-            except AmqpError as hard:  # mypyc allows only one type per variable name
-                set_failing_method(hard, command)
-                self._connection_error(hard, CLOSE_OK_S_MAX)
+            except AmqpError as fatal:  # mypyc allows only one type per variable name
+                set_failing_method(fatal, command)
+                self._connection_error(fatal, CLOSE_OK_S_MAX)
             if self.state == DONE:
                 return
             if self.credentials is not None:
@@ -332,8 +332,8 @@ class Client(TimerTarget):
             remote_sessions.forward_command(self, command, redirect)
         except ChannelException as error:
             self._channel_error(command, error)
-        except AmqpError as hard:
-            self._connection_error(hard, CLOSE_OK_S_MAX)
+        except AmqpError as fatal:
+            self._connection_error(fatal, CLOSE_OK_S_MAX)
 
     def _handle(self, command: object) -> None:
         if isinstance(command, Message):
@@ -405,14 +405,14 @@ class Client(TimerTarget):
         if isinstance(frame, m.ChannelOpen):
             self._open_channel(number)
             return
-        known = self.channels.get(number)
-        is_known = known is not None or number in self._closed_channels
+        existing = self.channels.get(number)
+        is_known = existing is not None or number in self._closed_channels
         if is_known and isinstance(frame, m.BasicCancelOk):
             # This replies to the broker's basic.cancel, so it can arrive during a commit or after a
             # close.
             return
-        if known is not None and known.closing:
-            self._closing_channel_method(known, frame)
+        if existing is not None and existing.closing:
+            self._closing_channel_method(existing, frame)
             return
         channel = self._find_channel(command.channel, command)
         if channel is None:
@@ -561,8 +561,8 @@ class Client(TimerTarget):
         if self.proxy_for:
             self.vhost = None
         if self.vhost is not None:
-            self._exclusive = ExclusiveQueueCleanup(self.broker, self.vhost, self.id)
-            self._exclusive.resume()
+            self._exclusive_cleanup = ExclusiveQueueCleanup(self.broker, self.vhost, self.id)
+            self._exclusive_cleanup.resume()
             self.vhost.connections -= 1
             self.user.connections -= 1
             self.broker.open_connections -= 1
@@ -594,12 +594,12 @@ class Client(TimerTarget):
         self.has_output = False
         self.mark_output()
 
-    def abort(self, why: str, explanation: str) -> None:
+    def abort(self, reason: str, explanation: str) -> None:
         """Abort an unresponsive client: requeue its deliveries and reset its socket.
 
         Input that is already in the read-ahead buffer is still executed.
         """
-        self.log_end(log.ERROR, f"closed by the broker: {why}. {explanation}")
+        self.log_end(log.ERROR, f"closed by the broker: {reason}. {explanation}")
         self.is_hung = True
         if self.read_ahead is not None and self.state == RUNNING:
             self.stop_timers()
@@ -617,13 +617,13 @@ class Client(TimerTarget):
         """Handle connection.close from the client.
 
         close-ok is sent only after the client's exclusive queues are deleted on all nodes. Raises
-        TurnOver while this node still has some to delete. Every connection.close gets a reply,
+        TurnExhausted while this node still has some to delete. Every connection.close gets a reply,
         because each thread of a client may send its own. The client then closes the socket.
         """
         if self.state == RUNNING and not self.close_reason:
             self.close_reason = "closed by the client" + (f": {code} {text}" if text else "")
         self.tear_down()
-        if self._exclusive is not None and not self._exclusive.is_complete(self):
+        if self._exclusive_cleanup is not None and not self._exclusive_cleanup.is_complete(self):
             return
         self.send(0, m.ConnectionCloseOk())
         if self.state == RUNNING:
@@ -636,9 +636,9 @@ class Client(TimerTarget):
             timeout_s = float(self.heartbeat_s)
         self._set_timer(timeout_s, DROP_TIMER)
 
-    def log_refusal(self, why: str) -> None:
+    def log_refusal(self, reason: str) -> None:
         """Log that the connection was refused during the handshake."""
-        self.log_end(log.WARNING, f"refused: {why}")
+        self.log_end(log.WARNING, f"refused: {reason}")
 
     def log_disconnect(self, reason: str) -> None:
         """Log that the socket was closed. `reason` is empty if the client closed it.
@@ -657,10 +657,10 @@ class Client(TimerTarget):
         elif reason:
             self.log_end(log.WARNING, f"lost: {reason}")
         else:
-            how = f"closed by the client without connection.close ({CLOSED_BY_PEER})"
-            self.log_end(log.INFO, how)
+            description = f"closed by the client without connection.close ({CLOSED_BY_PEER})"
+            self.log_end(log.INFO, description)
 
-    def log_end(self, level: int, how: str) -> None:
+    def log_end(self, level: int, description: str) -> None:
         """Log how the connection ended, unless that has been logged already."""
         if self._end_logged:
             return
@@ -670,7 +670,7 @@ class Client(TimerTarget):
             fields["user"] = self.user.name
         if self.vhost_name:
             fields["vhost"] = self.vhost_name
-        self.broker.log(level, f"connection {self.name} {how}", **fields)
+        self.broker.log(level, f"connection {self.name} {description}", **fields)
 
     def is_closing(self) -> bool:
         """Return whether the connection is closing or closed."""
