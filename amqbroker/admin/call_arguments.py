@@ -1,7 +1,7 @@
 """Splits the arguments of a forwarded command so that nodes of older releases accept it.
 
-A node rejects an argument or a column that it does not know, but it does not read the end of a CALL
-packet. So the packet has one JSON object per release, and the receiver merges those that it reads.
+A node rejects an unknown argument or column, but ignores extra data at the end of a request. The
+packet therefore has one JSON object per release, and the receiver merges the objects that it reads.
 For `list_queues` with the columns name (0.2), deduplicated (0.3) and messages_blocked (0.4):
 
     0.2   {"columns": ["name"], "vhost": "", "name": null}

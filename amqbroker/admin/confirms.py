@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from amqbroker.errors import DiskError
 from amqbroker.management.session import Session
-from amqbroker.server.runner import Runner
+from amqbroker.server.runner import Runner, check_journal
 
 NACKED_TEXT: Final = (
     "a queue did not confirm the message: it is full, or its nodes are unreachable. If a node "
@@ -21,7 +20,5 @@ async def wait_for_confirms(runner: Runner, session: Session) -> int:
     """
     while session.has_unconfirmed():
         await runner.wait_turn()
-    failure = runner.node.journal_failure()
-    if failure:
-        raise DiskError(f"the change was made, but will not survive a restart: {failure}")
+    check_journal(runner.node)
     return session.accepted_count()

@@ -1,11 +1,11 @@
 """Forwards commands to the nodes of a cluster that execute them (see `registry.On`).
 
-A forwarded command is a CALL packet with a call id, the command's name and its arguments as JSON
-(call_arguments.py). The ANSWER packet has the same id and the response as JSON.
+A forwarded command is a CONTROL_REQUEST packet with a call id, the command's name and its arguments
+as JSON (call_arguments.py). The CONTROL_RESPONSE packet has the same id and the response as JSON.
 
-Rows are sent in several ANSWERs, each produced within a millisecond, so that a long list stalls the
-clients of neither node. All but the last end with MORE_FOLLOWS. A caller announces that it accepts
-such parts with TAKES_PARTS in its CALL; any other caller gets the whole list in one ANSWER.
+Rows are sent in several packets, each produced within a millisecond, so that a long list does not
+stall the clients of either node. All but the last end with MORE_FOLLOWS. This requires the flag
+ACCEPTS_PARTS in the request; without it, the caller gets the whole list in one packet.
 """
 
 from __future__ import annotations
@@ -47,11 +47,11 @@ LEADER_CHECK_SINCE: Final = 4
 CALL_TIMEOUT_S: Final = 600.0
 # A call id consists of the caller's incarnation and a counter of this many bits.
 ID_BITS: Final = 32
-# The optional flags that follow the JSON in a CALL and in an ANSWER.
+# The optional flags that follow the JSON in a request and in a response.
 ACCEPTS_PARTS: Final = 1
 MORE_FOLLOWS: Final = 1
-# Rows are held back while more than this is in flight to the caller. The limit for publishers on
-# the same link is several times higher.
+# Rows are held back while more bytes than this are in flight to the caller. The limit for
+# publishers on the same link is several times higher.
 IN_FLIGHT_BYTES_MAX: Final = 128 * 1024
 
 
@@ -67,9 +67,9 @@ class NodeUnreachableError(CommandError):
 class PendingCall:
     """A command forwarded to another node, with the parts of its response received so far."""
 
-    def __init__(self, node: str, answer: asyncio.Future[Result | Rows]) -> None:
+    def __init__(self, node: str, response: asyncio.Future[Result | Rows]) -> None:
         self.node = node
-        self.response = answer
+        self.response = response
         self.parts: list[bytes] = []
 
 
@@ -77,15 +77,15 @@ class PendingCall:
 class CommandDispatcher:
     """Forwards this node's commands, and executes those that other nodes forward to it."""
 
-    def __init__(self, runner: Runner, commands: Commands, others: ClusterGateway) -> None:
+    def __init__(self, runner: Runner, commands: Commands, gateway: ClusterGateway) -> None:
         self._runner = runner
         self._commands = commands
-        self._others = others
+        self._gateway = gateway
         self._pending: dict[int, PendingCall] = {}
         # Lets only one list produce rows per event-loop iteration, however many are requested.
         self._listing_lock = asyncio.Lock()
         # The incarnation keeps late responses from before a restart from matching new calls.
-        self._next_id = ((others.life & INCARNATION_MASK) << ID_BITS) + 1
+        self._next_id = ((gateway.life & INCARNATION_MASK) << ID_BITS) + 1
         self._tasks: set[asyncio.Task[None]] = set()
         commands.forwarder = self.forward
 
@@ -93,19 +93,19 @@ class CommandDispatcher:
         self, command: Command, arguments: Arguments, node: str
     ) -> Result | Rows | None:
         """Execute a command on the nodes it is declared for. Return None if it must run locally."""
-        others = self._others
+        gateway = self._gateway
         for name, spec in command.parameters.items():
             if spec.is_node:
                 arguments[name] = self._resolve_node(arguments[name])
         if command.since and command.on is not On.LEADER:
-            refusal = others.why_unsupported(command.since)
+            refusal = gateway.why_unsupported(command.since)
             if refusal:
                 raise CommandError(REFUSED, f"{command.name}: {refusal}")
         if command.listing is QUEUES:
             queues = QueueList(self._runner.node.broker, arguments)
-            answer = await self._call_all(command, queues.arguments)
-            assert isinstance(answer, Rows), answer
-            return queues.merge(answer)
+            response = await self._call_all(command, queues.arguments)
+            assert isinstance(response, Rows), response
+            return queues.merge(response)
         if command.on is On.ALL_NODES:
             return await self._call_all(command, arguments)
         executor = self._executor(command, arguments, node)
@@ -113,11 +113,11 @@ class CommandDispatcher:
 
     def _executor(self, command: Command, arguments: Arguments, node: str) -> str:
         """Return the id of the other node that must execute a command, or "" for this node."""
-        others = self._others
+        gateway = self._gateway
         if command.on is On.CONTROLLER:
-            if others.is_controller():
+            if gateway.is_controller():
                 return ""
-            controller = others.controller()
+            controller = gateway.controller()
             if not controller:
                 raise CommandError(
                     REFUSED, f"the cluster has no controller at the moment{TRY_AGAIN}"
@@ -125,12 +125,12 @@ class CommandDispatcher:
             return controller
         if command.on is On.LEADER:
             leader = self._leader(arguments["vhost"], arguments["name"])
-            if leader in ("", others.node_id):
+            if leader in ("", gateway.node_id):
                 return ""
             self._check_leader_version(leader, command, arguments)
             return leader
         named = self._member_id(node) if node else ""
-        if named in ("", others.node_id):
+        if named in ("", gateway.node_id):
             return ""
         if command.on is On.LOCAL_NODE:
             text = f"node '{node}' is not the local node: run {command.name} on that node's machine"
@@ -146,7 +146,7 @@ class CommandDispatcher:
         for feature, release in features:
             if release < LEADER_CHECK_SINCE:
                 continue
-            found = self._others.nodes.election.neighbours.get(leader)
+            found = self._gateway.nodes.election.neighbours.get(leader)
             if found is not None and found.version and release_of(found.version) < release:
                 text = (
                     f"{feature}: the queue's leader, node '{found.member.name}', "
@@ -159,16 +159,16 @@ class CommandDispatcher:
 
         Raises CommandError unless the node is running.
         """
-        others = self._others
-        found = self._member_id(name) if name else others.node_id
-        if not found or not others.is_up(found):
+        gateway = self._gateway
+        found = self._member_id(name) if name else gateway.node_id
+        if not found or not gateway.is_up(found):
             raise CommandError(BAD_ARGUMENT, f"node '{name}' is not running in this cluster")
         return found
 
     def _member_id(self, name: str) -> str:
         """Return the id of the node named `name` or `rabbit@name`, or "" if there is none."""
         names = (name, name.partition("@")[2])
-        found = (self._others.nodes.member_named(each, is_running=True) for each in names)
+        found = (self._gateway.nodes.member_named(each, is_running=True) for each in names)
         return next(filter(None, found), "")
 
     def _leader(self, vhost_name: str, name: str) -> str:
@@ -179,21 +179,21 @@ class CommandDispatcher:
 
     async def _call_all(self, command: Command, arguments: Arguments) -> Result | Rows:
         """Execute a command on all connected nodes and merge the successful responses."""
-        nodes = self._others.linked_nodes()
-        answers: list[Result | Rows] = []
+        nodes = self._gateway.linked_nodes()
+        responses: list[Result | Rows] = []
         errors: list[CommandError] = []
         calls = [self._call(node, command, arguments) for node in nodes]
         own = self._commands.run_here(command.name, arguments)
-        for answer in await asyncio.gather(own, *calls, return_exceptions=True):
-            if isinstance(answer, CommandError):
-                errors.append(answer)
-            elif isinstance(answer, BaseException):
-                raise answer
+        for response in await asyncio.gather(own, *calls, return_exceptions=True):
+            if isinstance(response, CommandError):
+                errors.append(response)
+            elif isinstance(response, BaseException):
+                raise response
             else:
-                answers.append(answer)
-        if not answers:
+                responses.append(response)
+        if not responses:
             raise errors[0]
-        return _merge(answers)
+        return _merge(responses)
 
     async def _call(self, node: str, command: Command, arguments: Arguments) -> Result | Rows:
         """Execute a command on another node and return its response."""
@@ -210,14 +210,14 @@ class CommandDispatcher:
         for added in additions:
             packer.blob(json.dumps(added).encode())
         try:
-            if not self._others.send_control(node, protocol.CONTROL_REQUEST, packer.take()):
-                raise NodeUnreachableError(f"node {self._others.name_of(node)} is unreachable")
+            if not self._gateway.send_control(node, protocol.CONTROL_REQUEST, packer.take()):
+                raise NodeUnreachableError(f"node {self._gateway.name_of(node)} is unreachable")
             self._runner.end_turn()
             async with asyncio.timeout(CALL_TIMEOUT_S):
                 return await future
         except TimeoutError:
             text = (
-                f"node {self._others.name_of(node)} did not respond within {CALL_TIMEOUT_S:.0f} s"
+                f"node {self._gateway.name_of(node)} did not respond within {CALL_TIMEOUT_S:.0f} s"
             )
             raise CommandError(FAILED, text) from None
         finally:
@@ -225,7 +225,7 @@ class CommandDispatcher:
 
     def flush(self) -> None:
         """Process the calls, responses and lost links of the turn that has just ended."""
-        for call in self._others.take_control_messages():
+        for call in self._gateway.take_control_messages():
             if call.kind == protocol.CONTROL_REQUEST:
                 task = self._runner.loop.create_task(self._execute(call))
                 self._tasks.add(task)
@@ -243,12 +243,12 @@ class CommandDispatcher:
         while unpacker.has_more():
             arguments |= json.loads(unpacker.blob())
         try:
-            answer = await self._commands.run_here(name, arguments)
-            if isinstance(answer, Rows):
-                rest = await self._send_rows(call.node, call_id, answer, accepts_parts)
-                payload = f'{{"columns": {json.dumps(answer.columns)}, "rows": [{rest}]}}'
+            response = await self._commands.run_here(name, arguments)
+            if isinstance(response, Rows):
+                rest = await self._send_rows(call.node, call_id, response, accepts_parts)
+                payload = f'{{"columns": {json.dumps(response.columns)}, "rows": [{rest}]}}'
             else:
-                payload = json.dumps({"result": answer})
+                payload = json.dumps({"result": response})
         except CommandError as error:
             payload = json.dumps({"error": [error.code, error.text], "plain": error.plain})
         self._send_response(call.node, call_id, payload)
@@ -256,7 +256,7 @@ class CommandDispatcher:
     async def _send_rows(self, node: str, call_id: int, listing: Rows, accepts_parts: bool) -> str:
         """Produce the rows, streaming them if the caller accepts parts.
 
-        Return the rows that remain for the final ANSWER, as comma-separated JSON arrays.
+        Return the rows that remain for the final response, as comma-separated JSON arrays.
         """
         unsent: list[str] = []
         while True:
@@ -268,7 +268,7 @@ class CommandDispatcher:
                 if accepts_parts:
                     self._send_response(node, call_id, f"[{unsent.pop()}]", MORE_FOLLOWS)
                 await asyncio.sleep(0)
-            while accepts_parts and self._others.bytes_in_flight(node) > IN_FLIGHT_BYTES_MAX:
+            while accepts_parts and self._gateway.bytes_in_flight(node) > IN_FLIGHT_BYTES_MAX:
                 await self._runner.wait_turn()
 
     def _send_response(self, node: str, call_id: int, payload: str, *flags: int) -> None:
@@ -277,7 +277,7 @@ class CommandDispatcher:
         packer.blob(payload.encode())
         for number in flags:
             packer.number(number)
-        self._others.send_control(node, protocol.CONTROL_RESPONSE, packer.take())
+        self._gateway.send_control(node, protocol.CONTROL_RESPONSE, packer.take())
         self._runner.end_turn()
 
     def _handle_response(self, unpacker: Unpacker) -> None:
@@ -301,10 +301,10 @@ class CommandDispatcher:
 
     def _fail_calls_to(self, node: str) -> None:
         """Fail all pending calls to a node whose link has been lost."""
-        for calls in list(self._pending.values()):
-            if calls.node == node and not calls.response.done():
-                text = f"node {self._others.name_of(node)} disconnected before it responded"
-                calls.response.set_exception(NodeUnreachableError(text))
+        for call in list(self._pending.values()):
+            if call.node == node and not call.response.done():
+                text = f"node {self._gateway.name_of(node)} disconnected before it responded"
+                call.response.set_exception(NodeUnreachableError(text))
 
 
 def _rows_in(parts: list[bytes]) -> Iterator[list[object]]:
@@ -313,15 +313,15 @@ def _rows_in(parts: list[bytes]) -> Iterator[list[object]]:
         yield from json.loads(part)
 
 
-def _merge(answers: list[Result | Rows]) -> Result | Rows:
+def _merge(responses: list[Result | Rows]) -> Result | Rows:
     """Merge the responses of several nodes by concatenating rows or summing integers."""
-    first = answers[0]
+    first = responses[0]
     if isinstance(first, Rows):
-        return Rows(first.columns, _all_rows(answers))
+        return Rows(first.columns, _all_rows(responses))
     merged: Result = {}
-    for answer in answers:
-        assert not isinstance(answer, Rows)
-        for name, value in answer.items():
+    for response in responses:
+        assert not isinstance(response, Rows)
+        for name, value in response.items():
             before = merged.get(name)
             if isinstance(before, int) and isinstance(value, int):
                 merged[name] = before + value
@@ -330,15 +330,15 @@ def _merge(answers: list[Result | Rows]) -> Result | Rows:
     return merged
 
 
-def _all_rows(answers: list[Result | Rows]) -> Iterator[list[object]]:
+def _all_rows(responses: list[Result | Rows]) -> Iterator[list[object]]:
     """Yield the rows of all responses, rearranged to match the first response's columns."""
     columns: list[str] = []
-    for answer in answers:
-        assert isinstance(answer, Rows)
-        columns = columns or answer.columns
-        if answer.columns == columns:
-            yield from answer.rows
+    for response in responses:
+        assert isinstance(response, Rows)
+        columns = columns or response.columns
+        if response.columns == columns:
+            yield from response.rows
         else:
-            for row in answer.rows:
-                known = dict(zip(answer.columns, row, strict=True))
+            for row in response.rows:
+                known = dict(zip(response.columns, row, strict=True))
                 yield [known.get(column) for column in columns]

@@ -41,13 +41,13 @@ class QueueList:
                     if name in queues
                 }
 
-    def merge(self, answer: Rows) -> Rows:
+    def merge(self, response: Rows) -> Rows:
         """Return one row per queue. A queue that currently has no leader has the state `down`."""
-        return Rows(self._columns, self._rows(answer))
+        return Rows(self._columns, self._rows(response))
 
-    def _rows(self, answer: Rows) -> Iterator[list[object]]:
-        vhost, name, state = (answer.columns.index(column) for column in REQUIRED_COLUMNS)
-        for row in answer.rows:
+    def _rows(self, response: Rows) -> Iterator[list[object]]:
+        vhost, name, state = (response.columns.index(column) for column in REQUIRED_COLUMNS)
+        for row in response.rows:
             unlisted = self._unlisted.get(row[vhost], {})
             if row[state] != DOWN and unlisted.pop(row[name], None) is not None:
                 yield row[: len(self._columns)]

@@ -1,3 +1,1 @@
-"""The HTTP API, the web UI and Prometheus metrics: the equivalent of RabbitMQ's plugins for
-them.
-"""
+"""The HTTP API, the web UI and Prometheus metrics, modelled on RabbitMQ's plugins."""

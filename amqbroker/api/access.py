@@ -46,12 +46,12 @@ class HttpAuthenticator:
         self._limiter = anyio.CapacityLimiter(1)
         self._checks_in_flight = 0
 
-    async def authenticate(self, header: str, host: str, *, is_page: bool) -> User:
+    async def authenticate(self, header: str, host: str, *, is_web_ui: bool) -> User:
         """Authenticate an Authorization header and return the user.
 
         Raises 401 on failure, or 503 if too many checks are pending.
         """
-        challenge = {} if is_page else {"WWW_Authenticate": REALM}
+        challenge = {} if is_web_ui else {"WWW_Authenticate": REALM}
         refused = ApiError(401, "not_authorised", "Login failed", **challenge)
         kind, _, text = header.partition(" ")
         try:
@@ -105,9 +105,7 @@ def may_view_contents(user: User, vhost: str) -> bool:
 
 
 def check_vhost(user: User, vhost: str, *, changes: bool) -> None:
-    """Raise 401 unless the user may view the virtual host's objects or, with `changes`, modify
-    them.
-    """
+    """Raise 401 unless the user may view the vhost's objects, or change them if `changes`."""
     if not (user.may_access_vhost(vhost) if changes else may_view_contents(user, vhost)):
         raise not_authorised("User not authorised to access virtual host")
 

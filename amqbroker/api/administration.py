@@ -25,10 +25,10 @@ from amqbroker.api.lists import render_list
 from amqbroker.api.samples import lengths, stats, sum_series, vhost_totals, with_totals
 from amqbroker.auth.users import INTERNAL
 from amqbroker.management.definitions.export import user_item
+from amqbroker.management.parameters import VHOST_LIMITS
 from amqbroker.management.statistics import CHANNEL_COUNTERS
 
 EVERYTHING: Final = ".*"
-VHOST_LIMITS: Final = "vhost-limits"
 LIMITS: Final = "limits"
 
 

@@ -30,9 +30,7 @@ def _parse_columns(text: str) -> FieldTree:
 
 
 def _select(value: object, parts: FieldTree) -> object:
-    """Return the selected fields of a value, or of each item in a list. Missing fields are
-    omitted.
-    """
+    """Return the selected fields of a value or of each list item, omitting missing fields."""
     if isinstance(value, list):
         return [_select(each, parts) for each in value]
     if not isinstance(value, dict):

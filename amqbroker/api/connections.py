@@ -43,7 +43,7 @@ async def _connections(
 ) -> Iterator[Item | None]:
     """Return an iterator of connections, with None in place of those the user may not see."""
 
-    def shown_row(row: Item) -> Item | None:
+    def format_row(row: Item) -> Item | None:
         if not _is_visible(request, row):
             return None
         row["type"] = "network"
@@ -59,7 +59,7 @@ async def _connections(
     rows = await api.iter_rows(
         "list_connections", columns=list(CONNECTION_FIELDS), vhost=vhost, name=name
     )
-    return map(shown_row, rows)
+    return map(format_row, rows)
 
 
 async def connections(api: Api, request: Request) -> Response:
@@ -109,7 +109,7 @@ async def close_connections(api: Api, request: Request) -> Response:
 async def _channels(api: Api, request: Request, name: str | None = None) -> Iterator[Item | None]:
     """Return an iterator of channels, with None in place of those the user may not see."""
 
-    def shown_row(row: Item) -> Item | None:
+    def format_row(row: Item) -> Item | None:
         if not _is_visible(request, row):
             return None
         details = channel_details(str(row["name"]), str(row["node"]), row["user"])
@@ -125,7 +125,7 @@ async def _channels(api: Api, request: Request, name: str | None = None) -> Iter
     rows = await api.iter_rows(
         "list_channels", columns=list(CHANNEL_FIELDS), vhost=vhost, name=name
     )
-    return map(shown_row, rows)
+    return map(format_row, rows)
 
 
 async def channels(api: Api, request: Request) -> Response:

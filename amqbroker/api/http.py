@@ -86,7 +86,7 @@ class Response:
 
 @final
 class DeferredResponse:
-    """A deferred response for long polling. `wait` is cancelled if the client disconnects."""
+    """A long poll: `wait` produces the response, and is cancelled if the client disconnects."""
 
     def __init__(self, wait: Callable[[], Awaitable[Response]]) -> None:
         self.wait = wait
@@ -104,20 +104,20 @@ def created(location: str = "") -> Response:
 
 @final
 class Request:
-    """An authenticated request. `names` holds the decoded path parameters."""
+    """An authenticated request. `path_params` holds the decoded path parameters."""
 
     def __init__(
         self,
         method: str,
         user: User,
-        names: Mapping[str, str],
+        path_params: Mapping[str, str],
         query: Mapping[str, str],
         body: bytes = b"",
         headers: Mapping[str, str] | None = None,
     ) -> None:
         self.method = method
         self.user = user
-        self.path_params = names
+        self.path_params = path_params
         self.query = query
         self.body = body
         self.headers = headers or {}
@@ -131,9 +131,7 @@ class Request:
         return self.query.get(name) == "true"
 
     def number(self, name: str, default: int, largest: int) -> int:
-        """Return a query parameter as an integer from 1 to `largest`. Raises 400 if it is
-        invalid.
-        """
+        """Return a query parameter as an integer from 1 to `largest`, or raise 400."""
         text = self.query.get(name, "")
         if not text:
             return default
@@ -158,8 +156,8 @@ class Request:
 class Fields:
     """Typed access to the fields of a JSON object. A value of the wrong type raises 400."""
 
-    def __init__(self, found: Item) -> None:
-        self.data = found
+    def __init__(self, data: Item) -> None:
+        self.data = data
 
     def has(self, name: str) -> bool:
         """Return whether the field is present and not null."""
@@ -205,9 +203,7 @@ class Fields:
         return value
 
     def table(self, name: str) -> Item:
-        """Return an object field. `[]` is accepted, as some languages encode an empty map that
-        way.
-        """
+        """Return an object field. Some languages encode an empty map as `[]`, so accept that."""
         value = self.data.get(name)
         if value is None or value == []:
             return {}

@@ -18,7 +18,7 @@ import anyio.to_thread
 from amqbroker.admin.registry import Commands
 from amqbroker.config import Config, Listener
 from amqbroker.server.connection import address_of
-from amqbroker.server.listeners import describe_socket_error
+from amqbroker.server.listeners import socket_error_reason
 from amqbroker.server.runner import Runner
 from amqbroker.server.tls import TlsError, make_context
 
@@ -97,7 +97,7 @@ class HttpListeners:
                 loop.add_reader(bound.fileno(), self._on_first_client, endpoint)
         except OSError as error:
             subject = "metrics are" if protocol == METRICS else "HTTP API is"
-            reason = describe_socket_error(error).partition(": is another broker")[0]
+            reason = socket_error_reason(error)
             logger.warning("%s not available on %s: %s", subject, listener, reason)
 
     def report(self) -> None:

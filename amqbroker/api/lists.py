@@ -45,9 +45,9 @@ class Entry(Generic[T]):
 
     __slots__ = ("sort_key", "value")
 
-    def __init__(self, place: SortKey, thing: T) -> None:
-        self.sort_key = place
-        self.value = thing
+    def __init__(self, sort_key: SortKey, value: T) -> None:
+        self.sort_key = sort_key
+        self.value = value
 
 
 def value_at(item: object, names: list[str]) -> object:
@@ -82,8 +82,8 @@ async def render_list(pace: Pacer, items: Iterable[Item | None], request: Reques
         if matches and not any(matches(str(name)) for name in names if name is not None):
             return Entry(FILTERED_OUT, Raw())
         order = tuple([str(item.get(name, "")) for name in DEFAULT_SORT_FIELDS])
-        place = (rank(value_at(item, sort)), order)
-        return Entry(place, Raw(encode_json(select_columns(item, request))))
+        sort_key = (rank(value_at(item, sort)), order)
+        return Entry(sort_key, Raw(encode_json(select_columns(item, request))))
 
     return await sort_and_paginate(pace, map(entry, items), request)
 
@@ -116,9 +116,7 @@ async def sort_and_paginate(
 
 
 def is_paged(request: Request) -> bool:
-    """Return whether a single page is requested. `page=all` returns the whole list, but
-    filtered.
-    """
+    """Return whether a single page is requested, rather than the whole list (`page=all`)."""
     return request.query.get("page", ALL_PAGES) != ALL_PAGES
 
 

@@ -165,18 +165,17 @@ async def _poll_peek(api: Api, arguments: Item, encoding: str, wait_s: int) -> R
 async def _lease(api: Api, arguments: Item, outcome: str | None, encoding: str) -> Response:
     """Wait for messages and lease them. If `outcome` is None, the client settles them by token."""
     lease = token_urlsafe(16)
-    place = {"vhost": arguments["vhost"], "name": arguments["name"], "tokens": [lease]}
+    target = {"vhost": arguments["vhost"], "name": arguments["name"], "tokens": [lease]}
     try:
         rows = await api.rows("lease_messages", lease=lease, **arguments)
         if rows and outcome is not None:
-            await api.run("settle_messages", outcome=outcome, **place)
+            await api.run("settle_messages", outcome=outcome, **target)
             for row in rows:
                 del row["token"]
         return await _messages_response(api, arguments, rows, outcome, encoding)
     except asyncio.CancelledError:
-        # The client has disconnected. The queue's leader may be another node, so tell it to
-        # requeue.
-        api.run_in_background("settle_messages", outcome="requeue", **place)
+        # The client has disconnected. Requeue by command, as the leader may be another node.
+        api.run_in_background("settle_messages", outcome="requeue", **target)
         raise
 
 
@@ -196,7 +195,7 @@ async def _messages_response(
     if outcome != "requeue":
         count += len(rows)
     return Response(
-        [_format_message(row, count - place, encoding) for place, row in enumerate(rows, 1)]
+        [_format_message(row, count - position, encoding) for position, row in enumerate(rows, 1)]
     )
 
 

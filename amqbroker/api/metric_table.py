@@ -52,9 +52,9 @@ class MetricSpec:
         self.columns = source.columns
 
 
-def columns_for(measures: Iterable[MetricSpec], labels: Mapping[str, str]) -> list[str]:
+def columns_for(specs: Iterable[MetricSpec], labels: Mapping[str, str]) -> list[str]:
     """Return the columns to list for these metrics, their labels and the virtual host filter."""
-    values = [column for measure in measures for column in measure.columns]
+    values = [column for spec in specs for column in spec.columns]
     return list(dict.fromkeys(["vhost", *labels.values(), *values]))
 
 

@@ -137,11 +137,11 @@ class Metrics:
         """Render the metrics of virtual hosts and exchanges, which are the same on all nodes."""
         broker = self._api.broker
         pieces: list[bytes] = []
-        for rows, measures, labels in (
+        for rows, specs, labels in (
             (({"vhost": name} for name in list(broker.vhosts)), VHOSTS, {"vhost": "vhost"}),
             (_exchanges(broker), EXCHANGES, {"vhost": "vhost", "exchange": "name", "type": "type"}),
         ):
-            chosen = [each for each in measures if each.family in families]
+            chosen = [each for each in specs if each.family in families]
             if chosen:
                 pieces += await self._group_by_metric(
                     _samples(rows, chosen, labels, vhosts, CLUSTER), chosen
@@ -167,32 +167,28 @@ class Metrics:
     async def _aggregated(self) -> list[Metric]:
         """Return the metrics aggregated over all queues, channels and connections."""
         found = []
-        for command, measures, labels in OBJECT_METRICS:
-            rows = await self._api.iter_local_rows(command, columns=columns_for(measures, labels))
-            totals = [0.0] * len(measures)
+        for command, specs, labels in OBJECT_METRICS:
+            rows = await self._api.iter_local_rows(command, columns=columns_for(specs, labels))
+            totals = [0.0] * len(specs)
 
-            def add(
-                row: Item, measures: MetricSpecs = measures, totals: list[float] = totals
-            ) -> None:
-                for index, each in enumerate(measures):
+            def add(row: Item, specs: MetricSpecs = specs, totals: list[float] = totals) -> None:
+                for index, each in enumerate(specs):
                     value = each.value(row)
                     total = totals[index]
                     is_age = each.name.startswith(AGE_METRIC_PREFIX)
                     totals[index] = max(total, value) if is_age else total + value
 
             await self._api.pace.collect(map(add, rows))
-            for each, total in zip(measures, totals, strict=True):
+            for each, total in zip(specs, totals, strict=True):
                 found.append(_metric(each.name, each.kind, each.help_text, [({}, total)]))
         return found
 
     async def _per_object(self, prefix: str, families: list[str], vhosts: list[str]) -> list[bytes]:
-        """Render one sample per object, for all families or, in /metrics/detailed, the given
-        ones.
-        """
+        """Render one sample per object. Only /metrics/detailed filters by `families`."""
         pieces: list[bytes] = []
         wanted = {FAMILY_ALIASES.get(each, each) for each in families}
-        for command, measures, labels in OBJECT_METRICS:
-            chosen = [each for each in measures if prefix == PREFIX or each.family in wanted]
+        for command, specs, labels in OBJECT_METRICS:
+            chosen = [each for each in specs if prefix == PREFIX or each.family in wanted]
             if not chosen:
                 continue
             rows = await self._api.iter_local_rows(command, columns=columns_for(chosen, labels))
@@ -201,19 +197,17 @@ class Metrics:
             )
         return pieces
 
-    async def _group_by_metric(
-        self, samples: Iterator[bytes], measures: MetricSpecs
-    ) -> list[bytes]:
+    async def _group_by_metric(self, samples: Iterator[bytes], specs: MetricSpecs) -> list[bytes]:
         """Collect rendered chunks and group them by metric, as the text format requires."""
         texts = await self._api.pace.collect(samples)
-        count = len(measures)
+        count = len(specs)
         return [text for index in range(count) for text in texts[index::count]]
 
 
-def _node_metrics(facts: Item, prefix: str = PREFIX, measures: MetricSpecs = NODE) -> list[Metric]:
+def _node_metrics(facts: Item, prefix: str = PREFIX, specs: MetricSpecs = NODE) -> list[Metric]:
     return [
         _metric(each.name, each.kind, each.help_text, [({}, each.value(facts))], prefix)
-        for each in measures
+        for each in specs
     ]
 
 
@@ -257,7 +251,7 @@ def _exchanges(broker: Broker) -> Iterator[Item]:
 
 def _samples(
     rows: Iterator[Item],
-    measures: MetricSpecs,
+    specs: MetricSpecs,
     labels: dict[str, str],
     vhosts: list[str],
     prefix: str,
@@ -271,7 +265,7 @@ def _samples(
         if vhosts:
             batch = [row for row in batch if row["vhost"] in vhosts]
         named = [{label: _label_value(row[key]) for label, key in labels.items()} for row in batch]
-        for each in measures:
+        for each in specs:
             samples = [(names, each.value(row)) for names, row in zip(named, batch, strict=True)]
             text = render_metric(_metric(each.name, each.kind, each.help_text, samples, prefix))
             yield text if is_first else text.split(b"\n", HEADER_LINES)[HEADER_LINES]

@@ -237,9 +237,9 @@ async def cluster_name(api: Api, _request: Request) -> Response:
 
 async def put_cluster_name(api: Api, request: Request) -> Response:
     """Set the cluster name."""
-    asked = request.document()
-    asked.require("name")
-    await api.run("set_global_parameter", name=CLUSTER_NAME, value=asked.text("name"))
+    fields = request.document()
+    fields.require("name")
+    await api.run("set_global_parameter", name=CLUSTER_NAME, value=fields.text("name"))
     return no_content()
 
 
@@ -460,8 +460,8 @@ async def port_listener(api: Api, request: Request) -> Response:
 
 async def protocol_listener(api: Api, request: Request) -> Response:
     """Check that this node has a listener for the given protocol."""
-    asked = request.path_param("protocol").lower()
-    protocol = PROTOCOL_ALIASES.get(asked, asked)
+    requested = request.path_param("protocol").lower()
+    protocol = PROTOCOL_ALIASES.get(requested, requested)
     known = [each["protocol"] for each in _own_listeners(api, await _nodes(api))]
     if protocol not in known:
         raise _check_failed("No active listener", missing=protocol, protocols=known)
@@ -544,8 +544,8 @@ async def import_definitions(api: Api, request: Request) -> Response:
     kind = request.headers.get("content-type", "")
     if kind.startswith("multipart/form-data"):
         request.body = extract_file(request.body, kind)
-    asked = request.document()
-    await api.run("import_definitions", definitions=asked.data, vhost=vhost)
+    fields = request.document()
+    await api.run("import_definitions", definitions=fields.data, vhost=vhost)
     return no_content()
 
 

@@ -23,10 +23,7 @@ from amqbroker.api import (
 from amqbroker.api.access import MANAGEMENT, MONITORING, POLICYMAKER
 from amqbroker.api.api import Api
 from amqbroker.api.http import (
-    DELETE,
     GET,
-    POST,
-    PUT,
     DeferredResponse,
     Request,
     Response,
@@ -44,8 +41,6 @@ MISSING_TAG_ERRORS: Final = {
     MONITORING: "Not monitor user",
     ADMINISTRATOR: "Not administrator user",
 }
-# The tag for changes to a virtual host that need no permissions within it.
-FOR_ADMINISTRATORS: Final = ADMINISTRATOR
 
 
 @final
@@ -282,8 +277,6 @@ ROUTES: Final[list[Route]] = [
     Route("health/checks/port-listener/{port}", MANAGEMENT, GET=nodes.port_listener),
     Route("health/checks/protocol-listener/{protocol}", MANAGEMENT, GET=nodes.protocol_listener),
 ]
-# HEAD is handled as GET without a response body.
-METHODS: Final = (GET, POST, PUT, DELETE)
 
 
 def find(parts: list[str], method: str) -> tuple[Route | None, dict[str, str], list[str]]:

@@ -88,9 +88,7 @@ def lengths(series: Item, request: Request) -> Item:
 
 
 def with_totals(sizes: Item, totals: list[Item]) -> Item:
-    """Add the unsampled message counts to the queue lengths. Older nodes do not report all of
-    them.
-    """
+    """Add the unsampled message counts, which older nodes may lack, to the queue lengths."""
     for name in TOTALS:
         sizes[name] = sum(each.get(name, 0) for each in totals)
     sizes["messages"] += sizes["messages_delayed"]
@@ -158,13 +156,13 @@ def _values(series: Item, name: str) -> list[int]:
 
 def sum_series(nodes: list[Item]) -> Item:
     """Add up the series of several nodes. Older nodes lack some of the counters."""
-    whole: Item = dict(nodes[0]) if nodes else {}
+    total: Item = dict(nodes[0]) if nodes else {}
     for node in nodes[1:]:
         for name in node:
-            if name != "at_ms" and name in whole:
-                pairs = zip(_values(whole, name), _values(node, name), strict=False)
-                whole[name] = [one + other for one, other in pairs]
-    return whole
+            if name != "at_ms" and name in total:
+                pairs = zip(_values(total, name), _values(node, name), strict=False)
+                total[name] = [one + other for one, other in pairs]
+    return total
 
 
 def sum_series_with_defaults(template: Item, series: list[Item]) -> Item:

@@ -39,7 +39,7 @@ IDLE_TIMEOUT_S: Final = 30.0
 CHUNK_BYTES: Final = 64 * 1024
 HEADERS: Final = {"Cache-Control": "no-cache", "X-Content-Type-Options": "nosniff"}
 # Frequent requests that change no definitions, and are left out of the audit log.
-UNLOGGED: Final = ("get", "publish", "settle")
+UNAUDITED_ACTIONS: Final = ("get", "publish", "settle")
 # The path of the form login, whose credentials are in the body.
 LOGIN: Final = ["login"]
 # The unauthenticated health probes, served on every HTTP listener.
@@ -65,25 +65,25 @@ class HttpServer:
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._api = Api(runner, commands)
-        self._logins = HttpAuthenticator(runner.node.broker)
+        self._authenticator = HttpAuthenticator(runner.node.broker)
         self._metrics = Metrics(self._api)
         self._concurrency = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
         self._long_polls = 0
         self._handler_tasks: set[asyncio.Task[Response | DeferredResponse]] = set()
         config = runner.node.broker.config
         amqp = [each.port for each in (*config.listeners, *config.tls_listeners)]
-        self._sockets = HttpConnections(WrongPortWarner(list(dict.fromkeys(amqp))))
+        self._connections = HttpConnections(WrongPortWarner(list(dict.fromkeys(amqp))))
 
     def protocol_factory(self, is_metrics: bool) -> Callable[[], asyncio.BaseProtocol]:
         """Return the asyncio protocol factory for an API or metrics listener."""
-        answer = self._handle_metrics if is_metrics else self._handle_api
+        respond = self._handle_metrics if is_metrics else self._handle_api
 
         async def handle(request: web.BaseRequest) -> web.StreamResponse:
-            with self._sockets.mark_busy(request):
+            with self._connections.mark_busy(request):
                 probe = PROBES.get(request.path.rstrip("/"))
-                return await (self._handle_probe(request, probe) if probe else answer(request))
+                return await (self._handle_probe(request, probe) if probe else respond(request))
 
-        return self._sockets.protocol_factory(
+        return self._connections.protocol_factory(
             # Cancellation tells a long-polling handler that its client has disconnected.
             web.Server(handle, handler_cancellation=True),
             access_log=None,
@@ -96,21 +96,19 @@ class HttpServer:
 
     async def close(self) -> None:
         """Close all connections and cancel the running handlers."""
-        await self._sockets.close()
+        await self._connections.close()
         for task in list(self._handler_tasks):
             task.cancel()
 
     # Requests.
 
     async def _handle_probe(self, request: web.BaseRequest, name: str) -> web.StreamResponse:
-        """Respond to a probe, bypassing the concurrency limit so that a busy node is not seen as
-        dead.
-        """
+        """Respond to a probe. It bypasses the concurrency limit, so a busy node still passes."""
         try:
-            answer = await nodes.probe(self._api, name)
+            response = await nodes.probe(self._api, name)
         except ApiError as error:
-            answer = error_response(error)
-        return await self._send(request, answer, HEADERS)
+            response = error_response(error)
+        return await self._send(request, response, HEADERS)
 
     async def _handle_api(self, request: web.BaseRequest) -> web.StreamResponse:
         path, _, query = request.raw_path.partition("?")
@@ -120,17 +118,17 @@ class HttpServer:
                 return await self._send(request, static_file(path), PAGE_HEADERS)
             # Ignore any path prefix added by a proxy.
             parts = parts[parts.index("api") + 1 :]
-            answer = await self._dispatch(request, parts, query)
+            response = await self._dispatch(request, parts, query)
         except ApiError as error:
-            answer = error_response(error, is_page=WEB_UI_HEADER in request.headers)
+            response = error_response(error, is_web_ui=WEB_UI_HEADER in request.headers)
         except ConnectionError:
             raise
         except Exception:  # A bug in one request must not stop the broker.
             logger.exception(
                 "an internal error aborted an HTTP API request: please report this as a bug"
             )
-            answer = error_response(ApiError(500, "internal_error", "see the broker's log"))
-        return await self._send(request, answer, HEADERS)
+            response = error_response(ApiError(500, "internal_error", "see the broker's log"))
+        return await self._send(request, response, HEADERS)
 
     async def _dispatch(self, request: web.BaseRequest, parts: list[str], query: str) -> Response:
         method = GET if request.method == "HEAD" else request.method
@@ -144,10 +142,14 @@ class HttpServer:
         host = (request.remote or "").partition("%")[0]
         if parts == LOGIN and method == POST:
             form = await read_body(request, is_login=True)
-            await self._logins.authenticate(authorization_from_form(form), host, is_page=True)
+            await self._authenticator.authenticate(
+                authorization_from_form(form), host, is_web_ui=True
+            )
             return Response("ok")
-        user = await self._logins.authenticate(
-            request.headers.get("Authorization", ""), host, is_page=WEB_UI_HEADER in request.headers
+        user = await self._authenticator.authenticate(
+            request.headers.get("Authorization", ""),
+            host,
+            is_web_ui=WEB_UI_HEADER in request.headers,
         )
         if route is None:
             if allowed:
@@ -155,7 +157,7 @@ class HttpServer:
                     405, "Method Not Allowed", "Method Not Allowed", Allow=_methods(allowed)
                 )
             raise ApiError(404, "Object Not Found", "Not Found")
-        asked = Request(
+        api_request = Request(
             method,
             user,
             names,
@@ -163,46 +165,50 @@ class HttpServer:
             await read_body(request),
             {name.lower(): value for name, value in request.headers.items()},
         )
-        route.check(self._api, asked)
-        audit_text = "" if method == GET or parts[-1] in UNLOGGED else f"{method} {'/'.join(parts)}"
+        route.check(self._api, api_request)
+        audit_text = (
+            "" if method == GET or parts[-1] in UNAUDITED_ACTIONS else f"{method} {'/'.join(parts)}"
+        )
         task = asyncio.ensure_future(
-            self._run_handler(route.handlers[method], asked, audit_text, host)
+            self._run_handler(route.handlers[method], api_request, audit_text, host)
         )
         self._handler_tasks.add(task)
         task.add_done_callback(self._handler_tasks.discard)
         # Finish the operation even if the client disconnects.
-        answer = await asyncio.shield(task)
-        return await self._long_poll(answer) if isinstance(answer, DeferredResponse) else answer
+        response = await asyncio.shield(task)
+        return (
+            await self._long_poll(response) if isinstance(response, DeferredResponse) else response
+        )
 
     async def _run_handler(
-        self, handler: Handler, asked: Request, audit_text: str, host: str
+        self, handler: Handler, api_request: Request, audit_text: str, host: str
     ) -> Response | DeferredResponse:
         try:
             async with self._concurrency:
-                answer = await handler(self._api, asked)
+                response = await handler(self._api, api_request)
         except ApiError as error:
-            return error_response(error, is_page=WEB_UI_HEADER in asked.headers)
+            return error_response(error, is_web_ui=WEB_UI_HEADER in api_request.headers)
         if audit_text:
-            logger.info("HTTP API: %s by user '%s' at %s", audit_text, asked.user.name, host)
-        return answer
+            logger.info("HTTP API: %s by user '%s' at %s", audit_text, api_request.user.name, host)
+        return response
 
-    async def _long_poll(self, later: DeferredResponse) -> Response:
+    async def _long_poll(self, deferred: DeferredResponse) -> Response:
         if self._long_polls >= LONG_POLLS_MAX:
             raise ApiError(
                 503, "busy", f"{LONG_POLLS_MAX} requests are waiting for messages: try again"
             )
         self._long_polls += 1
         try:
-            return await later.wait()
+            return await deferred.wait()
         finally:
             self._long_polls -= 1
 
     async def _handle_metrics(self, request: web.BaseRequest) -> web.StreamResponse:
         path, _, query = request.raw_path.partition("?")
-        asked = parse_qsl(query, keep_blank_values=True)
+        parameters = parse_qsl(query, keep_blank_values=True)
         try:
             async with self._concurrency:
-                chunks = await self._metrics.render(path, asked)
+                chunks = await self._metrics.render(path, parameters)
         except ApiError as error:
             return await self._send(request, error_response(error), HEADERS)
         return await self._send_chunks(request, 200, HEADERS, chunks, self._metrics.content_type)
@@ -210,16 +216,18 @@ class HttpServer:
     # Responses.
 
     async def _send(
-        self, request: web.BaseRequest, answer: Response, headers: dict[str, str]
+        self, request: web.BaseRequest, response: Response, headers: dict[str, str]
     ) -> web.StreamResponse:
-        headers = {**headers, **answer.headers}
-        if answer.body is not None:
-            chunks = [answer.body]
-        elif answer.status in (201, 204):
+        headers = {**headers, **response.headers}
+        if response.body is not None:
+            chunks = [response.body]
+        elif response.status in (201, 204):
             chunks = []
         else:
-            chunks = await encode_in_slices(self._api.pace, answer.document)
-        return await self._send_chunks(request, answer.status, headers, chunks, answer.content_type)
+            chunks = await encode_in_slices(self._api.pace, response.document)
+        return await self._send_chunks(
+            request, response.status, headers, chunks, response.content_type
+        )
 
     async def _send_chunks(
         self,
@@ -254,9 +262,9 @@ def _methods(allowed: list[str]) -> str:
     return ", ".join(["HEAD", *allowed, "OPTIONS"])
 
 
-def error_response(error: ApiError, *, is_page: bool = False) -> Response:
+def error_response(error: ApiError, *, is_web_ui: bool = False) -> Response:
     """Convert an error into a response, using the plain wording for the web UI."""
-    reason = error.plain if is_page else error.reason
+    reason = error.plain if is_web_ui else error.reason
     document = error.document or {"error": error.error, "reason": reason}
     return Response(document, error.status, error.headers)
 

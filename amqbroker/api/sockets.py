@@ -45,7 +45,7 @@ class WrongPortWarner:
         self._silent_until = now + 1.0
         client, local = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
         logger.warning(
-            "a client at %s speaks AMQP to port %s, which is for HTTP: the AMQP port is %s",
+            "an AMQP client at %s connected to the HTTP port %s: the AMQP port is %s",
             client[0] if client else "an unknown address",
             local[1] if local else "?",
             self._ports,
@@ -56,9 +56,9 @@ class WrongPortWarner:
 class HttpConnection(web.RequestHandler):
     """An aiohttp connection handler that detects AMQP clients."""
 
-    def __init__(self, server: web.Server, misdirected: WrongPortWarner, **settings: Any) -> None:
+    def __init__(self, server: web.Server, warner: WrongPortWarner, **settings: Any) -> None:
         super().__init__(server, **settings)
-        self._misdirected = misdirected
+        self._warner = warner
         self._is_protocol_checked = False
 
     def data_received(self, data: bytes) -> None:
@@ -66,7 +66,7 @@ class HttpConnection(web.RequestHandler):
         if not self._is_protocol_checked:
             self._is_protocol_checked = True
             if data.startswith(b"AMQP") and self.transport is not None:
-                self._misdirected.warn(self.transport)
+                self._warner.warn(self.transport)
                 # The client would not understand an HTTP error response.
                 self.transport.close()
                 return
@@ -77,8 +77,8 @@ class HttpConnection(web.RequestHandler):
 class HttpConnections:
     """The connections of all HTTP listeners."""
 
-    def __init__(self, misdirected: WrongPortWarner) -> None:
-        self._misdirected = misdirected
+    def __init__(self, warner: WrongPortWarner) -> None:
+        self._warner = warner
         self._servers: list[web.Server] = []
         # The connections with a request in progress.
         self._busy: set[asyncio.BaseProtocol] = set()
@@ -92,8 +92,8 @@ class HttpConnections:
         loop = asyncio.get_running_loop()
 
         def connection() -> asyncio.BaseProtocol:
-            if self._make_room():
-                return HttpConnection(server, self._misdirected, loop=loop, **settings)
+            if self._free_slot():
+                return HttpConnection(server, self._warner, loop=loop, **settings)
             return RefusedConnection(self._refused)
 
         return connection
@@ -114,7 +114,7 @@ class HttpConnections:
         for refusal in list(self._refused):
             refusal.abort()
 
-    def _make_room(self) -> bool:
+    def _free_slot(self) -> bool:
         """Return whether a new connection fits, closing the oldest idle one if necessary."""
         transports = {
             connection: connection.transport
@@ -133,8 +133,7 @@ class HttpConnections:
 
 @final
 class RefusedConnection(asyncio.Protocol):
-    """The protocol for a connection over the limit, which gets a 503 without its request being
-    parsed.
+    """The protocol for a connection over the limit. It sends a 503 without parsing the request.
 
     Closing immediately would reset the connection before the client could read the response.
     """

@@ -15,7 +15,7 @@ from typing import Final, final
 
 from amqbroker.auth.users import INTERNAL, User
 
-SITE_BITS: Final = 64
+IPV6_PREFIX_BITS: Final = 64
 
 
 @final
@@ -49,11 +49,11 @@ class LoginQueue:
     """The queue of pending password checks, round-robin by address and then by user name."""
 
     def __init__(self) -> None:
-        self._sites: dict[str, dict[str, deque[PasswordCheck]]] = {}
+        self._by_address: dict[str, dict[str, deque[PasswordCheck]]] = {}
 
     def add(self, host: str, user: str, check: PasswordCheck) -> None:
         """Enqueue a check for `user`, who connects from `host`."""
-        users = self._sites.setdefault(address_group(host), {})
+        users = self._by_address.setdefault(address_group(host), {})
         checks = users.get(user)
         if checks is None:
             checks = deque()
@@ -62,11 +62,11 @@ class LoginQueue:
 
     def take(self) -> PasswordCheck | None:
         """Remove and return the next check, or None if the queue is empty."""
-        for site in self._sites:
-            users = self._sites.pop(site)
+        for address in self._by_address:
+            users = self._by_address.pop(address)
             check = _take_round_robin(users)
             if users:
-                self._sites[site] = users
+                self._by_address[address] = users
             return check
         return None
 
@@ -90,4 +90,4 @@ def address_group(host: str) -> str:
         return host
     if address.ipv4_mapped is not None:
         return str(address.ipv4_mapped)
-    return str(int(address) >> (128 - SITE_BITS))
+    return str(int(address) >> (128 - IPV6_PREFIX_BITS))

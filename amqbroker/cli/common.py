@@ -70,8 +70,8 @@ def load_config(file: str | None, options: dict[str, object]) -> Config:
     try:
         text = _read_text(file)
         config = _parse_config(text, file, options)
-        for remark in config_warnings(config, text, file or ""):
-            click.echo(f"amqbroker: {remark}", err=True)
+        for warning in config_warnings(config, text, file or ""):
+            click.echo(f"amqbroker: {warning}", err=True)
         return config
     except ConfigError as error:
         fail(EXIT_USAGE, *map(str, error.problems))
@@ -128,9 +128,9 @@ def _tls_problems(
         return [
             Problem(
                 locate_setting(("tls", key), text, source, os.environ, options),
-                f"tls.{key}: {what}",
+                f"tls.{key}: {problem}",
             )
-            for key, what in error.problems
+            for key, problem in error.problems
         ]
     return []
 
@@ -138,9 +138,7 @@ def _tls_problems(
 def find_data_dir(
     config_file: str | None, data_dir: str | None, exit_code: int = EXIT_USAGE
 ) -> Path:
-    """Return the data directory that `serve` would use. Exit with `exit_code` on a configuration
-    error.
-    """
+    """Return the data directory that `serve` would use, or exit on a configuration error."""
     if (plain := _data_dir_fast_path(config_file, data_dir)) is not None:
         return plain
     from amqbroker.config import ConfigError

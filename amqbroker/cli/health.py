@@ -13,9 +13,7 @@ LOOPBACK_FOR_WILDCARD: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 def request_healthy(command: str) -> Response:
-    """Send `ping` or `status` and return the result. Raises BrokerError if the node needs a
-    restart.
-    """
+    """Send `ping` or `status`, and raise BrokerError if the node needs a restart."""
     result = request(command)
     if result.get("fault"):
         raise BrokerError("unavailable", EXIT_UNAVAILABLE, str(result["fault"]))

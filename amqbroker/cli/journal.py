@@ -205,26 +205,26 @@ def decode_definitions(recovered: Recovered) -> list[dict[str, object]]:
     }
     found: list[dict[str, object]] = []
     for key, value in recovered.definitions.items():
-        what = order.get(key[:1], "")
-        if what:
+        kind = order.get(key[:1], "")
+        if kind:
             try:
-                found.append({"what": what, **_definition(what, key, value)})
+                found.append({"what": kind, **_definition(kind, key, value)})
             except Exception as error:
                 # A valid CRC does not guarantee valid content, and the decoders raise many
                 # exception types.
                 raise DiskError(f"the definition {key!r} is malformed: {error!r}") from error
-    places = list(order.values())
-    found.sort(key=lambda definition: places.index(str(definition["what"])))
+    kinds = list(order.values())
+    found.sort(key=lambda definition: kinds.index(str(definition["what"])))
     return found
 
 
-def _definition(what: str, key: bytes, value: bytes) -> dict[str, object]:
+def _definition(kind: str, key: bytes, value: bytes) -> dict[str, object]:
     from amqbroker.auth.passwords import hashing_algorithm
     from amqbroker.core import definitions as core
     from amqbroker.wire.tables import decode_table
 
     reader = core.KeyReader(key)
-    if what == "binding":
+    if kind == "binding":
         vhost = reader.name()
         source, binding = core.read_binding(reader)
         destination = binding.destination
@@ -237,13 +237,13 @@ def _definition(what: str, key: bytes, value: bytes) -> dict[str, object]:
             "arguments": binding.arguments,
         }
     fields: dict[str, object] = dict(decode_table(value, 0))
-    if what in ("vhost", "user"):
+    if kind in ("vhost", "user"):
         stored = fields.get("password_hash")
         if isinstance(stored, str):
             fields["password_hash"] = hashing_algorithm(stored)
         return {"name": reader.name(), **fields}
     vhost, name = reader.name(), reader.name()
-    if what == "queue":
+    if kind == "queue":
         fields["id"] = int(str(fields["id"]))
     return {"vhost": vhost, "name": name, **fields}
 
@@ -326,9 +326,9 @@ def _report_as_json(path: Path, report: DirectoryReport) -> None:
         print_json("queue", **_queue_fields(queue, names))
     for name in report.unknown_files:
         print_json("other", file=name)
-    for kind, places in (("note", report.notes), ("problem", report.problems)):
-        for place in places:
-            print_json(kind, file=place.file, offset=place.offset, what=place.description)
+    for kind, problems in (("note", report.notes), ("problem", report.problems)):
+        for problem in problems:
+            print_json(kind, file=problem.file, offset=problem.offset, what=problem.description)
     if report.refusal:
         print_json("refusal", what=report.refusal)
     print_json(
@@ -364,14 +364,14 @@ def _report_as_text(path: Path, report: DirectoryReport) -> None:
     _queues_as_text(report)
     if report.unknown_files:
         _echo("\nUnrecognized files (ignored): " + ", ".join(report.unknown_files))
-    for title, places in (
+    for title, problems in (
         ("Cleaned up at the next start", report.notes),
         ("Damage", report.problems),
     ):
-        if places:
+        if problems:
             _echo(f"\n{title}")
-        for place in places:
-            _echo(f"  {place}")
+        for problem in problems:
+            _echo(f"  {problem}")
     if report.refusal:
         _echo(f"\nThe node would refuse to start: {report.refusal}")
     if report.problems or report.refusal:
@@ -398,14 +398,14 @@ def _queues_as_text(report: DirectoryReport) -> None:
     if report.recovered is None:
         return
     names = queue_names(report.recovered)
-    others = ("exchange", "binding")
-    counts = dict.fromkeys(others, 0)
+    other_kinds = ("exchange", "binding")
+    counts = dict.fromkeys(other_kinds, 0)
     for definition in decode_definitions(report.recovered):
         if definition["what"] in counts:
             counts[str(definition["what"])] += 1
     _echo(
         f"\nDefinitions: {format_count(len(names), 'durable queue')}, "
-        + ", ".join(format_count(counts[what], what) for what in others)
+        + ", ".join(format_count(counts[kind], kind) for kind in other_kinds)
     )
     by_id = {queue.queue_id: queue for queue in _queue_totals(report)}
     for queue_id, (vhost, name) in sorted(names.items(), key=lambda item: item[1]):
@@ -437,12 +437,12 @@ class _Printer:
     def definition(self, definition: dict[str, object]) -> None:
         """Print one definition."""
         fields = dict(definition)
-        what = str(fields.pop("what"))
+        kind = str(fields.pop("what"))
         if self._as_json:
-            print_json(what, **fields)
+            print_json(kind, **fields)
             return
         shown = ", ".join(f"{key} {value!r}" for key, value in fields.items())
-        _echo(f"{what}: {shown}")
+        _echo(f"{kind}: {shown}")
 
     def begin_queue(self, vhost: str, queue: str) -> None:
         """Set the queue for the messages that follow, and print its heading."""

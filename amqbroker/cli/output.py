@@ -63,8 +63,9 @@ def output_options(command: Command) -> Command:
 
 
 def _store_in_meta(key: str) -> Callable[[click.Context, click.Parameter, object], None]:
-    """Return a callback that stores an option in `context.meta`, so that it works before or after
-    the command name.
+    """Return a callback that stores an option in `context.meta`.
+
+    This lets the option appear before or after the command name.
     """
 
     def store(context: click.Context, _option: click.Parameter, value: object) -> None:

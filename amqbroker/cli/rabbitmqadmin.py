@@ -133,9 +133,13 @@ class Broker:
 
     def _connection(self) -> http.client.HTTPConnection:
         options = self.options
-        place = {"host": options.hostname, "port": options.port, "timeout": options.request_timeout}
+        address = {
+            "host": options.hostname,
+            "port": options.port,
+            "timeout": options.request_timeout,
+        }
         if not options.ssl:
-            return http.client.HTTPConnection(**place)
+            return http.client.HTTPConnection(**address)
         context = ssl.create_default_context(cafile=options.ssl_ca_cert_file)
         if options.ssl_insecure or options.ssl_disable_hostname_verification:
             context.check_hostname = False
@@ -143,7 +147,7 @@ class Broker:
             context.verify_mode = ssl.CERT_NONE
         if options.ssl_cert_file:
             context.load_cert_chain(options.ssl_cert_file, options.ssl_key_file)
-        return http.client.HTTPSConnection(context=context, **place)
+        return http.client.HTTPSConnection(context=context, **address)
 
     def request(self, method: str, path: str, body: object = None) -> Any:
         """Send a request and return the decoded JSON response, or None if it has no body."""
@@ -157,8 +161,8 @@ class Broker:
             response = connection.getresponse()
             data = response.read().decode()
         except (OSError, http.client.HTTPException) as error:
-            place = f"{options.hostname}:{options.port}"
-            raise CommandError(f"Could not connect to {place}: {error}") from None
+            address = f"{options.hostname}:{options.port}"
+            raise CommandError(f"Could not connect to {address}: {error}") from None
         finally:
             connection.close()
         if response.status >= 400:
@@ -238,9 +242,9 @@ class Commands:
             rows = [row for row in rows if row.get("vhost", vhost) == vhost]
         self.show_rows(rows, columns or default_columns.split())
 
-    def show(self, what: str, *columns: str) -> None:
+    def show(self, kind: str, *columns: str) -> None:
         """Show the overview."""
-        if what != "overview":
+        if kind != "overview":
             raise CommandError("only the overview can be shown")
         default_columns = (
             "rabbitmq_version",

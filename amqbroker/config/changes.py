@@ -81,11 +81,6 @@ def with_channel_max(config: Config, count: int) -> Config:
     return changed
 
 
-def with_data_dir(config: Config, data_dir: str) -> Config:
-    """Return a copy of `config` with a new data directory."""
-    return msgspec.structs.replace(config, data_dir=data_dir)
-
-
 def with_log_level(config: Config, level: str) -> Config:
     """Return a copy of `config` with a new log level. Raises ValueError for an unknown level."""
     try:

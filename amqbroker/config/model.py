@@ -229,9 +229,7 @@ class Store(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Memory(Struct, frozen=True, forbid_unknown_fields=True):
-    """The memory budget for messages, and the process memory use at which publishers are
-    blocked.
-    """
+    """The memory budget for messages, and the threshold at which publishers are blocked."""
 
     high_watermark: Annotated[Amount, Meta(extra={SHARE_MAX: 1})] = Amount(share=0.4)
     queue_bytes_max: Annotated[int, Meta(ge=1_048_576, le=1_099_511_627_776, extra=SIZE)] = (
@@ -319,8 +317,7 @@ class Cluster(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Management(Struct, frozen=True, forbid_unknown_fields=True):
-    """Listeners for the HTTP API, the web UI and metrics. An empty list disables that listener
-    type.
+    """Listeners for the HTTP API, the web UI and metrics. Each list may be empty.
 
     `tls_listeners` use the certificate from the `tls` section.
     """

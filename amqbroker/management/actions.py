@@ -71,14 +71,14 @@ def delete_queue(
     return broker.delete_queue(broker.vhosts[vhost], queue)
 
 
-def close_connection(broker: Broker, which: str, reason: str) -> None:
+def close_connection(broker: Broker, connection: str, reason: str) -> None:
     """Close the connection with this pid or name, sending reply code 320 and the reason."""
     for client in broker.clients.values():
-        if which in (connection_pid(client), client.name):
+        if connection in (connection_pid(client), client.name):
             client.force_close(reason)
             return
     raise ManagementError(
-        NOT_FOUND, f"there is no connection '{which}': use a pid or name from list_connections"
+        NOT_FOUND, f"there is no connection '{connection}': use a pid or name from list_connections"
     )
 
 
@@ -119,7 +119,7 @@ def make_message(
 ) -> Message:
     """Build a message as if a client had published it. Raise `ManagementError` if it is invalid."""
     address = b"".join(
-        (_short("exchange", exchange), _short("routing key", routing_key)),
+        (_short_string("exchange", exchange), _short_string("routing key", routing_key)),
     )
     for name, value in properties.items():
         _check_property(name, value)
@@ -131,10 +131,10 @@ def make_message(
     return Message(1, address, MANDATORY, header, body, persistent)
 
 
-def _short(what: str, text: str) -> bytes:
+def _short_string(label: str, text: str) -> bytes:
     raw = text.encode("utf-8", "surrogateescape")
     if len(raw) > SHORT_STRING_MAX:
-        raise ManagementError(BAD_ARGUMENT, f"the {what} is longer than {SHORT_STRING_MAX} bytes")
+        raise ManagementError(BAD_ARGUMENT, f"the {label} is longer than {SHORT_STRING_MAX} bytes")
     return bytes([len(raw)]) + raw
 
 
@@ -143,8 +143,8 @@ def _check_property(name: str, value: object) -> None:
     if name in NUMERIC_PROPERTIES:
         largest = TIMESTAMP_MAX if name == "timestamp" else OCTET_MAX
         if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= largest:
-            what = f"the property {name} must be an integer from 0 to {largest}"
-            raise ManagementError(BAD_ARGUMENT, what)
+            text = f"the property {name} must be an integer from 0 to {largest}"
+            raise ManagementError(BAD_ARGUMENT, text)
     elif name == "headers":
         problem = field_value_error(value, "headers")
         if problem is not None:

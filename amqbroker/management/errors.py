@@ -43,7 +43,7 @@ class ManagementError(Exception):
 
 def leader_changed_text(queue: str) -> str:
     """Return the error text for a request whose queue has changed its leader in the meantime."""
-    return f"another node has the messages of queue '{queue}' now{TRY_AGAIN}"
+    return f"queue '{queue}' has moved to another node{TRY_AGAIN}"
 
 
 def is_temporary(code: str, text: str) -> bool:

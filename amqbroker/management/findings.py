@@ -23,7 +23,7 @@ from amqbroker.traffic import SAMPLE_S
 
 # The kinds of findings. The first four are about queues with ready messages.
 UNCONSUMED: Final = "unconsumed"  # The queue has no consumers.
-IDLE: Final = "idle"  # It is paused, or delivered and settled nothing in the last minute.
+IDLE: Final = "idle"  # The queue is paused, or delivered and settled nothing in the last minute.
 BLOCKED: Final = "blocked"  # A message has been blocked by its group for a minute or more.
 GROWING: Final = "growing"  # Messages arrive faster than they are consumed.
 DYING: Final = "dying"  # Messages were dead-lettered in the last hour.
@@ -49,10 +49,10 @@ COLUMNS: Final = (
 LISTED_MAX: Final = 10
 # The window over which growth, idleness and blocking are judged, in seconds and in samples.
 WINDOW_S: Final = 60
-WINDOW: Final = WINDOW_S // SAMPLE_S
+WINDOW_SAMPLES: Final = WINDOW_S // SAMPLE_S
 # The slowest growth that is reported, in messages per second.
 GROWTH_MIN: Final = 1.0
-HOUR: Final = 3600 // SAMPLE_S
+HOUR_SAMPLES: Final = 3600 // SAMPLE_S
 # Indexes of counters in a queue's sample history.
 DEAD_LETTERED: Final = COUNTER_INDEXES["dead_letter"]
 CONSUMED: Final = tuple(COUNTER_INDEXES[name] for name in (*DELIVERIES, "ack"))
@@ -84,9 +84,9 @@ class Findings:
         """`lacks_replicas` selects the queues that are reported as UNREPLICATED."""
         self._broker = broker
         self._lacks_replicas = lacks_replicas
-        self._moment = int(broker.turn.sample_number)
-        others = broker.cluster
-        self._reports_blocked = others is None or not others.why_unsupported(BLOCKED_SINCE)
+        self._sample_number = int(broker.turn.sample_number)
+        cluster = broker.cluster
+        self._reports_blocked = cluster is None or not cluster.why_unsupported(BLOCKED_SINCE)
         self._rows: dict[str, list[Row]] = {
             kind: [] for kind in (IDLE, GROWING, UNCONSUMED, DYING, UNREPLICATED, BLOCKED)
         }
@@ -107,15 +107,15 @@ class Findings:
         if ready > 0:
             self._inspect_backlog(queue, ready)
         if queue.traffic.dead_lettered > 0:
-            died = int(queue.traffic.dead_lettered) - int(
-                queue.traffic.history.at(self._moment - HOUR, DEAD_LETTERED)
+            dead_lettered = int(queue.traffic.dead_lettered) - int(
+                queue.traffic.history.at(self._sample_number - HOUR_SAMPLES, DEAD_LETTERED)
             )
-            if died > 0:
-                self._rows[DYING].append(_row(DYING, queue, died))
+            if dead_lettered > 0:
+                self._rows[DYING].append(_row(DYING, queue, dead_lettered))
 
     def _inspect_backlog(self, queue: Queue, ready: int) -> None:
-        history, now = queue.traffic.history, self._moment
-        before = int(history.at(now - WINDOW, READY))
+        history, now = queue.traffic.history, self._sample_number
+        before = int(history.at(now - WINDOW_SAMPLES, READY))
         growth = (int(history.at(now, READY)) - before) / WINDOW_S
         reason = connection = client = ""
         if queue.consumers.is_paused:
@@ -123,7 +123,7 @@ class Findings:
         elif not queue.consumers.all:
             kind, reason = UNCONSUMED, DEAD_LETTERS if _starts_with_dead_letter(queue) else ""
         elif before > 0 and not any(
-            history.at(now, place) > history.at(now - WINDOW, place) for place in CONSUMED
+            history.at(now, index) > history.at(now - WINDOW_SAMPLES, index) for index in CONSUMED
         ):
             kind = IDLE
             reason, connection, client = _first_reason(queue.consumers.all)
@@ -145,10 +145,10 @@ class Findings:
         for kind, rows in self._rows.items():
             found += nsmallest(LISTED_MAX, rows, key=_rank_of)
             found.append([kind, "", "", len(rows), *NO_DETAILS])
-        others = self._broker.cluster
-        if others is not None:
+        cluster = self._broker.cluster
+        if cluster is not None:
             for node, count in self._behind.items():
-                found.append([BEHIND, "", others.name_of(node), count, *NO_DETAILS])
+                found.append([BEHIND, "", cluster.name_of(node), count, *NO_DETAILS])
         return found
 
 

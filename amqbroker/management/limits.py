@@ -24,15 +24,15 @@ def checked_limits(
     """Return the limits with negative values replaced by NO_LIMIT, or raise `ManagementError`."""
     unknown = [name for name in limits if name not in known]
     if unknown:
-        what = f"Unrecognised terms {unknown} in {kind}: {' and '.join(known)} are known"
-        raise ManagementError(BAD_ARGUMENT, what)
+        text = f"Unrecognised terms {unknown} in {kind}: valid limits are {', '.join(known)}"
+        raise ManagementError(BAD_ARGUMENT, text)
     checked: dict[str, int] = {}
     for name, value in limits.items():
         if not isinstance(value, int) or isinstance(value, bool):
-            what = f"{name} should be a number, actually was {value!r}"
-            raise ManagementError(BAD_ARGUMENT, what)
+            text = f"{name} should be a number, actually was {value!r}"
+            raise ManagementError(BAD_ARGUMENT, text)
         if value > LIMIT_MAX:
-            raise ManagementError(BAD_ARGUMENT, f"{name} is at most {LIMIT_MAX}, not {value}")
+            raise ManagementError(BAD_ARGUMENT, f"{name} must be at most {LIMIT_MAX}, not {value}")
         checked[name] = max(value, NO_LIMIT)
     return checked
 

@@ -79,11 +79,11 @@ class Kind(Generic[T]):
         defaults: tuple[str, ...],
         columns: Iterable[Column[T]],
         items: Callable[[Broker, list[VirtualHost]], Iterator[T]],
-        named: Callable[[Broker, list[VirtualHost], str], Iterator[T]] | None = None,
+        find_by_name: Callable[[Broker, list[VirtualHost], str], Iterator[T]] | None = None,
     ) -> None:
-        """`named`, if given, looks up objects by name without scanning all of them."""
+        """`find_by_name`, if given, looks up objects by name without a full scan."""
         self.name = name
-        self.find_by_name = named
+        self.find_by_name = find_by_name
         self.defaults = defaults
         self.columns = {column.name: column for column in columns}
         self.items = items
@@ -96,7 +96,8 @@ class Kind(Generic[T]):
                 hint = f" (did you mean {close[0]}?)" if close else ""
                 known = ", ".join(self.columns)
                 raise ManagementError(
-                    BAD_ARGUMENT, f"{self.name} have no column '{column}'{hint}: they have {known}"
+                    BAD_ARGUMENT,
+                    f"{self.name} have no column '{column}'{hint}; valid columns: {known}",
                 )
         return columns or list(self.defaults)
 
@@ -185,9 +186,7 @@ def _name_of(consumer: Consumer | None) -> ConsumerName:
 
 
 class QueueItem(NamedTuple):
-    """A queue in a listing. Its methods give the getters in queue_columns.py access to the
-    broker.
-    """
+    """A queue in a listing, with the methods that the getters in queue_columns.py call."""
 
     vhost: VirtualHost
     queue: Queue
@@ -275,12 +274,14 @@ class QueueItem(NamedTuple):
 
     def ready_samples(self) -> list[int]:
         """Return the recent counts of ready messages, newest first."""
-        return samples(self.queue.traffic.history, _moment(self.broker), (READY,), SAMPLES_LISTED)
+        return samples(
+            self.queue.traffic.history, _sample_number(self.broker), (READY,), SAMPLES_LISTED
+        )
 
     def rate(self, *counters: str) -> float:
         """Return the combined rate of these traffic counters, per second."""
-        places = tuple(COUNTER_INDEXES[name] for name in counters)
-        return rate(self.queue.traffic.history, _moment(self.broker), places)
+        indexes = tuple(COUNTER_INDEXES[name] for name in counters)
+        return rate(self.queue.traffic.history, _sample_number(self.broker), indexes)
 
     def delivery_rate(self) -> float:
         """Return the rate of deliveries and gets, per second."""
@@ -288,14 +289,14 @@ class QueueItem(NamedTuple):
 
     def length_rate(self, name: str) -> dict[str, object]:
         """Return the rate at which a message count changes."""
-        return length_rate(self.queue.traffic.history, _moment(self.broker), name)
+        return length_rate(self.queue.traffic.history, _sample_number(self.broker), name)
 
     def message_stats(self) -> dict[str, object]:
         """Return the traffic counters and their rates."""
-        return message_stats(self.queue.traffic, _moment(self.broker))
+        return message_stats(self.queue.traffic, _sample_number(self.broker))
 
 
-def _moment(broker: Broker) -> int:
+def _sample_number(broker: Broker) -> int:
     """Return the number of the latest statistics sample."""
     return int(broker.turn.sample_number)
 
@@ -389,7 +390,7 @@ EXCHANGES: Final[Kind[ExchangeItem]] = Kind(
         ),
         Column(
             "message_stats",
-            lambda item: exchange_stats(item.exchange.traffic, _moment(item.broker)),
+            lambda item: exchange_stats(item.exchange.traffic, _sample_number(item.broker)),
         ),
     ),
     _exchanges,
@@ -503,9 +504,9 @@ RECEIVED: Final = 0
 SENT: Final = 1
 
 
-def _byte_rate(client: Client, place: int) -> dict[str, object]:
+def _byte_rate(client: Client, index: int) -> dict[str, object]:
     return {
-        "rate": rate(client.byte_counters.history, int(client.broker.turn.sample_number), (place,))
+        "rate": rate(client.byte_counters.history, int(client.broker.turn.sample_number), (index,))
     }
 
 

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
-
-NAME_BYTES_MAX: Final = 255
+from amqbroker.wire.properties import SHORT_STRING_MAX
 
 
 def find_vhost(broker: Broker, name: str) -> VirtualHost:
@@ -27,9 +25,9 @@ def check_name(kind: str, name: str) -> None:
     size = len(name.encode())
     if size == 0:
         raise ManagementError(BAD_ARGUMENT, f"{kind} must have a name")
-    if size > NAME_BYTES_MAX:
+    if size > SHORT_STRING_MAX:
         raise ManagementError(
-            BAD_ARGUMENT, f"the name of {kind} has {size} bytes, more than {NAME_BYTES_MAX}"
+            BAD_ARGUMENT, f"the name of {kind} has {size} bytes, more than {SHORT_STRING_MAX}"
         )
 
 
@@ -39,10 +37,10 @@ def check_tags(tags: Sequence[str]) -> None:
         check_name("a tag", tag)
 
 
-def check_text(what: str, text: str) -> None:
+def check_text(label: str, text: str) -> None:
     """Reject a string that is not valid Unicode."""
     if not is_text(text):
-        raise ManagementError(BAD_ARGUMENT, f"{what} is not valid Unicode")
+        raise ManagementError(BAD_ARGUMENT, f"{label} is not valid Unicode")
 
 
 def is_text(value: object) -> bool:

@@ -27,6 +27,7 @@ COMPONENTS: Final = (
     "shovel",
 )
 POLICIES: Final = ("policy", "operator_policy")
+# The component under which RabbitMQ lists the limits of a virtual host.
 VHOST_LIMITS: Final = "vhost-limits"
 
 
@@ -36,14 +37,14 @@ def set_parameter(broker: Broker, vhost: str, component: str, name: str, value: 
     if component in POLICIES:
         raise ManagementError(BAD_ARGUMENT, "policies may not be set using this method")
     if component == VHOST_LIMITS:
-        raise ManagementError(BAD_ARGUMENT, "limits of a virtual host are set by set_vhost_limits")
+        raise ManagementError(BAD_ARGUMENT, "use set_vhost_limits to set virtual host limits")
     if component not in COMPONENTS:
         raise ManagementError(BAD_ARGUMENT, f"Validation failed\n\ncomponent {component} not found")
     check_name("a parameter", name)
     text = encode_value(value)
     found.parameters[(component, name)] = text
-    facts: Table = {"component": component, "name": name, "vhost": vhost}
-    broker.events.emit("parameter.set", {**facts, "value": text})
+    event: Table = {"component": component, "name": name, "vhost": vhost}
+    broker.events.emit("parameter.set", {**event, "value": text})
     return broker.journal.define(
         definitions.parameter_key(vhost, component, name), definitions.parameter_value(text)
     )
@@ -56,8 +57,8 @@ def clear_parameter(broker: Broker, vhost: str, component: str, name: str) -> in
         raise ManagementError(BAD_ARGUMENT, "policies may not be cleared using this method")
     if found.parameters.pop((component, name), None) is None:
         raise ManagementError(NOT_FOUND, "Parameter does not exist")
-    facts: Table = {"component": component, "name": name, "vhost": vhost}
-    broker.events.emit("parameter.cleared", facts)
+    event: Table = {"component": component, "name": name, "vhost": vhost}
+    broker.events.emit("parameter.cleared", event)
     return broker.journal.undefine(definitions.parameter_key(vhost, component, name))
 
 

@@ -50,8 +50,10 @@ class Peek:
     def __init__(self, queue: Queue, count: int, state: str | None = None) -> None:
         self._count = count
         states = (READY, BLOCKED) if state is None else (state,)
-        others = [entry for each in states for entry in entries_in(queue, each, count)]
-        self._lines = [_LinePeek(line, count, READY in states, others) for line in queue.lines()]
+        extra_entries = [entry for each in states for entry in entries_in(queue, each, count)]
+        self._lines = [
+            _LinePeek(line, count, READY in states, extra_entries) for line in queue.lines()
+        ]
 
     def next_piece(self) -> SegmentSlice | None:
         """Return the next piece to read, or None if finished or if `is_in_flight` is true."""
@@ -74,39 +76,43 @@ class Peek:
 
     def messages(self) -> list[PeekedMessage]:
         """Return the collected messages in delivery order."""
-        return [seen for line in self._lines for seen in line.messages()][: self._count]
+        return [peeked for line in self._lines for peeked in line.messages()][: self._count]
 
     def problems(self) -> list[str]:
         """Return the read errors, each with its file and offset."""
-        return [problem for line in self._lines for problem in line.problems + line.absent.problems]
+        return [
+            problem for line in self._lines for problem in line.problems + line.evicted.problems
+        ]
 
 
 @final
 class _LinePeek:
     """Collects the first messages of one line, merging those in memory with those on disk."""
 
-    def __init__(self, line: Line, count: int, shows_ready: bool, others: list[QueueEntry]) -> None:
-        """`others` are additional entries to show that are not in the ready list."""
+    def __init__(
+        self, line: Line, count: int, shows_ready: bool, extra_entries: list[QueueEntry]
+    ) -> None:
+        """`extra_entries` are the entries to show that are not in the ready list."""
         ready = line.ready
         self.problems: list[str] = []
         self.in_flight = False
         self._count = count
         found = ready.first(count) if shows_ready else []
-        found += [entry for entry in others if entry.line is line]
+        found += [entry for entry in extra_entries if entry.line is line]
         self._memory = [
             PeekedMessage(entry.index, entry.message, entry.redelivered, entry.deliveries)
             for entry in found
         ]
         self._line = line
-        self.absent = EvictedMessages()
+        self.evicted = EvictedMessages()
         # Paged-out messages outside the ready list whose bodies must still be read, in reverse
         # order.
-        self._unread = [seen for seen in self._memory if seen.message.is_evicted()]
-        self._unread.sort(key=lambda seen: -seen.index)
+        self._unread = [peeked for peeked in self._memory if peeked.message.is_evicted()]
+        self._unread.sort(key=lambda peeked: -peeked.index)
         self._unread_piece: SegmentSlice | None = None
         self._find_unread()
         self._disk: list[PeekedMessage] = []
-        before = sum(1 for seen in self._memory if seen.index < ready.disk_next)
+        before = sum(1 for peeked in self._memory if peeked.index < ready.disk_next)
         self._wanted = count - before if shows_ready and ready.on_disk > 0 else 0
         self._outbox = line.memory.outbox
         self._backlog = line.backlog
@@ -128,12 +134,12 @@ class _LinePeek:
         A message that has been removed from disk in the meantime is omitted.
         """
         while self._unread:
-            seen = self._unread[-1]
-            message = self.absent.find(self._line, seen.index)
+            peeked = self._unread[-1]
+            message = self.evicted.find(self._line, peeked.index)
             if message is not None:
-                seen.message = message
+                peeked.message = message
             else:
-                self._unread_piece = self.absent.next_piece(self._line, seen.index)
+                self._unread_piece = self.evicted.next_piece(self._line, peeked.index)
                 if self._unread_piece is not None:
                     return
             self._unread.pop()
@@ -159,7 +165,7 @@ class _LinePeek:
     def piece_read(self, data: bytes) -> None:
         """Decode the messages in a piece."""
         if self._unread:
-            self.absent.piece_read(data)
+            self.evicted.piece_read(data)
             self._find_unread()
             return
         assert self._backlog is not None
@@ -173,9 +179,11 @@ class _LinePeek:
                 is_redelivered = bool(reader.flags & FLAG_REDELIVERED) or redelivered.contains(
                     reader.index
                 )
-                returns = self._requeue_count(reader.index, reader.deliveries)
-                self._disk.append(PeekedMessage(reader.index, message, is_redelivered, returns))
-        self.problems += [f"{segment.name}, offset {at}: {what}" for at, what in reader.problems]
+                requeues = self._requeue_count(reader.index, reader.deliveries)
+                self._disk.append(PeekedMessage(reader.index, message, is_redelivered, requeues))
+        self.problems += [
+            f"{segment.name}, offset {at}: {problem}" for at, problem in reader.problems
+        ]
         stuck = reader.offset == self._offset and reader.needed_bytes <= len(data)
         self._offset = reader.offset
         self._searching = reader.searching
@@ -197,6 +205,6 @@ class _LinePeek:
 
     def messages(self) -> list[PeekedMessage]:
         """Return the collected messages in queue order."""
-        found = [seen for seen in self._memory if not seen.message.is_evicted()] + self._disk
-        found.sort(key=lambda seen: seen.index)
+        found = [peeked for peeked in self._memory if not peeked.message.is_evicted()] + self._disk
+        found.sort(key=lambda peeked: peeked.index)
         return found[: self._count]

@@ -28,7 +28,7 @@ from amqbroker.spelling import did_you_mean
 
 INTEGER_MAX: Final = 2**63 - 1
 # The keys of RabbitMQ 3's mirrored queues. They are validated together, with their own messages.
-MIRRORING: Final = tuple(key for key in POLICY_KEYS if key.startswith("ha-"))
+MIRRORING_KEYS: Final = tuple(key for key in POLICY_KEYS if key.startswith("ha-"))
 
 
 def has_effect(key: str, *, in_cluster: bool) -> bool:
@@ -39,7 +39,7 @@ def has_effect(key: str, *, in_cluster: bool) -> bool:
 
 def is_only_for_user_policies(key: str) -> bool:
     """Return whether to report a key in an operator policy as misplaced rather than unknown."""
-    return key in POLICY_KEYS and key not in OPERATOR_POLICY_KEYS and key not in MIRRORING
+    return key in POLICY_KEYS and key not in OPERATOR_POLICY_KEYS and key not in MIRRORING_KEYS
 
 
 def definition_error(definition: Mapping[str, object], operator: bool) -> Reason | None:
@@ -50,7 +50,7 @@ def definition_error(definition: Mapping[str, object], operator: bool) -> Reason
     given = {key: value for key, value in definition.items() if key in known}
     for key, value in given.items():
         option = known[key]
-        if key not in MIRRORING and not _accepts(option.policy_values, value):
+        if key not in MIRRORING_KEYS and not _accepts(option.policy_values, value):
             return _invalid(f"{json_term(value)} is not a valid {option.policy_noun}", key, value)
     error = _retry_error(given) or _mirroring_error(given)
     if error is not None:
@@ -78,14 +78,14 @@ def _accepts(values: Values, value: object) -> bool:
 
 def _describe_unknown(key: str, known: Iterable[str]) -> str:
     if is_only_for_user_policies(key):
-        return f"{key} is not for operator policies"
+        return f"{key} is not allowed in operator policies"
     return f"unknown policy setting '{key}'{did_you_mean(key, known)}"
 
 
 def _invalid(text: str, key: str, value: object, expected: str = "") -> Reason:
     """Pair RabbitMQ's message `text` with an explanation of the values that the key accepts."""
     expected = expected or POLICY_KEYS[key].policy_values.description
-    return Reason(text, f"{key} is {expected}, not {json.dumps(value, ensure_ascii=False)}")
+    return Reason(text, f"{key} must be {expected}, not {json.dumps(value, ensure_ascii=False)}")
 
 
 def _retry_error(given: dict[str, object]) -> Reason | None:
@@ -102,7 +102,7 @@ def _retry_error(given: dict[str, object]) -> Reason | None:
 
 def _mirroring_error(given: dict[str, object]) -> Reason | None:
     """Validate the `ha-*` keys, all of which require `ha-mode`."""
-    named = [key for key in MIRRORING if key in given]
+    named = [key for key in MIRRORING_KEYS if key in given]
     if not named:
         return None
     if "ha-mode" not in given:
@@ -134,7 +134,7 @@ def _ha_params_error(mode: str, params: object, given: bool) -> Reason | None:
     """Validate `ha-params`, whose type depends on the `ha-mode`."""
     if mode == "all":
         text = 'ha-mode="all" does not take parameters'
-        return Reason(text, "ha-params is not for the ha-mode all") if given else None
+        return Reason(text, "ha-mode all takes no ha-params") if given else None
     shown = json_term(params) if given else "none"
     text = ""
     if mode == "exactly":
@@ -150,7 +150,7 @@ def _ha_params_error(mode: str, params: object, given: bool) -> Reason | None:
             text = f'ha-mode="nodes" takes a list of strings, {json_term(invalid)} was not a string'
     if not text:
         return None
-    expected = "a whole number from 1" if mode == "exactly" else "a list of names of nodes"
+    expected = "a whole number from 1" if mode == "exactly" else "a list of node names"
     if not given:
-        return Reason(text, f"the ha-mode {mode} needs ha-params: {expected}")
+        return Reason(text, f"ha-mode {mode} needs ha-params: {expected}")
     return _invalid(text, "ha-params", params, expected)

@@ -54,10 +54,10 @@ def why_down(broker: Broker, queue: Queue, vhost: VirtualHost) -> str:
 
 def queue_full_text(broker: Broker) -> str:
     """Return the error text for a message that a running queue has rejected."""
-    what = "a queue is full and rejects the message"
+    text = "a queue rejected the message because it is full"
     if broker.cluster is not None:
-        what = f"{what}, or too few of its replicas are running"
-    return what
+        text = f"{text} or too few of its replicas are running"
+    return text
 
 
 def administrator(vhost: str) -> User:
@@ -106,8 +106,8 @@ class Session:
         node may still reject it while its confirm is pending.
         """
         if self._broker.alarm:
-            what = f"publishers are blocked: the broker is {self._broker.alarm}"
-            raise ManagementError(REFUSED, what)
+            text = f"publishers are blocked: the broker is {self._broker.alarm}"
+            raise ManagementError(REFUSED, text)
         confirms = self._confirms
         # Discard the confirms of earlier publishes.
         self._client.output.take()

@@ -36,15 +36,17 @@ LENGTHS: Final = {
 Stats = dict[str, object]
 
 
-def rate(history: History, moment: int, places: tuple[int, ...]) -> float:
+def rate(history: History, sample_number: int, indexes: tuple[int, ...]) -> float:
     """Return the combined increase per second of the counters at these indexes."""
     increase = 0
-    for index in places:
-        increase += int(history.change(moment, index))
+    for index in indexes:
+        increase += int(history.change(sample_number, index))
     return increase / SAMPLE_S
 
 
-def message_stats(traffic: Traffic, moment: int, names: tuple[str, ...] = QUEUE_COUNTERS) -> Stats:
+def message_stats(
+    traffic: Traffic, sample_number: int, names: tuple[str, ...] = QUEUE_COUNTERS
+) -> Stats:
     """Return the counters and rates of a queue, channel or total; empty if there was no traffic."""
     counters = traffic.counters()
     if not any(counters):
@@ -53,34 +55,39 @@ def message_stats(traffic: Traffic, moment: int, names: tuple[str, ...] = QUEUE_
     for name in names:
         index = COUNTER_INDEXES[name]
         stats[name] = counters[index]
-        stats[f"{name}_details"] = {"rate": rate(traffic.history, moment, (index,))}
-    places = tuple(COUNTER_INDEXES[name] for name in DELIVERIES)
-    stats["deliver_get"] = sum(counters[index] for index in places)
-    stats["deliver_get_details"] = {"rate": rate(traffic.history, moment, places)}
+        stats[f"{name}_details"] = {"rate": rate(traffic.history, sample_number, (index,))}
+    indexes = tuple(COUNTER_INDEXES[name] for name in DELIVERIES)
+    stats["deliver_get"] = sum(counters[index] for index in indexes)
+    stats["deliver_get_details"] = {"rate": rate(traffic.history, sample_number, indexes)}
     return stats
 
 
-def exchange_stats(traffic: Traffic, moment: int) -> Stats:
+def exchange_stats(traffic: Traffic, sample_number: int) -> Stats:
     """Return the counters and rates of an exchange; empty if there was no traffic."""
     if traffic.published == 0:
         return {}
     counters = traffic.counters()
     stats: Stats = {}
-    for name, shown in EXCHANGE_COUNTERS.items():
+    for name, api_name in EXCHANGE_COUNTERS.items():
         index = COUNTER_INDEXES[name]
-        stats[shown] = counters[index]
-        stats[f"{shown}_details"] = {"rate": rate(traffic.history, moment, (index,))}
+        stats[api_name] = counters[index]
+        stats[f"{api_name}_details"] = {"rate": rate(traffic.history, sample_number, (index,))}
     return stats
 
 
-def length_rate(history: History, moment: int, name: str) -> Stats:
+def length_rate(history: History, sample_number: int, name: str) -> Stats:
     """Return the rate of change of one of the message counts in LENGTHS."""
-    return {"rate": rate(history, moment, LENGTHS[name])}
+    return {"rate": rate(history, sample_number, LENGTHS[name])}
 
 
-def samples(history: History, moment: int, places: tuple[int, ...], count: int) -> list[int]:
+def samples(
+    history: History, sample_number: int, indexes: tuple[int, ...], count: int
+) -> list[int]:
     """Return the sum of these counters in each of the last `count` samples, newest first."""
-    return [sum(int(history.at(moment - back, index)) for index in places) for back in range(count)]
+    return [
+        sum(int(history.at(sample_number - back, index)) for index in indexes)
+        for back in range(count)
+    ]
 
 
 def totals_of(queues: Iterable[Queue]) -> dict[str, int]:

@@ -54,7 +54,7 @@ def find_user(broker: Broker, qualified_name: str) -> User:
 
 
 def _internal_user(broker: Broker, name: str) -> User:
-    """Return a user that the broker stores; others cannot be administered here."""
+    """Return an internal user. External users cannot be administered here."""
     return _require(broker.users.get(name), name)
 
 
@@ -118,7 +118,7 @@ def set_user_tags(broker: Broker, name: str, tags: Sequence[str]) -> int:
     check_tags(tags)
     user.tags = tuple(tags)
     broker.events.emit("user.tags.set", {"name": name, "tags": list(tags)})
-    return _record_change(broker, user, f"has the tags {list(tags)}")
+    return _record_change(broker, user, f"now has the tags {list(tags)}")
 
 
 def list_users(broker: Broker) -> list[dict[str, object]]:
@@ -140,16 +140,16 @@ def set_permissions(
     except ValueError as error:
         raise ManagementError(BAD_ARGUMENT, str(error)) from None
     virtual_host.permissions_changed()
-    facts: Table = {
+    event: Table = {
         "user": name,
         "vhost": vhost,
         "configure": configure,
         "write": write,
         "read": read,
     }
-    broker.events.emit("permission.created", facts)
+    broker.events.emit("permission.created", event)
     return _record_change(
-        broker, user, f"has permissions in vhost '{vhost}': '{configure}' '{write}' '{read}'"
+        broker, user, f"now has permissions in vhost '{vhost}': '{configure}' '{write}' '{read}'"
     )
 
 
@@ -159,7 +159,7 @@ def clear_permissions(broker: Broker, vhost: str, name: str) -> int:
     find_vhost(broker, vhost).permissions_changed()
     user.permissions.pop(vhost, None)
     broker.events.emit("permission.deleted", {"user": name, "vhost": vhost})
-    return _record_change(broker, user, f"has no permissions in vhost '{vhost}' any more")
+    return _record_change(broker, user, f"no longer has permissions in vhost '{vhost}'")
 
 
 def list_permissions(broker: Broker, vhost: str) -> list[dict[str, object]]:
@@ -205,18 +205,19 @@ def set_topic_permissions(
         raise ManagementError(BAD_ARGUMENT, str(error)) from None
     user.topic_permissions.setdefault(vhost, {})[exchange] = allowed
     virtual_host.permissions_changed()
-    facts: Table = {
+    event: Table = {
         "user": name,
         "vhost": vhost,
         "exchange": exchange,
         "write": write,
         "read": read,
     }
-    broker.events.emit("topic.permission.created", facts)
+    broker.events.emit("topic.permission.created", event)
     return _record_change(
         broker,
         user,
-        f"has topic permissions on exchange '{exchange}' in vhost '{vhost}': '{write}' '{read}'",
+        f"now has topic permissions on exchange '{exchange}' in vhost '{vhost}': "
+        f"'{write}' '{read}'",
     )
 
 
@@ -231,11 +232,11 @@ def clear_topic_permissions(
         exchanges.pop(exchange, None)
     if exchange is None or not exchanges:
         user.topic_permissions.pop(vhost, None)
-    facts: Table = {"user": name, "vhost": vhost, "exchange": exchange}
-    broker.events.emit("topic.permission.deleted", facts)
+    event: Table = {"user": name, "vhost": vhost, "exchange": exchange}
+    broker.events.emit("topic.permission.deleted", event)
     where = "any exchange" if exchange is None else f"exchange '{exchange}'"
     return _record_change(
-        broker, user, f"has no topic permissions on {where} in vhost '{vhost}' any more"
+        broker, user, f"no longer has topic permissions on {where} in vhost '{vhost}'"
     )
 
 
@@ -279,7 +280,7 @@ def set_user_limits(broker: Broker, name: str, limits: Mapping[str, object]) -> 
     broker.events.emit(
         "user.limits.set" if remaining else "user.limits.cleared", {"name": name, **remaining}
     )
-    return _record_change(broker, user, f"has the limits {limits_of(user)}")
+    return _record_change(broker, user, f"now has the limits {limits_of(user)}")
 
 
 def clear_user_limits(broker: Broker, name: str, limit: str = ALL) -> int:
@@ -292,10 +293,10 @@ def clear_user_limits(broker: Broker, name: str, limit: str = ALL) -> int:
 def list_user_limits(broker: Broker, name: str | None = None) -> list[dict[str, object]]:
     """Return the limits of one user, or of all users who have any."""
     users = _sorted_users(broker) if name is None else [_internal_user(broker, name)]
-    shown: list[dict[str, object]] = [
+    rows: list[dict[str, object]] = [
         {"user": user.name, "limits": limits_of(user)} for user in users
     ]
-    return [row for row in shown if name is not None or row["limits"]]
+    return [row for row in rows if name is not None or row["limits"]]
 
 
 def limits_of(user: User) -> dict[str, int]:
@@ -311,14 +312,14 @@ def _sorted_users(broker: Broker) -> list[User]:
     return [user for _, user in sorted(broker.users.users.items())]
 
 
-def _record_change(broker: Broker, user: User, what: str) -> int:
+def _record_change(broker: Broker, user: User, change: str) -> int:
     """Log and persist a change to a user, and return the journal position to wait for."""
-    _report(broker, user.name, what)
+    _report(broker, user.name, change)
     if is_configured_user(broker, user.name):
         return 0
     return int(broker.journal.define(definitions.user_key(user.name), definitions.user_value(user)))
 
 
-def _report(broker: Broker, name: str, what: str) -> None:
+def _report(broker: Broker, name: str, change: str) -> None:
     warning = config_warning(broker, name)
-    broker.log(log.INFO, f"user '{name}' {what}" + (f"; {warning}" if warning else ""), user=name)
+    broker.log(log.INFO, f"user '{name}' {change}" + (f"; {warning}" if warning else ""), user=name)

@@ -16,11 +16,10 @@ from typing import Final
 
 from amqbroker.exchanges.base import Table
 from amqbroker.values import LateTimestamp
+from amqbroker.wire.properties import SHORT_STRING_MAX
 
 INT_MIN: Final = -(2**63)
 INT_MAX: Final = 2**63 - 1
-# A field name is an AMQP short string.
-FIELD_NAME_BYTES_MAX: Final = 255
 # The same nesting limit as for tables that clients send.
 DEPTH_MAX: Final = 64
 
@@ -61,13 +60,13 @@ def is_too_deep(value: object, depth: int = 0) -> bool:
 def field_value_error(value: object, path: str, depth: int = 0) -> tuple[str, str] | None:
     """Return the path and reason if a JSON value is not a valid field value, or else None."""
     if depth > DEPTH_MAX:
-        return path, f"nested deeper than {DEPTH_MAX}"
+        return path, f"nested deeper than {DEPTH_MAX} levels"
     if isinstance(value, int) and not isinstance(value, bool) and not INT_MIN <= value <= INT_MAX:
         return path, "not a 64-bit integer"
     if isinstance(value, dict):
         for name, item in value.items():
-            if len(name.encode("utf-8", "surrogateescape")) > FIELD_NAME_BYTES_MAX:
-                return path, f"a field's name is longer than {FIELD_NAME_BYTES_MAX} bytes"
+            if len(name.encode("utf-8", "surrogateescape")) > SHORT_STRING_MAX:
+                return path, f"a field name is longer than {SHORT_STRING_MAX} bytes"
             found = field_value_error(item, f"{path}.{name}", depth + 1)
             if found is not None:
                 return found

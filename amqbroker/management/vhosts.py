@@ -66,11 +66,11 @@ def add_vhost(
     check_name("a virtual host", name)
     check_tags(tags or ())
     if default_queue_type is not None and default_queue_type not in QUEUE_TYPES:
-        what = (
+        text = (
             f"Unsupported default queue type '{default_queue_type}': "
             f"{' and '.join(QUEUE_TYPES)} are supported"
         )
-        raise ManagementError(BAD_ARGUMENT, what)
+        raise ManagementError(BAD_ARGUMENT, text)
     if description is not None:
         check_description(description)
     vhost = broker.vhosts.get(name)
@@ -133,9 +133,9 @@ def delete_vhost(broker: Broker, name: str) -> int:
     for exchange in list(vhost.exchanges.values()):
         vhost.remove_exchange(exchange)
     for user in broker.users.users.values():
-        had = user.permissions.pop(name, None) is not None
-        had = user.topic_permissions.pop(name, None) is not None or had
-        if had and not is_configured_user(broker, user.name):
+        had_access = user.permissions.pop(name, None) is not None
+        had_access = user.topic_permissions.pop(name, None) is not None or had_access
+        if had_access and not is_configured_user(broker, user.name):
             value = definitions.user_value(user)
             broker.journal.define(definitions.user_key(user.name), value)
     for kind in RULE_RECORD_KINDS:
@@ -175,7 +175,7 @@ def set_vhost_limits(broker: Broker, name: str, limits: Mapping[str, object]) ->
     remaining: Table = dict(_limits_of(vhost))
     event = "vhost.limits.set" if remaining else "vhost.limits.cleared"
     broker.events.emit(event, {"name": name, **remaining})
-    return _record_change(broker, vhost, f"has the limits {_limits_of(vhost)}")
+    return _record_change(broker, vhost, f"now has the limits {_limits_of(vhost)}")
 
 
 def clear_vhost_limits(broker: Broker, name: str) -> int:
@@ -186,10 +186,10 @@ def clear_vhost_limits(broker: Broker, name: str) -> int:
 def list_vhost_limits(broker: Broker, name: str | None = None) -> list[dict[str, object]]:
     """Return the limits of one virtual host, or of all that have any."""
     vhosts = sorted(broker.vhosts) if name is None else [find_vhost(broker, name).name]
-    shown: list[dict[str, object]] = [
+    rows: list[dict[str, object]] = [
         {"vhost": each, "limits": _limits_of(broker.vhosts[each])} for each in vhosts
     ]
-    return [row for row in shown if name is not None or row["limits"]]
+    return [row for row in rows if name is not None or row["limits"]]
 
 
 def _limits_of(vhost: VirtualHost) -> dict[str, int]:
@@ -197,13 +197,15 @@ def _limits_of(vhost: VirtualHost) -> dict[str, int]:
     return active_limits(limits | publish_rates(vhost.publish_limit))
 
 
-def _record_change(broker: Broker, vhost: VirtualHost, what: str) -> int:
+def _record_change(broker: Broker, vhost: VirtualHost, change: str) -> int:
     """Log and persist a change to a virtual host; return the journal position to wait for."""
-    _report(broker, vhost.name, what)
+    _report(broker, vhost.name, change)
     key = definitions.vhost_key(vhost.name)
     return int(broker.journal.define(key, definitions.vhost_value(vhost)))
 
 
-def _report(broker: Broker, name: str, what: str) -> None:
+def _report(broker: Broker, name: str, change: str) -> None:
     warning = config_warning(broker, name)
-    broker.log(log.INFO, f"vhost '{name}' {what}" + (f"; {warning}" if warning else ""), vhost=name)
+    broker.log(
+        log.INFO, f"vhost '{name}' {change}" + (f"; {warning}" if warning else ""), vhost=name
+    )

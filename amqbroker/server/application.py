@@ -16,8 +16,7 @@ import anyio
 
 from amqbroker.admin.commands.application import commands_while_stopped
 from amqbroker.admin.control import ControlServer
-from amqbroker.config import Config
-from amqbroker.config.changes import with_data_dir
+from amqbroker.config import Config, with_data_dir
 from amqbroker.errors import DiskError
 from amqbroker.server import logs
 from amqbroker.server.listeners import StartError

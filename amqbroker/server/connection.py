@@ -201,9 +201,7 @@ class Connection:
         return must_wait or bool(self._slices)
 
     def flush(self) -> None:
-        """Write the node's output if the socket is writable, and close the socket if the node is
-        done.
-        """
+        """Write the node's output if possible, and close the socket if the node requests it."""
         transport = self._transport
         if transport is None:
             return

@@ -109,7 +109,7 @@ class Listeners:
         return sockets
 
     def _check_overlap(self, listener: Listener, addresses: list[Listener]) -> None:
-        """Raise ConfiguredError if two listeners overlap, which bind() alone would not detect."""
+        """Raise StartConfigError if two listeners overlap, which bind() alone would not detect."""
         for other, taken in self._resolved:
             if any(overlap(address, taken) for address in addresses):
                 raise StartConfigError(
@@ -214,11 +214,18 @@ def _listen(bound: socket.socket) -> None:
         raise StartError(f"cannot listen on {listener}: {describe_socket_error(error)}") from error
 
 
-def describe_socket_error(error: OSError) -> str:
-    """Describe a socket error, with a hint on how to fix it."""
+def socket_error_reason(error: OSError) -> str:
+    """Return the operating system's message for a socket error."""
     if isinstance(error, socket.gaierror):
-        return f"{error.strerror}: the host name cannot be resolved"
-    reason = os.strerror(error.errno) if error.errno else str(error)
+        return str(error.strerror)
+    return os.strerror(error.errno) if error.errno else str(error)
+
+
+def describe_socket_error(error: OSError) -> str:
+    """Describe the socket error of an AMQP listener, with a hint on how to fix it."""
+    reason = socket_error_reason(error)
+    if isinstance(error, socket.gaierror):
+        return f"{reason}: the host name cannot be resolved"
     if error.errno == errno.EADDRINUSE:
         return f"{reason}: is another broker running? Choose another port with --bind HOST:PORT"
     if error.errno == errno.EACCES:

@@ -57,17 +57,22 @@ Work = TypeVar("Work")
 logger = logging.getLogger("amqbroker")
 
 
+def check_journal(node: Node) -> None:
+    """Raise DiskError if the journal has failed, so that a change cannot become durable."""
+    failure = node.journal_failure()
+    if failure:
+        raise DiskError(f"the change was made, but will not survive a restart: {failure}")
+
+
 async def until_durable(
     node: Node, wait_turn: Callable[[], Awaitable[None]], position: int
 ) -> None:
     """Implement `Runner.wait_durable` for any driver of a node, given its `wait_turn`."""
     while not node.broker.is_durable(position):
-        failure = node.journal_failure()
-        if failure:
-            raise DiskError(f"the change was made, but will not survive a restart: {failure}")
+        check_journal(node)
         await wait_turn()
-    others = node.broker.cluster
-    if others is not None and others.is_change_abandoned(position):
+    gateway = node.broker.cluster
+    if gateway is not None and gateway.is_change_abandoned(position):
         raise ChangeAbandonedError(CONTROLLER_CHANGED)
 
 
@@ -234,9 +239,7 @@ class Runner:
             self.end_turn()
 
     async def administer_across_turns(self, action: Callable[[Broker], T]) -> T:
-        """Run an action between turns, calling it again after each turn while it raises
-        TurnOver.
-        """
+        """Run an action between turns, retrying after each turn while it raises TurnExhausted."""
         while True:
             try:
                 return self.administer(action)
@@ -257,7 +260,7 @@ class Runner:
     async def wait_durable(self, position: int) -> None:
         """Wait until this journal position is durable, on all nodes in the case of a cluster.
 
-        Raises DiskError or GivenUpError if it may never become durable.
+        Raises DiskError or ChangeAbandonedError if it may never become durable.
         """
         await until_durable(self.node, self.wait_turn, position)
 
@@ -349,7 +352,7 @@ class Runner:
         assert batch is not None
         self._batch = None
         if self._failure is not None:
-            # The node has been halted; input from peers can keep batches in flight until then.
+            # A batch can still be in flight when the node is halted. Ignore its result.
             return
         if error is None:
             self.node.journal_synced(batch.position)
@@ -387,9 +390,9 @@ class Runner:
         if self._timer is not None:
             self._timer.cancel()
         self._timer_deadline = deadline
-        self._timer = self.loop.call_later(max(0.0, deadline - self.now), self._on_time)
+        self._timer = self.loop.call_later(max(0.0, deadline - self.now), self._on_timer)
 
-    def _on_time(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         self.node.fire_timers(self.now)
         for connection_id in self.node.take_silent_connections():
@@ -401,9 +404,7 @@ class Runner:
         self.end_turn()
 
     def _try_cached_read(self, request: ReadRequest) -> bool:
-        """Try to serve a read from the page cache, avoiding a thread. Return whether that
-        worked.
-        """
+        """Try to serve a read from the page cache, without a thread. Return True on success."""
         data = self._read_cached(request.name, request.offset, request.length)
         if data is None:
             return False

@@ -291,7 +291,7 @@ def make_node(
     wall: Callable[[], float],
     local_node: LocalNode | None,
 ) -> Node:
-    """Create the node from the data directory and the configuration. Raises ConfiguredError."""
+    """Create the node from the data directory and the configuration. Raises StartConfigError."""
     identity = None if local_node is None else local_node.identity
     node = Node(config, directory.journal, directory.recovered, Random(), now, wall, identity)
     report_recovery(directory)
@@ -304,7 +304,7 @@ def make_node(
 
 
 def import_definitions(node: Node, config: Config) -> None:
-    """Import the configured definitions file, if any. Raises ConfiguredError."""
+    """Import the configured definitions file, if any. Raises StartConfigError."""
     if config.definitions.file:
         try:
             import_file(node.broker, config.definitions.file)

@@ -65,13 +65,11 @@ class RealTimeLoop(asyncio.SelectorEventLoop):
 
 
 class BrokerThread:
-    """A broker running in a background thread, with methods to control it from the test's
-    thread.
-    """
+    """A broker running in a background thread and controlled from the test's thread."""
 
-    def __init__(self, config: Config, outside: ThreadEnvironment) -> None:
+    def __init__(self, config: Config, environment: ThreadEnvironment) -> None:
         self.config = config
-        self.environment = outside
+        self.environment = environment
         self._stack = ExitStack()
         self._portal: BlockingPortal = self._stack.enter_context(loop_in_thread())
         self._stop = self._portal.call(anyio.Event)
@@ -93,9 +91,7 @@ class BrokerThread:
             raise
 
     def wait(self) -> Listeners:
-        """Wait until the broker accepts connections. Raises StartError or DiskError if startup
-        fails.
-        """
+        """Wait until the broker accepts connections. Raises StartError or DiskError."""
         try:
             return self._ready.result(START_TIMEOUT_S)
         except BaseException:

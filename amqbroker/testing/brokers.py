@@ -85,9 +85,7 @@ class Broker(Inspection):
         self._begin(self._running().environment)
 
     def kill(self) -> None:
-        """Stop the broker abruptly, like `kill -9`. Call `restart` to recover from the data on
-        disk.
-        """
+        """Stop the broker abruptly, like `kill -9`. Call `restart` to recover from its data."""
         self._running().kill()
         self._is_killed = True
 
@@ -155,8 +153,8 @@ class Broker(Inspection):
         assert self._life is not None, "this requires a broker started by `broker()`"
         return self._life
 
-    def _begin(self, outside: ThreadEnvironment) -> None:
-        self._life = BrokerThread(self._next_config, outside)
+    def _begin(self, environment: ThreadEnvironment) -> None:
+        self._life = BrokerThread(self._next_config, environment)
         self._is_killed = False
         listeners = self._life.wait()
         self._next_config = _with_addresses(self.config, listeners)

@@ -68,12 +68,12 @@ class _NodeEnvironment(ThreadEnvironment):
 
     def __init__(self, coordinator_state: InMemoryStore, clock_ahead_s: float) -> None:
         super().__init__(clock_ahead_s)
-        self._shelf = coordinator_state
+        self._coordinator_state = coordinator_state
         self.links: PartitionablePeers | None = None
 
     def coordinator(self, cluster: ClusterConfig) -> Coordinator:
         """Return a coordinator backed by the state that all nodes of the cluster share."""
-        return InMemoryCoordinator(self._shelf)
+        return InMemoryCoordinator(self._coordinator_state)
 
     def peers(self, runner: Runner, access: PeerAccess) -> Peers:
         """Return peer connections that support simulated partitions."""
@@ -85,9 +85,9 @@ class _NodeEnvironment(ThreadEnvironment):
 class _Node(BrokerThread):
     """A cluster node running in a background thread."""
 
-    def __init__(self, config: Config, outside: _NodeEnvironment) -> None:
-        super().__init__(config, outside)
-        self._environment = outside
+    def __init__(self, config: Config, environment: _NodeEnvironment) -> None:
+        super().__init__(config, environment)
+        self._environment = environment
         self._pause: Event | None = None
 
     @property
@@ -104,8 +104,8 @@ class _Node(BrokerThread):
         return self._pause is None and not self.call(self._is_cut_off)
 
     def _is_cut_off(self) -> bool:
-        others = self.runner.node.broker.cluster
-        return others is None or others.is_cut_off()
+        gateway = self.runner.node.broker.cluster
+        return gateway is None or gateway.is_cut_off()
 
     def call_unless_paused(self, action: Callable[[], None]) -> None:
         """Call a function in the node's thread, unless the node is paused."""
@@ -183,16 +183,12 @@ class Cluster(Inspection):
             self._wait_until_formed()
 
     def pause(self, node: int) -> None:
-        """Freeze a node until `heal` is called. Its connections stay open, but it does not
-        respond.
-        """
+        """Freeze a node until `heal` is called. Its connections stay open but unresponsive."""
         self._is_healthy = False
         self._nodes[node].pause()
 
     def cut(self, one: int, other: int) -> None:
-        """Partition two nodes from each other until `heal` is called. Clients can still reach
-        both.
-        """
+        """Partition two nodes until `heal` is called. Clients can still reach both."""
         self._is_healthy = False
         for here, there in ((one, other), (other, one)):
             links = self._nodes[here].links
@@ -201,9 +197,7 @@ class Cluster(Inspection):
             )
 
     def heal(self) -> None:
-        """Undo all pauses and partitions, and wait until the running nodes form one cluster
-        again.
-        """
+        """Undo all pauses and partitions, and wait until the running nodes have reconnected."""
         for thread in self._nodes.values():
             thread.resume()
             thread.call_unless_paused(thread.links.heal)
@@ -215,12 +209,12 @@ class Cluster(Inspection):
             thread for thread in self._nodes.values() if thread.is_responsive()
         ]
         if not threads:
-            raise RuntimeError("no node can answer: all are stopped, paused or cut off")
+            raise RuntimeError("no node can respond: all are stopped, paused or cut off")
         return threads
 
     def _begin(self, node: int, clock_ahead_s: float = 0.0) -> _Node:
-        outside = _NodeEnvironment(self._coordinator_state, clock_ahead_s)
-        self._nodes[node] = _Node(build_config(self._settings[node]), outside)
+        environment = _NodeEnvironment(self._coordinator_state, clock_ahead_s)
+        self._nodes[node] = _Node(build_config(self._settings[node]), environment)
         return self._nodes[node]
 
     def _open(self) -> None:

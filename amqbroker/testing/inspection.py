@@ -68,7 +68,7 @@ class Inspection:
         By default, return the ready and blocked messages, starting at the head of the queue.
         """
         if state is not None and state not in STATES:
-            raise ValueError(f"state is one of {', '.join(STATES)}, not {state!r}")
+            raise ValueError(f"state must be one of {', '.join(STATES)}, not {state!r}")
         limits = {"count": MESSAGES_MAX, "body_bytes_max": BODY_BYTES_MAX}
         rows = self._query("peek", vhost, name=queue, state=state or "", **limits)
         return [_message_from_row(row) for row in rows]

@@ -44,8 +44,8 @@ def _is_busy(thread: BrokerThread) -> bool:
     broker = runner.node.broker
     if runner.node.has_work() or any(_has_unread_data(each) for each in thread.peer_transports()):
         return True
-    others = broker.cluster
-    if isinstance(others, ClusterGateway) and _waits_for_nodes(broker, others):
+    gateway = broker.cluster
+    if isinstance(gateway, ClusterGateway) and _waits_for_nodes(broker, gateway):
         return True
     for client in broker.local_clients():
         if client.reading_blocked or client.is_over_limit or client.is_closing():
@@ -58,14 +58,14 @@ def _is_busy(thread: BrokerThread) -> bool:
     return bool(broker.turn.uncommitted)
 
 
-def _waits_for_nodes(broker: Broker, others: ClusterGateway) -> bool:
+def _waits_for_nodes(broker: Broker, gateway: ClusterGateway) -> bool:
     """Return whether publishes are in flight to other nodes, or a queue is changing leader."""
-    if others.forwarding.acked_up_to() >= 0:
+    if gateway.forwarding.acked_up_to() >= 0:
         return True
     return any(
         queue.role == ELSEWHERE
-        and (queue.leader == others.node_id or not others.is_up(queue.leader))
-        and others.can_have_leader(queue)
+        and (queue.leader == gateway.node_id or not gateway.is_up(queue.leader))
+        and gateway.can_have_leader(queue)
         for queue in broker.all_queues()
     )
 

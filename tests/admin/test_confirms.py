@@ -140,6 +140,6 @@ def test_an_administrators_publish_to_a_full_queue_of_another_node(cluster):
 def test_a_queue_that_got_another_leader_is_said_to_have_one(cluster):
     node = broker(cluster, "c")
     session = Session(node, find_vhost(node, "/"))
-    with pytest.raises(ManagementError, match="another node has the messages of queue 'in' now"):
+    with pytest.raises(ManagementError, match="queue 'in' has moved to another node"):
         session.get("in")
     session.close(ack=False)

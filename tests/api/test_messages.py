@@ -127,7 +127,7 @@ def test_a_full_queue_takes_what_it_can(api, queue):
     status, refusal = api.ask("POST", f"{queue}/move", {"destination": "full"})
     assert (status, refusal["reason"]) == (
         400,
-        "a queue is full and rejects the message (moved so far: 2)",
+        "a queue rejected the message because it is full (moved so far: 2)",
     )
     assert len(take(api, "queues/%2F/full", "ack_requeue_false")) == 2
     assert len(take(api, queue, "ack_requeue_false")) == 3

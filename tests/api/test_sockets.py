@@ -56,5 +56,5 @@ def test_amqp_on_a_port_for_http_is_a_line_in_the_log(tmp_path):
                 client.sendall(b"AMQP\x00\x00\x09\x01")
                 whole(client)
         process.expect_log(
-            f"WARNING .* a client at 127.0.0.1 speaks AMQP to port {port}, which is for HTTP: "
+            f"WARNING .* an AMQP client at 127.0.0.1 connected to the HTTP port {port}: "
         )

@@ -203,7 +203,7 @@ def test_definitions_are_checked_with_the_configuration(tmp_path: Path) -> None:
     definitions.write_text(json.dumps({"queues": [stream]}))
     noted = invoke("check-config", str(file))
     assert (noted.exit_code, noted.stdout) == (0, f"{file}: ok\n")
-    assert "queue 'q' in vhost 'v' has the type 'stream', which is unknown" in noted.stderr
+    assert "queue 'q' in vhost 'v' has the unsupported type 'stream'" in noted.stderr
 
 
 @pytest.mark.parametrize(

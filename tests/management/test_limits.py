@@ -27,13 +27,13 @@ def test_what_is_no_limit_is_not_shown() -> None:
     [
         (
             {"max-foo": 3},
-            "Unrecognised terms ['max-foo'] in user-limits: max-connections and max-channels are "
-            "known",
+            "Unrecognised terms ['max-foo'] in user-limits: valid limits are max-connections, "
+            "max-channels",
         ),
         ({"max-channels": "3"}, "max-channels should be a number, actually was '3'"),
         ({"max-channels": True}, "max-channels should be a number, actually was True"),
         ({"max-channels": 3.5}, "max-channels should be a number, actually was 3.5"),
-        ({"max-channels": 2**31}, "max-channels is at most 2147483647, not 2147483648"),
+        ({"max-channels": 2**31}, "max-channels must be at most 2147483647, not 2147483648"),
     ],
 )
 def test_what_is_no_limit_at_all_is_refused(limits: dict[str, object], text: str) -> None:

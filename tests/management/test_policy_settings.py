@@ -110,21 +110,24 @@ def test_what_is_refused(definition: dict[str, object], text: str) -> None:
         ({}, "the definition is empty"),
         ({"max-lenght": 5}, "unknown policy setting 'max-lenght'; did you mean 'max-length'?"),
         ({"foo": 1, "bar": 2}, "unknown policy setting 'foo'\nunknown policy setting 'bar'"),
-        ({"max-length": "5"}, 'max-length is a whole number from 0, not "5"'),
-        ({"expires": 0}, "expires is a whole number of milliseconds from 1, not 0"),
+        ({"max-length": "5"}, 'max-length must be a whole number from 0, not "5"'),
+        ({"expires": 0}, "expires must be a whole number of milliseconds from 1, not 0"),
         (
             {"overflow": "x"},
-            'overflow is one of drop-head, reject-publish, reject-publish-dlx, not "x"',
+            'overflow must be one of drop-head, reject-publish, reject-publish-dlx, not "x"',
         ),
         ({"ha-params": 2}, "ha-params needs ha-mode"),
-        ({"ha-mode": "some"}, 'ha-mode is all, exactly or nodes, not "some"'),
-        ({"ha-mode": "all", "ha-params": 1}, "ha-params is not for the ha-mode all"),
-        ({"ha-mode": "exactly"}, "the ha-mode exactly needs ha-params: a whole number from 1"),
+        ({"ha-mode": "some"}, 'ha-mode must be all, exactly or nodes, not "some"'),
+        ({"ha-mode": "all", "ha-params": 1}, "ha-mode all takes no ha-params"),
+        ({"ha-mode": "exactly"}, "ha-mode exactly needs ha-params: a whole number from 1"),
         (
             {"ha-mode": "nodes", "ha-params": ["a", 1]},
-            'ha-params is a list of names of nodes, not ["a", 1]',
+            'ha-params must be a list of node names, not ["a", 1]',
         ),
-        ({"ha-mode": "all", "ha-sync-mode": "x"}, 'ha-sync-mode is manual or automatic, not "x"'),
+        (
+            {"ha-mode": "all", "ha-sync-mode": "x"},
+            'ha-sync-mode must be manual or automatic, not "x"',
+        ),
     ],
 )
 def test_plain_words_for_a_refusal(definition: dict[str, object], plain: str) -> None:
@@ -139,7 +142,7 @@ def test_operator_policies_set_limits_only() -> None:
     assert definition_error({"min-in-sync": 2, "replication": "sync"}, True) is None
     assert definition_error({"max-length": 5, "dead-letter-exchange": "x"}, True) == (
         '[{<<"dead-letter-exchange">>,<<"x">>}] are not recognised policy settings',
-        "dead-letter-exchange is not for operator policies",
+        "dead-letter-exchange is not allowed in operator policies",
     )
 
 

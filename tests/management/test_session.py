@@ -51,7 +51,7 @@ def test_a_full_queue_rejects_it() -> None:
     ch.declare_queue("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
     session = session_of(house)
     assert session.publish(make_message("", "q", {}, b"1")) == (True, 0)
-    with pytest.raises(ManagementError, match="a queue is full and rejects the message"):
+    with pytest.raises(ManagementError, match="a queue rejected the message because it is full"):
         session.publish(make_message("", "q", {}, b"2"))
     session.close(ack=True)
     house.run()

@@ -39,10 +39,10 @@ def test_what_json_can_say_and_amqp_cannot_is_named() -> None:
     assert field_value_error(-(2**63), "x") is None
     long_name = field_value_error({"é" * 128: 1}, "x")
     assert long_name is not None
-    assert long_name[1].startswith("a field's name is longer")
+    assert long_name[1].startswith("a field name is longer")
     deep: object = 1
     for _ in range(DEPTH_MAX + 1):
         deep = [deep]
     found = field_value_error(deep, "x")
     assert found is not None
-    assert found[1] == "nested deeper than 64"
+    assert found[1] == "nested deeper than 64 levels"

@@ -212,7 +212,8 @@ def asked(running: testing.Broker) -> Iterator[str]:
             if isinstance(usual, dict):
                 yield f"columns {name} usual {','.join(usual['columns'])}"
             refusal = str(client.ask(name, {"columns": ["zzz"]}).get("error"))
-            _, _, columns = refusal.partition("they have ")
+            # 0.3.0 and earlier introduce the list with "they have".
+            columns = "".join(re.split("they have |valid columns: ", refusal, maxsplit=1)[1:])
             for column in re.findall(r"[\w-]+", columns):
                 yield f"column {name} {column}"
 

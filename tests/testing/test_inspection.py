@@ -29,7 +29,7 @@ def test_each_state_has_its_messages_and_totals(running, ch):
         assert [each.body for each in running.messages("states", state=state)] == [state.encode()]
     assert [each.body for each in running.messages("states")] == [b"blocked", b"ready"]
     assert running.blocked_groups("states") == {"a": 1}
-    with pytest.raises(ValueError, match="state is one of ready, "):
+    with pytest.raises(ValueError, match="state must be one of ready, "):
         running.messages("states", state="waiting")
 
 

@@ -51,12 +51,12 @@ class ClusterCommands:
         runner: Runner,
         commands: Commands,
         cluster: Cluster,
-        others: ClusterGateway,
+        gateway: ClusterGateway,
         coordination: Coordination,
     ) -> None:
         self._runner = runner
         self._cluster = cluster
-        self._others = others
+        self._gateway = gateway
         self._coordination = coordination
         commands.add(On.NAMED_NODE, self.cluster_status)
         commands.add(On.CONTROLLER, self.apply_configuration)
@@ -82,24 +82,24 @@ class ClusterCommands:
 
     def state(self) -> str:
         """Return this node's state: ready, joining, draining or cut off."""
-        if self._others.is_draining:
+        if self._gateway.is_draining:
             return DRAINING
         if not self._cluster.nodes.is_ready:
             return JOINING
-        return CUT_OFF if self._others.is_cut_off() else READY
+        return CUT_OFF if self._gateway.is_cut_off() else READY
 
     async def cluster_status(self) -> Result:
         """Report the cluster's members as this node knows them."""
         register = self._cluster.election.register
         members: list[Result] = []
         for member in [] if register is None else register.known_nodes():
-            status = self._others.statuses.of(member.id)
+            status = self._gateway.statuses.of(member.id)
             members.append(
                 {
                     "name": member.name,
                     "id": member.id,
                     "address": member.address,
-                    "running": self._others.is_up(member.id),
+                    "running": self._gateway.is_up(member.id),
                     "controller": register is not None and member.id == register.controller,
                     "draining": status.is_draining,
                     "leads": status.leader_count,
@@ -130,7 +130,7 @@ class ClusterCommands:
         """
         is_available = self._is_coordinator_available()
         queues = endangered_queues(
-            self._runner.node.broker, self._others.nodes, can_change=is_available
+            self._runner.node.broker, self._gateway.nodes, can_change=is_available
         )
         return {
             "coordinator_answers": is_available,
@@ -147,16 +147,16 @@ class ClusterCommands:
 
     async def rebalance(self) -> Result:
         """Spread the leaders of replicated queues evenly over the nodes that are not draining."""
-        return {"moved": self._runner.administer(lambda _: self._others.handovers.rebalance())}
+        return {"moved": self._runner.administer(lambda _: self._gateway.handovers.rebalance())}
 
     async def let_lead(self, node: str, force: bool = False) -> Result:
         """Make a node the leader of the replicated queues that have no running in-sync replica."""
-        member = self._others.nodes.member_named(node, is_running=True)
-        if member == "" or not self._others.is_up(member):
+        member = self._gateway.nodes.member_named(node, is_running=True)
+        if member == "" or not self._gateway.is_up(member):
             raise CommandError(BAD_ARGUMENT, f"node '{node}' is not running in this cluster")
 
         def let_lead(_broker: Broker) -> tuple[int, int]:
-            placements = self._others.placements
+            placements = self._gateway.placements
             waiting = placements.leaderless_queues(member)
             if waiting and not force:
                 text = (
@@ -176,14 +176,14 @@ class ClusterCommands:
 
     async def forget_cluster_node(self, node: str, force: bool = False) -> Result:
         """Remove a permanently lost node, and delete the queues that had no other replica."""
-        member = self._others.nodes.member_named(node, is_running=False)
+        member = self._gateway.nodes.member_named(node, is_running=False)
         if member == "":
             raise CommandError(BAD_ARGUMENT, f"there is no node '{node}' in the cluster")
-        if self._others.is_up(member):
+        if self._gateway.is_up(member):
             raise CommandError(REFUSED, f"node '{node}' is running: stop it first")
 
         def forget(broker: Broker) -> tuple[int, int]:
-            lost = self._others.placements.queues_lost_with(member)
+            lost = self._gateway.placements.queues_lost_with(member)
             if lost and not force:
                 text = (
                     f"{len(lost)} queues exist only on node '{node}' and would be deleted with all "
@@ -196,7 +196,7 @@ class ClusterCommands:
                 assert queue.vhost is not None
                 _, deleted = broker.delete_queue(broker.vhosts[queue.vhost.name], queue)
                 position = max(position, deleted)
-            self._others.nodes.forget(member)
+            self._gateway.nodes.forget(member)
             return len(lost), position
 
         queues, position = self._runner.administer(forget)
@@ -232,16 +232,16 @@ class ClusterCommands:
 
     async def take_over(self, force: bool = False) -> Result:
         """Make this node the controller and the leader of its replicas, even if it is behind."""
-        others, election = self._others, self._cluster.election
+        gateway, election = self._gateway, self._cluster.election
         register = election.register
         if register is None:
             raise CommandError(REFUSED, "ZooKeeper is unreachable, but a takeover must write to it")
-        if others.is_up(register.controller) and not others.is_controller():
-            text = f"the controller, node '{others.name_of(register.controller)}', is running"
+        if gateway.is_up(register.controller) and not gateway.is_controller():
+            text = f"the controller, node '{gateway.name_of(register.controller)}', is running"
             raise CommandError(REFUSED, f"{text}: use let_lead")
         await self._require_durable_definitions()
         names = [each.name for each in register.members.values() if each.id != election.me.id]
-        warning = refusal_warning(self._runner.node.broker, others.node_id)
+        warning = refusal_warning(self._runner.node.broker, gateway.node_id)
         if not force:
             text = (
                 f"this node may lack the latest definitions and messages, which are on: "
@@ -252,29 +252,29 @@ class ClusterCommands:
 
         def take_over(broker: Broker) -> int:
             election.take_over(self._runner.now)
-            return sum(_is_mirrored_here(queue, others) for queue in broker.queues_by_id.values())
+            return sum(_is_mirrored_here(queue, gateway) for queue in broker.queues_by_id.values())
 
         queues = self._runner.administer(take_over)
         with anyio.move_on_after(TAKEOVER_TIMEOUT_S):
             await self._runner.wait_turn()
             while not self._cluster.nodes.is_controller:
                 await self._runner.wait_turn()
-        if not others.is_controller():
+        if not gateway.is_controller():
             raise CommandError(FAILED, "this node could not write the member list to ZooKeeper")
 
         def lead(_broker: Broker) -> None:
             # Queues that this node knows to be in sync need no `let_lead` from the operator.
-            others.placements.force_lead_all(others.node_id)
+            gateway.placements.force_lead_all(gateway.node_id)
 
         self._runner.administer(lead)
         return {"queues": queues, "warning": warning}
 
 
-def _is_mirrored_here(queue: Queue, others: ClusterGateway) -> bool:
+def _is_mirrored_here(queue: Queue, gateway: ClusterGateway) -> bool:
     """Return whether this node has a replica of the queue but is not its leader."""
     placement = queue.placement
     return (
-        placement is not None and queue.role == ELSEWHERE and others.node_id in placement.replicas
+        placement is not None and queue.role == ELSEWHERE and gateway.node_id in placement.replicas
     )
 
 

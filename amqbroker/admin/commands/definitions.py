@@ -43,9 +43,7 @@ class DefinitionsCommands:
         commands.add(On.CONTROLLER, self.import_definitions)
 
     async def export_definitions(self) -> Rows:
-        """Return (section, item) rows. The first row holds the top-level fields that are not
-        lists.
-        """
+        """Return (section, item) rows. The first row holds the top-level version fields."""
         broker = self._runner.node.broker
 
         def rows() -> Iterator[list[object]]:
@@ -64,22 +62,22 @@ class DefinitionsCommands:
         queue keeps or rejects.
         """
         broker = self._runner.node.broker
-        work = DefinitionsImport(broker, dict(definitions), vhost)
-        checks = work.check()
+        importer = DefinitionsImport(broker, dict(definitions), vhost)
+        checks = importer.check()
         while _run_slice(checks):
             await anyio.lowlevel.checkpoint()
-        if work.problems:
-            raise CommandError(BAD_DATA, "\n".join(truncate_lines(work.problems)))
-        if work.losses and strict:
-            raise CommandError(BAD_DATA, "\n".join(truncate_lines(work.losses)))
-        steps = _Steps(work.apply())
+        if importer.problems:
+            raise CommandError(BAD_DATA, "\n".join(truncate_lines(importer.problems)))
+        if importer.losses and strict:
+            raise CommandError(BAD_DATA, "\n".join(truncate_lines(importer.losses)))
+        steps = _Steps(importer.apply())
         while self._runner.administer(lambda _broker: _run_slice(steps)):
             await anyio.lowlevel.checkpoint()
-        self._runner.administer(lambda broker: log_import(broker, work))
+        self._runner.administer(lambda broker: log_import(broker, importer))
         await self._runner.wait_durable(steps.position)
-        if work.failures:
-            raise CommandError(FAILED, "\n".join(truncate_lines(work.failures)))
-        return {"imported": work.counts, "notes": work.notes, "losses": work.losses}
+        if importer.failures:
+            raise CommandError(FAILED, "\n".join(truncate_lines(importer.failures)))
+        return {"imported": importer.counts, "notes": importer.notes, "losses": importer.losses}
 
 
 @final

@@ -61,8 +61,8 @@ class DiagnosticCommands:
         This requires several nodes, all upgraded: an older node's web UI cannot display the
         finding.
         """
-        others = self._runner.node.broker.cluster
-        if others is None or others.why_unsupported(UNREPLICATED_SINCE):
+        gateway = self._runner.node.broker.cluster
+        if gateway is None or gateway.why_unsupported(UNREPLICATED_SINCE):
             return False
         status = await self._commands.run_here("cluster_status", {})
         assert isinstance(status, dict), status

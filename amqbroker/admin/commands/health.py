@@ -32,20 +32,20 @@ class Health:
         admin.commands.add(On.NAMED_NODE, self.health)
 
     async def health(self) -> Result:
-        """Report whether the node is live and ready, and if not, why."""
+        """Report whether the node is live and ready, with the reason if it is not."""
         failure = self._admin.failure()
         reason = failure or self._why_not_serving() or self._why_behind()
         return {"live": not failure, "ready": not reason, "reason": reason}
 
     def _why_not_serving(self) -> str:
-        others = self._node.broker.cluster
+        gateway = self._node.broker.cluster
         if not self._node.is_serving:
-            return STARTING if others is None else f"{STARTING}: it has not joined its cluster yet"
+            return STARTING if gateway is None else f"{STARTING}: it has not joined its cluster yet"
         if self._admin.under_maintenance:
             return "the node is draining"
         if self._listeners.are_suspended:
             return "the node's listeners are suspended"
-        if others is not None and others.is_cut_off():
+        if gateway is not None and gateway.is_cut_off():
             return "the node is cut off from its cluster"
         return ""
 

@@ -89,16 +89,16 @@ class LeaseCommands:
             with anyio.fail_after(DISK_TIMEOUT_S):
                 while opened.is_awaiting_page_in():
                     await self._runner.wait_turn()
-            taken = self._runner.administer(lambda _broker: opened.start_expiry(return_after_s))
+            messages = self._runner.administer(lambda _broker: opened.start_expiry(return_after_s))
             is_started = True
         except TimeoutError:
             raise CommandError(FAILED, "timed out reading the messages from disk") from None
         finally:
             if not is_started:
                 self._runner.administer(lambda _: opened.end(REQUEUE))
-        if not taken and opened.queue.deleted:
+        if not messages and opened.queue.deleted:
             actions.find_queue(self._runner.node.broker, vhost, name)
-        return _rows(lease, taken, max(0, body_bytes_max))
+        return _rows(lease, messages, max(0, body_bytes_max))
 
     def _check_limits(self, wait_s: int) -> None:
         if wait_s and self._leases.waiting >= WAITING_MAX:
@@ -153,12 +153,12 @@ def _check_range(name: str, number: int, smallest: int, largest: int) -> None:
         )
 
 
-def _rows(name: str, taken: list[LeasedMessage], body_bytes_max: int) -> Rows:
+def _rows(name: str, messages: list[LeasedMessage], body_bytes_max: int) -> Rows:
     def rows() -> Iterator[list[object]]:
-        for lent in taken:
+        for leased in messages:
             shown = actions.message_row(
-                lent.message, lent.redelivered, lent.deliveries, body_bytes_max
+                leased.message, leased.redelivered, leased.deliveries, body_bytes_max
             )
-            yield [*shown, f"{name}{TOKEN_SEPARATOR}{lent.number}"]
+            yield [*shown, f"{name}{TOKEN_SEPARATOR}{leased.number}"]
 
     return Rows([*actions.MESSAGE_COLUMNS, "token"], rows())

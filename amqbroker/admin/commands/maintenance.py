@@ -120,11 +120,11 @@ class MaintenanceCommands:
 
     async def _hand_over_leadership(self) -> None:
         """Hand over the leadership of this node's replicated queues, or give up after a timeout."""
-        others = self._runner.node.broker.cluster
-        if not isinstance(others, ClusterGateway) or not others.led.queues:
+        gateway = self._runner.node.broker.cluster
+        if not isinstance(gateway, ClusterGateway) or not gateway.led.queues:
             return
         with anyio.move_on_after(HANDOVER_TIMEOUT_S):
-            while others.led.has_in_sync_mirrors():
+            while gateway.led.has_in_sync_mirrors():
                 await self._commands.run("rebalance", {})
                 await anyio.sleep(HANDOVER_POLL_S)
 
@@ -149,6 +149,6 @@ class MaintenanceCommands:
     def _set_draining(self, *, is_draining: bool) -> None:
         """Enter or leave maintenance mode. A cluster places no new queues on a draining node."""
         self._admin.under_maintenance = is_draining
-        others = self._runner.node.broker.cluster
-        if isinstance(others, ClusterGateway):
-            others.is_draining = is_draining
+        gateway = self._runner.node.broker.cluster
+        if isinstance(gateway, ClusterGateway):
+            gateway.is_draining = is_draining

@@ -203,7 +203,7 @@ class MoveCommands:
             logger.exception("an internal error aborted a move: please report this as a bug")
         if progress.state == FAILED:
             logger.warning(
-                "moving messages out of queue '%s' in vhost '%s' ended after %d: %s",
+                "moving messages out of queue '%s' in vhost '%s' failed after %d messages: %s",
                 *(progress.name, progress.vhost, progress.move.moved, progress.reason),
             )
 
@@ -240,7 +240,7 @@ class MoveCommands:
                 count = min(count, max(1, progress.rate // BATCHES_PER_SECOND))
                 await anyio.sleep(max(0.0, progress.next_at - runner.now))
             moved = move.moved
-            runner.administer(partial(_take, move, count))
+            runner.administer(partial(_send_batch, move, count))
             await self._wait_for_confirms(move)
             refused = runner.administer(lambda _: move.settle())
             if progress.rate:
@@ -275,7 +275,7 @@ class MoveCommands:
         progress.state, progress.reason = RUNNING, ""
 
 
-def _take(move: Move, count: int, _broker: Broker) -> int:
+def _send_batch(move: Move, count: int, _broker: Broker) -> int:
     return move.send_batch(count, SCANNED_PER_TURN)
 
 

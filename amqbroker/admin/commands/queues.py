@@ -255,9 +255,7 @@ class QueueCommands:
         body_bytes_max: int = BODY_BYTES,
         state: Annotated[str, Since(4, essential=True)] = "",
     ) -> Rows:
-        """Return the first messages in `state` (default: ready or blocked) without removing
-        them.
-        """
+        """Return the first messages in `state` (default: ready or blocked), leaving them queued."""
         if state and state not in STATES:
             text = f"state must be one of {', '.join(STATES)}, not '{state}'"
             raise CommandError(BAD_ARGUMENT, text)
@@ -301,7 +299,7 @@ def _message_rows(messages: list[PeekedMessage], body_bytes_max: int) -> Rows:
     limit = max(0, body_bytes_max)
 
     def rows() -> Iterator[list[object]]:
-        for seen in messages:
-            yield actions.message_row(seen.message, seen.redelivered, seen.deliveries, limit)
+        for peeked in messages:
+            yield actions.message_row(peeked.message, peeked.redelivered, peeked.deliveries, limit)
 
     return Rows(list(actions.MESSAGE_COLUMNS), rows())

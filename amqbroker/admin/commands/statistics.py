@@ -108,7 +108,7 @@ class Statistics:
         return Rows(list(NODE_COLUMNS), iter([[broker.name, facts]]))
 
     async def _reachability(self) -> Result:
-        """Report whether ZooKeeper is unreachable from this node, and how many nodes are."""
+        """Report whether ZooKeeper is unreachable, and the number of unreachable nodes."""
         status = await self._admin.commands.run_here("cluster_status", {})
         assert isinstance(status, dict), status
         members = status["members"]
@@ -132,11 +132,11 @@ def _series(
 
     The extra sample allows `count` rates to be computed. `at_ms` is the time of the newest sample.
     """
-    moment = int(broker.turn.sample_number)
-    found: Result = {"at_ms": moment * SAMPLE_S * 1000}
+    sample_number = int(broker.turn.sample_number)
+    found: Result = {"at_ms": sample_number * SAMPLE_S * 1000}
     count = max(2, min(count + 1, SAMPLES_PER_HOUR))
     for name, indexes in known.items():
-        found[name] = samples(history, moment, indexes, count)
+        found[name] = samples(history, sample_number, indexes, count)
     return found
 
 

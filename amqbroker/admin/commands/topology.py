@@ -46,9 +46,7 @@ class TopologyCommands:
         user: str = "",
         node: Annotated[str, Since(3), RESOLVE_NODE] = "",
     ) -> Result:
-        """Declare a queue as if by a client connected to `node`, which matters only in a
-        cluster.
-        """
+        """Declare a queue. In a cluster, act as if the client were connected to `node`."""
         frame = m.QueueDeclare(
             queue=name,
             durable=durable,
@@ -133,7 +131,7 @@ class TopologyCommands:
         return await self._execute(frame, vhost, user)
 
     async def _execute(self, frame: Frame, vhost: str, user: str, client_node: str = "") -> Result:
-        def carry_out(broker: Broker) -> int:
+        def execute(broker: Broker) -> int:
             account = find_user(broker, user) if user else None
             session = Session(broker, find_vhost(broker, vhost), account)
             try:
@@ -141,7 +139,7 @@ class TopologyCommands:
             finally:
                 session.close(ack=True)
 
-        await self._runner.wait_durable(await self._runner.administer_across_turns(carry_out))
+        await self._runner.wait_durable(await self._runner.administer_across_turns(execute))
         return {}
 
 

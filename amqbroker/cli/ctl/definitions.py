@@ -67,9 +67,8 @@ def export_definitions(file: str) -> None:
             out.write(text)
     except OSError as error:
         fail(EXIT_USAGE, f"{file}: cannot be written: {error.strerror}")
-    print_info(
-        f"{file}: {_counted({name: len(items) for name, items in lists.items()}) or 'nothing'}"
-    )
+    counts = {name: len(items) for name, items in lists.items()}
+    print_info(f"{file}: {_format_counts(counts) or 'nothing'}")
 
 
 @click.command("import_definitions")
@@ -106,7 +105,7 @@ def import_definitions(vhost: str, strict: bool, file: str) -> None:
     imported = result.get("imported")
     counts = imported if isinstance(imported, dict) else {}
     _warn(result.get("notes"))
-    print_info(f"imported: {_counted(counts) or 'nothing new'}")
+    print_info(f"imported: {_format_counts(counts) or 'nothing new'}")
     _warn(result.get("losses"))
 
 
@@ -115,7 +114,7 @@ def _warn(lines: object) -> None:
         click.echo(f"amqbroker: {printable(str(line))}", err=True)
 
 
-def _counted(counts: dict[str, int]) -> str:
+def _format_counts(counts: dict[str, int]) -> str:
     from amqbroker.management.definitions.export import format_counts
 
     return format_counts(counts)

@@ -25,7 +25,7 @@ from amqbroker.cli.rabbitmq.output import JSON, Document
 
 # Arguments that are parsed as JSON.
 JSON_ARGUMENTS: Final = ("definition", "limits", "value")
-ADDED: Final = (
+USER_ADDED_TEXT: Final = (
     "Done. Don't forget to grant the user permissions to some virtual hosts! "
     "See 'rabbitmqctl help set_permissions' to learn more."
 )
@@ -88,8 +88,8 @@ def _add_user(call: Call, name: str, password: str | None, pre_hashed_password: 
             raise
         raise ToolError(EXIT_SOFTWARE, error.text) from None
     if call.form == JSON:
-        return Document("", {"message": ADDED, "node": call.node, "status": "ok"})
-    return None if call.is_quiet else ADDED
+        return Document("", {"message": USER_ADDED_TEXT, "node": call.node, "status": "ok"})
+    return None if call.is_quiet else USER_ADDED_TEXT
 
 
 def _change_password(

@@ -25,14 +25,14 @@ from amqbroker.cli.rabbitmq.nodes import (
 from amqbroker.cli.rabbitmq.output import Document
 
 OK: Final = {"result": "ok"}
-ONE_NODE: Final = (
+SINGLE_NODE_CHECK_TEXT: Final = (
     "Node {node} seems to be the only one in a single node cluster, the check does not apply"
 )
-NOT_FOR_ONE_NODE: Final = (
+SINGLE_NODE_COMMAND_TEXT: Final = (
     "Target node seems to be the only one in a single node cluster, the command does not apply"
 )
 # Default timeout of the await_* commands.
-AWAIT_S: Final = 120.0
+AWAIT_TIMEOUT_S: Final = 120.0
 
 
 def _failure(text: str) -> ToolError:
@@ -172,7 +172,7 @@ def _mirror_sync_critical(call: Call) -> Document:
 
 def _critical(call: Call, kind: str, description: str, loss: str) -> Document:
     if is_only_node():
-        text = ONE_NODE.format(node=call.node)
+        text = SINGLE_NODE_CHECK_TEXT.format(node=call.node)
         return Document(text, {**OK, "message": text})
     queues, _ = find_critical_queues(kind)
     if queues:
@@ -197,8 +197,8 @@ def _await_mirrors(_call: Call) -> str | None:
 
 def _await(kind: str, failure: str) -> str | None:
     if is_only_node():
-        return NOT_FOR_ONE_NODE
-    if not wait_for_replicas(kind, timeout_or(AWAIT_S)):
+        return SINGLE_NODE_COMMAND_TEXT
+    if not wait_for_replicas(kind, timeout_or(AWAIT_TIMEOUT_S)):
         raise _failure(f"Error: {failure}")
     return None
 

@@ -13,7 +13,7 @@ from amqbroker.cli.rabbitmq.output import Document, Rows, json_text
 
 # RabbitMQ columns that amqbroker does not track. They are left empty, as RabbitMQ does for columns
 # that do not apply to a queue type.
-NOT_COUNTED: Final = {
+UNTRACKED_COLUMNS: Final = {
     "list_queues": (
         *("disk_reads", "disk_writes", "head_message_timestamp"),
         *("message_bytes_persistent", "message_bytes_ready"),
@@ -40,7 +40,7 @@ def fetch_list(
     name: str, columns: list[str], **filters: object
 ) -> tuple[list[str], list[list[object]]]:
     """Fetch a list's columns and rows, filling untracked columns with empty strings."""
-    missing = NOT_COUNTED.get(name, ())
+    missing = UNTRACKED_COLUMNS.get(name, ())
     wanted = [column for column in columns if column not in missing]
     try:
         # If only untracked columns were requested, fetch `name` to get the right number of rows.

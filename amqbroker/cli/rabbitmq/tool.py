@@ -43,11 +43,11 @@ EXIT_CODES: Final = {
     "timeout": EXIT_TIMEOUT,
     "stopped": EXIT_USAGE,
 }
-IS_STOPPED: Final = (
+APP_STOPPED_TEXT: Final = (
     "Error: this command requires the 'rabbit' app to be running on the target node. Start it with "
     "'rabbitmqctl start_app'."
 )
-NO_VHOST: Final = "Virtual host '"
+UNKNOWN_VHOST_PREFIX: Final = "Virtual host '"
 # RabbitMQ has specific exit codes for an unknown user or virtual host, but the commands in
 # NO_CODE_FOR_USERS and NO_CODE_FOR_VHOSTS exit with EXIT_UNAVAILABLE instead.
 NO_CODE_FOR_USERS: Final = (
@@ -55,7 +55,7 @@ NO_CODE_FOR_USERS: Final = (
     *("list_user_limits", "list_user_permissions", "list_user_topic_permissions"),
 )
 # Exit codes of these commands for an unknown queue or virtual host.
-NO_QUEUE: Final = {"delete_queue": EXIT_USAGE, "purge_queue": EXIT_DATA}
+NOT_FOUND_EXIT_CODES: Final = {"delete_queue": EXIT_USAGE, "purge_queue": EXIT_DATA}
 NO_CODE_FOR_VHOSTS: Final = ("set_permissions", "set_topic_permissions")
 
 
@@ -128,14 +128,14 @@ class ToolGroup(SectionedGroup):
             self._exit_with_error(str(ctx.invoked_subcommand), error)
 
     def _exit_with_error(self, command: str, error: BrokerError) -> None:
-        if error.code == "not-found" and command in NO_QUEUE:
-            _exit(NO_QUEUE[command], f"Error:\n{error.text}")
-        if error.text.startswith(NO_VHOST):
+        if error.code == "not-found" and command in NOT_FOUND_EXIT_CODES:
+            _exit(NOT_FOUND_EXIT_CODES[command], f"Error:\n{error.text}")
+        if error.text.startswith(UNKNOWN_VHOST_PREFIX):
             code = EXIT_UNAVAILABLE if command in NO_CODE_FOR_VHOSTS else EXIT_DATA
             _exit(code, error.text)
         code = EXIT_CODES.get(error.code, EXIT_UNAVAILABLE)
         if error.code == "stopped":
-            _exit(code, IS_STOPPED)
+            _exit(code, APP_STOPPED_TEXT)
         if code == EXIT_NO_USER and command in NO_CODE_FOR_USERS:
             code = EXIT_UNAVAILABLE
         _exit(code, f"Error:\n{error.text}")

@@ -20,7 +20,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.names import queue_resource
 from amqbroker.core.older_nodes import first_unsupported_feature
 from amqbroker.management import parameters, users, vhosts
-from amqbroker.management.definitions.export import NATIVE_HASH_FIELD, OPERATOR_POLICY, VHOST_LIMITS
+from amqbroker.management.definitions.export import NATIVE_HASH_FIELD, OPERATOR_POLICY
 from amqbroker.management.definitions.losses import RETENTION_OPTIONS
 from amqbroker.management.definitions.plan import Plan
 from amqbroker.management.definitions.reader import Item, Reader
@@ -45,7 +45,7 @@ SALT_SIZE: Final = 4
 
 @final
 class AccessChecker:
-    """Validates and plans the import of virtual hosts, users, permissions, parameters, policies."""
+    """Validates every section except exchanges, queues and bindings, and plans its import."""
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
@@ -138,8 +138,8 @@ class AccessChecker:
         found = hashing_algorithm(stored)
         if key != NATIVE_HASH_FIELD and algorithm and algorithm != found:
             known = algorithm.startswith(RABBIT_PREFIX)
-            what = f"the hash uses {found}" if known else "unknown hashing algorithm"
-            reader.add_error("hashing_algorithm", f"{what}, not {algorithm}" if known else what)
+            text = f"the hash uses {found}, not {algorithm}"
+            reader.add_error("hashing_algorithm", text if known else "unknown hashing algorithm")
         return stored
 
     def check_permissions(self, reader: Reader) -> None:
@@ -174,7 +174,7 @@ class AccessChecker:
         try:
             Pattern(text)
         except PatternError as error:
-            self._plan.note(reader, f"{key} allows nothing: not a regular expression: {error}")
+            self._plan.note(reader, f"{key} allows nothing: invalid regular expression: {error}")
             topics = (
                 f" on topics of '{reader.text('exchange')}'" if "exchange" in reader.item else ""
             )
@@ -195,7 +195,7 @@ class AccessChecker:
             if inner.is_table:
                 inner.item["name"] = name
                 self._check_any_policy(inner, reader, vhost, True)
-        elif component == VHOST_LIMITS:
+        elif component == parameters.VHOST_LIMITS:
             limits = reader.pairs("value")
             self.limited[vhost] = True
             _check(reader, "value", checked_limits, "value", limits, vhosts.LIMITS)
@@ -204,7 +204,7 @@ class AccessChecker:
         elif component in parameters.COMPONENTS:
             value = reader.value("value")
             _check(reader, "value", parameters.encode_value, value)
-            plan.note(reader, f"{component} '{name}' is kept but has no effect")
+            plan.note(reader, f"{component} '{name}' is stored but has no effect")
             setter = parameters.set_parameter
             plan.add_step(reader, partial(setter, self._broker, vhost, component, name, value))
         else:
@@ -234,12 +234,12 @@ class AccessChecker:
         try:
             Pattern(pattern)
         except PatternError as error:
-            what = f"policy '{name}' is left out: not a regular expression: {error}"
-            self._plan.note(reader, what)
+            text = f"policy '{name}' is skipped: invalid regular expression: {error}"
+            self._plan.note(reader, text)
             unsupported = [key for key in definition if key in RETENTION_OPTIONS]
             if unsupported:
                 resource = f"policy '{name}' in vhost '{vhost}'"
-                self._plan.losses.add(resource, f"it is left out, with {', '.join(unsupported)}")
+                self._plan.losses.add(resource, f"skipped, including its {', '.join(unsupported)}")
             return
         policy = Policy(name, pattern, apply_to, priority, definition)
         planned = self._plan.vhost(vhost)
@@ -265,12 +265,12 @@ class AccessChecker:
                     self._plan.note(reader, f"{key} of policy '{name}' has no effect")
                 continue
             if is_only_for_user_policies(key):
-                self._plan.note(reader, f"{key} is not for operator policies; left out")
+                self._plan.note(reader, f"{key} is not allowed in operator policies; skipped")
                 del definition[key]
             else:
                 hint = did_you_mean(key, POLICY_KEYS)
-                what = f"{key} of policy '{name}' is unknown and has no effect{hint}"
-                self._plan.note(reader, what)
+                text = f"{key} of policy '{name}' is unknown and has no effect{hint}"
+                self._plan.note(reader, text)
             # x-message-deduplication is the key that RabbitMQ's deduplication plugin uses.
             if key in RETENTION_OPTIONS or key == "x-message-deduplication":
                 unsupported.append(key)

@@ -25,6 +25,7 @@ from amqbroker.exchanges.base import QUEUE
 from amqbroker.exchanges.registry import EVENT_EXCHANGE, PREDECLARED
 from amqbroker.management import parameters, policies, users, vhosts
 from amqbroker.management.listing import destination_kind
+from amqbroker.management.parameters import VHOST_LIMITS
 from amqbroker.management.values import table_to_json
 from amqbroker.queues.queue import Queue
 
@@ -46,7 +47,6 @@ SECTIONS: Final = (
 SINGULAR: Final = {"policies": "policy"}
 
 OPERATOR_POLICY: Final = "operator_policy"
-VHOST_LIMITS: Final = "vhost-limits"
 LIMITS_NAME: Final = "limits"
 
 PRODUCT: Final = "amqbroker"
@@ -70,7 +70,7 @@ def read_document(data: bytes) -> Item:
     try:
         document = json.loads(text, object_pairs_hook=_table)
     except (ValueError, RecursionError) as error:
-        raise ValueError(f"no JSON: {error}") from None
+        raise ValueError(f"invalid JSON: {error}") from None
     if not isinstance(document, dict):
         raise ValueError("definitions must be a JSON object with lists such as queues")
     return document
@@ -113,7 +113,7 @@ def items(broker: Broker) -> Iterator[tuple[str, Item]]:
         yield "users", user_item(user)
         yield from _permissions(user)
     for name, vhost in sorted(broker.vhosts.items()):
-        yield from _rules(broker, name)
+        yield from _policies_and_parameters(broker, name)
         yield from _topology(vhost)
     for row in parameters.list_global_parameters(broker):
         yield "global_parameters", row
@@ -164,7 +164,7 @@ def _permissions(user: User) -> Iterator[tuple[str, Item]]:
             )
 
 
-def _rules(broker: Broker, vhost: str) -> Iterator[tuple[str, Item]]:
+def _policies_and_parameters(broker: Broker, vhost: str) -> Iterator[tuple[str, Item]]:
     for row in vhosts.list_vhost_limits(broker, vhost):
         if row["limits"]:
             yield "parameters", _parameter(vhost, VHOST_LIMITS, LIMITS_NAME, row["limits"])

@@ -6,10 +6,10 @@ stored without effect, and reported as notes.
 
 Both phases are iterators, so that the caller can spread them over several turns:
 
-    work = DefinitionsImport(broker, document)
-    for _ in work.check(): ...
-    if not work.problems:
-        for position in work.apply(): ...
+    importer = DefinitionsImport(broker, document)
+    for _ in importer.check(): ...
+    if not importer.problems:
+        for position in importer.apply(): ...
 
 Source: RabbitMQ's `rabbit_definitions:apply_defs`.
 """
@@ -44,7 +44,7 @@ IGNORED_FIELDS: Final = (
     "explanation",
     "metadata",
 )
-# The keys that identify an entry of each section, followed by its other allowed keys.
+# The keys that identify an entry of each section. OTHER_KEYS has its remaining valid keys.
 IDENTITY_KEYS: Final[dict[str, tuple[str, ...]]] = {
     "vhosts": ("name",),
     "users": ("name",),
@@ -99,16 +99,16 @@ class DefinitionsImport:
         self._document = document
         # The path and content of each entry seen so far, by section and identifying keys.
         self._entries: dict[tuple[str, ...], tuple[str, Item]] = {}
-        self._rules = rules = AccessChecker(plan)
+        self._access = access = AccessChecker(plan)
         self._topology = topology = TopologyChecker(plan)
         self._checks: dict[str, Callable[[Reader], None]] = {
-            "vhosts": rules.check_vhost,
-            "users": rules.check_user,
-            "permissions": rules.check_permissions,
-            "topic_permissions": rules.check_topic_permissions,
-            "parameters": rules.check_parameter,
-            "global_parameters": rules.check_global_parameter,
-            "policies": rules.check_policy,
+            "vhosts": access.check_vhost,
+            "users": access.check_user,
+            "permissions": access.check_permissions,
+            "topic_permissions": access.check_topic_permissions,
+            "parameters": access.check_parameter,
+            "global_parameters": access.check_global_parameter,
+            "policies": access.check_policy,
             "exchanges": topology.check_exchange,
             "queues": topology.check_queue,
             "bindings": topology.check_binding,
@@ -138,8 +138,8 @@ class DefinitionsImport:
                         self._checks[section](reader)
                 yield None
         self._topology.add_partitions()
-        self._topology.check_queue_limits(self._rules.limited)
-        yield from self._rules.find_losses()
+        self._topology.check_queue_limits(self._access.limited)
+        yield from self._access.find_losses()
         self.losses = self._plan.losses.lines()
 
     def _note_unknown(self, section: str, reader: Reader) -> None:

@@ -45,12 +45,10 @@ class Losses:
 
 
 def differences(existing: Mapping[str, object], wanted: Mapping[str, object]) -> list[str]:
-    """Describe how an existing object differs from the imported one in ways that affect
-    retention.
-    """
+    """Describe the differences between two objects that affect message retention."""
     return [
-        f"{key} stays {format_value(existing.get(key, 'unset'))} "
-        f"and is not {format_value(wanted.get(key, 'unset'))}"
+        f"{key} remains {format_value(existing.get(key, 'unset'))} "
+        f"instead of {format_value(wanted.get(key, 'unset'))}"
         for key in _RETENTION_KEYS
         if existing.get(key) != wanted.get(key)
     ]
@@ -60,7 +58,7 @@ def deduplication_warning(arguments: Mapping[str, object]) -> str:
     """Explain how deduplication here differs from that of RabbitMQ's plugin."""
     ttl_ms = arguments.get("x-cache-ttl", DEFAULT_CACHE_TTL_MS)
     return (
-        "RabbitMQ's deduplication plug-in forgets an id when its message leaves the queue, but "
+        "RabbitMQ's deduplication plugin forgets an id when its message leaves the queue, but "
         f"here the id is remembered for {ttl_ms} ms "
         "(x-cache-ttl), and later messages with it are dropped"
     )

@@ -81,9 +81,7 @@ class Plan:
         return (vhost, name) in self.queues or (existing is not None and name in existing.queues)
 
     def queues_of(self, vhost: str) -> Iterator[tuple[str, str]]:
-        """Yield the name and type of each queue that the virtual host will have after the
-        import.
-        """
+        """Yield the name and type of each queue in the virtual host after the import."""
         existing = self.broker.vhosts.get(vhost)
         known = {} if existing is None else dict(existing.queues)
         for queue in known.values():

@@ -8,8 +8,9 @@ from __future__ import annotations
 from typing import Final, final
 
 from amqbroker.exchanges.base import Table
-from amqbroker.management.lookup import NAME_BYTES_MAX, is_text
+from amqbroker.management.lookup import is_text
 from amqbroker.management.values import field_value_error
+from amqbroker.wire.properties import SHORT_STRING_MAX
 
 Item = dict[str, object]
 
@@ -38,9 +39,9 @@ class Reader:
         if not self.is_table:
             problems.append(f"{path}: must be an object")
 
-    def add_error(self, key: str, what: str) -> None:
+    def add_error(self, key: str, problem: str) -> None:
         """Record an error for this key, or for the whole entry if `key` is empty."""
-        self.problems.append(f"{self.path}.{key}: {what}" if key else f"{self.path}: {what}")
+        self.problems.append(f"{self.path}.{key}: {problem}" if key else f"{self.path}: {problem}")
 
     def text(self, key: str, default: str | None = None) -> str:
         """Read a string. It is required unless `default` is given, which also replaces null."""
@@ -53,8 +54,8 @@ class Reader:
         if not isinstance(value, str) or not is_text(value):
             self.add_error(key, "must be a string")
             return ""
-        if key in SHORT_STRING_FIELDS and len(value.encode()) > NAME_BYTES_MAX:
-            self.add_error(key, f"longer than {NAME_BYTES_MAX} bytes")
+        if key in SHORT_STRING_FIELDS and len(value.encode()) > SHORT_STRING_MAX:
+            self.add_error(key, f"longer than {SHORT_STRING_MAX} bytes")
             return ""
         if key == "name" and not value and default is None:
             self.add_error(key, "is empty")

@@ -65,29 +65,29 @@ class TopologyChecker:
             return
         if kind not in EXCHANGE_TYPES:
             plan.skipped[(EXCHANGE, vhost, name)] = True
-            what = f"{resource} has the type '{kind}', which is unknown"
-            plan.note(reader, f"{what}; skipped with its bindings")
+            text = f"{resource} has the unsupported type '{kind}'"
+            plan.note(reader, f"{text}; skipped with its bindings")
             return
         if not isinstance(arguments.get("alternate-exchange", ""), str):
             reader.add_error("arguments.alternate-exchange", "must be a string")
         try:
-            made = make_exchange(name, kind, durable, auto_delete, internal, arguments)
-            check_queue_arguments(resource, made.partition_arguments)
-            check_arguments(self._broker.cluster, resource, made.partition_arguments)
+            exchange = make_exchange(name, kind, durable, auto_delete, internal, arguments)
+            check_queue_arguments(resource, exchange.partition_arguments)
+            check_arguments(self._broker.cluster, resource, exchange.partition_arguments)
         except AmqpError as error:
             reader.add_error("arguments", error.plain)
             return
         planned = plan.vhost(vhost)
         if planned is None:
             return
-        existing = planned.exchanges.setdefault(name, made)
-        if existing is made:
-            plan.add_step(reader, partial(_add_exchange, self._broker, vhost, made))
-            if made.partitions:
-                self._partitioned.append((vhost, made))
-        elif _properties(existing) != _properties(made):
+        existing = planned.exchanges.setdefault(name, exchange)
+        if existing is exchange:
+            plan.add_step(reader, partial(_add_exchange, self._broker, vhost, exchange))
+            if exchange.partitions:
+                self._partitioned.append((vhost, exchange))
+        elif _properties(existing) != _properties(exchange):
             plan.note(reader, f"{resource} already exists with different settings; left unchanged")
-            for difference in differences(_properties(existing), _properties(made)):
+            for difference in differences(_properties(existing), _properties(exchange)):
                 plan.losses.add(resource, difference)
 
     def _is_reserved(self, reader: Reader, kind: int, vhost: str, name: str) -> bool:
@@ -116,9 +116,9 @@ class TopologyChecker:
         kind = queue_type(arguments)
         if not is_registered(kind):
             plan.skipped[(QUEUE, vhost, name)] = True
-            what = f"{resource} has the type '{kind}', which is unknown"
-            plan.note(reader, f"{what}; skipped with its bindings")
-            plan.losses.add(resource, f"it is left out, as the type '{kind}' is not known")
+            text = f"{resource} has the unsupported type '{kind}'"
+            plan.note(reader, f"{text}; skipped with its bindings")
+            plan.losses.add(resource, f"skipped because its type '{kind}' is unsupported")
             return
         self._check_arguments(reader, resource, durable, auto_delete, arguments)
         earlier = self._earlier_arguments(reader)
@@ -130,8 +130,8 @@ class TopologyChecker:
         if existing is None:
             self._added[vhost] = self._added.get(vhost, 0) + 1
             settings = Settings(arguments, history=tuple(earlier))
-            made = partial(_add_queue, self._broker, vhost, name, durable, auto_delete, settings)
-            plan.add_step(reader, made)
+            step = partial(_add_queue, self._broker, vhost, name, durable, auto_delete, settings)
+            plan.add_step(reader, step)
         elif (existing.durable, existing.auto_delete) != (durable, auto_delete) or not same_value(
             existing.arguments, arguments
         ):
@@ -162,13 +162,13 @@ class TopologyChecker:
                 reader.add_error("arguments", invalid[1])
             elif key == LEADER_LOCATOR and key not in accepted:
                 # RabbitMQ 4 also accepts this argument for classic queues.
-                self._plan.note(reader, f"argument {key} of {resource} is kept but has no effect")
+                self._plan.note(reader, f"argument {key} of {resource} is stored but has no effect")
             elif key in ARGUMENTS and key not in accepted:
-                reader.add_error(f"arguments.{key}", f"not for queues of type {kind.name}")
+                reader.add_error(f"arguments.{key}", f"not valid for queues of type {kind.name}")
             elif key.startswith("x-") and key not in (PARTITION_OF, *ARGUMENTS):
                 hint = did_you_mean(key, ARGUMENTS, MISSPELLING_SIMILARITY)
-                what = f"argument {key} of {resource} is kept but has no effect{hint}"
-                self._plan.note(reader, what)
+                text = f"argument {key} of {resource} is stored but has no effect{hint}"
+                self._plan.note(reader, text)
                 if key.removeprefix("x-") in RETENTION_OPTIONS:
                     self._plan.losses.add(resource, f"{key} has no effect")
         try:
@@ -198,7 +198,7 @@ class TopologyChecker:
         resource = queue_resource(name, vhost) if kind == QUEUE else exchange_resource(name, vhost)
         if exchange is None and exists and kind == QUEUE:
             # RabbitMQ exports the bindings of internal exchanges, but not the exchanges themselves.
-            plan.losses.add(resource, f"there is no exchange '{source}' to send to it")
+            plan.losses.add(resource, f"its source exchange '{source}' does not exist")
         if (EXCHANGE, vhost, source) in plan.skipped or (kind, vhost, name) in plan.skipped:
             return
         if exchange is None or not exists:
@@ -223,9 +223,7 @@ class TopologyChecker:
                 self._plan.steps.append((f"partitions[{index}]", step))
 
     def check_queue_limits(self, limited: dict[str, bool]) -> None:
-        """Check the queue limit of each virtual host, unless the document sets new limits for
-        it.
-        """
+        """Check the queue limit of each virtual host whose limits the document leaves unchanged."""
         for name, count in self._added.items():
             vhost = self._broker.vhosts.get(name)
             if vhost is None or name in limited or vhost.max_queues == NO_LIMIT:

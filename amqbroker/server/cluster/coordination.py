@@ -106,7 +106,7 @@ class Coordination:
         return election.proposal is not None or election.wants_read(self._runner.now)
 
     async def _try_sync(self) -> bool:
-        """Read the register, write any pending update, and return whether both went well."""
+        """Read the register, write any pending update, and return whether both succeeded."""
         try:
             is_usable = await self._sync()
         except CoordinatorError as error:
@@ -151,7 +151,7 @@ class Coordination:
             if election.cluster_id:
                 return self._mark_lost(0, f"the cluster '{self._name}' does not exist in ZooKeeper")
             if election.proposal is None:
-                # Found the cluster. If two nodes race, the loser will read the winner's register.
+                # Create the cluster. If two nodes race, the loser will read the winner's register.
                 election.propose_new_cluster(uuid4().hex)
             return True
         try:
@@ -203,9 +203,7 @@ class Coordination:
         return ""
 
     def _mark_lost(self, version: int, reason: str) -> bool:
-        """Record that the register is missing or untrusted, and return whether it is being
-        renewed.
-        """
+        """Record that the register is missing or untrusted. Return whether a renewal is pending."""
         self._lost_version = version
         if not self._is_renewing:
             self._report_error(

@@ -93,12 +93,12 @@ class PeerHandshake:
     def _accept_introduction(self, message: dict[str, object]) -> None:
         if message.get("version") != VERSION:
             raise PeerHandshakeError(
-                f"it speaks version {message.get('version')!r} of the protocol between nodes, "
-                f"this node {VERSION}"
+                f"it uses version {message.get('version')!r} of the cluster protocol, "
+                f"but this node uses version {VERSION}"
             )
         if message.get("cluster") != self._cluster:
             raise PeerHandshakeError(
-                f"it belongs to the cluster {message.get('cluster')!r}, this node to "
+                f"it belongs to the cluster {message.get('cluster')!r}, but this node belongs to "
                 f"{self._cluster!r}"
             )
         peer_id, nonce = message.get("id"), message.get("nonce")
@@ -117,9 +117,7 @@ class PeerHandshake:
             raise PeerHandshakeError("its cluster.secret differs from this node's")
 
     def _proof(self, role: str) -> str:
-        """Return the HMAC that proves knowledge of the secret, bound to this role and
-        connection.
-        """
+        """Return the HMAC that proves knowledge of the secret for this role and connection."""
         own, peer = (self._own_id, self._nonce), (self.peer_id, self._peer_nonce)
         first, second = (own, peer) if self._connects else (peer, own)
         payload = json.dumps([role, self._cluster, *first, *second]).encode()

@@ -1,7 +1,7 @@
 """The node id, which identifies a data directory and is stored in its own file there.
 
 Backups omit the file, so a restored directory becomes a new node. A directory in which recovery
-found damage also gets a new id, because the other nodes rely on the data that the old id had.
+found damage also gets a new id, because the other nodes assume that the old id has all its data.
 """
 
 from __future__ import annotations

@@ -95,10 +95,10 @@ class PeerConnection(asyncio.Protocol):
         self._peers.lost(self)
 
     def pause_writing(self) -> None:
-        self._peers.set_congested(self, is_clogged=True)
+        self._peers.set_congested(self, is_congested=True)
 
     def resume_writing(self) -> None:
-        self._peers.set_congested(self, is_clogged=False)
+        self._peers.set_congested(self, is_congested=False)
 
     def write(self, data: bytes) -> None:
         """Send data, unless the socket has closed."""
@@ -169,9 +169,7 @@ class Peers:
             connection.drop()
 
     def flush(self) -> None:
-        """Send each peer its packet at the end of a turn, and periodically check the
-        connections.
-        """
+        """Send each peer its packet for this turn, and periodically check the connections."""
         now = self.runner.now
         for peer_id, packet in self.cluster.take_outputs(now):
             self.connections[peer_id].write(packet)
@@ -252,10 +250,10 @@ class Peers:
             connection.drop()
         self.runner.end_turn()
 
-    def set_congested(self, connection: PeerConnection, *, is_clogged: bool) -> None:
+    def set_congested(self, connection: PeerConnection, *, is_congested: bool) -> None:
         """Report that a peer's write buffer has filled up or drained."""
         if connection.peer_id:
-            self.cluster.set_socket_full(connection.peer_id, is_clogged)
+            self.cluster.set_socket_full(connection.peer_id, is_congested)
             self.runner.end_turn()
 
     def lost(self, connection: PeerConnection) -> None:

@@ -35,7 +35,7 @@ from amqbroker.server.cluster.coordination import Coordination
 from amqbroker.server.cluster.identity import node_id
 from amqbroker.server.cluster.peers import PeerAccess, Peers
 from amqbroker.server.definitions_file import check_file, import_file
-from amqbroker.server.listeners import StartConfigError, StartError, describe_socket_error
+from amqbroker.server.listeners import StartConfigError, StartError, socket_error_reason
 from amqbroker.server.runner import Runner
 from amqbroker.server.tls import TlsError, make_client_context, make_node_contexts
 from amqbroker.store.files import DataDirectory
@@ -119,7 +119,7 @@ def _create_peer_access(cluster: Cluster) -> PeerAccess:
 
 
 def _create_context(key: str, make: Callable[[Tls], T], tls: NodeTls) -> T:
-    """Create a TLS context from the settings under `key`. Raises ConfiguredError."""
+    """Create a TLS context from the settings under `key`. Raises StartConfigError."""
     try:
         return make(_tls_settings(tls))
     except TlsError as error:
@@ -148,7 +148,7 @@ def _bind(cluster: Cluster) -> socket.socket:
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         bound.bind(address)
     except OSError as error:
-        reason = describe_socket_error(error).partition(":")[0]
+        reason = socket_error_reason(error)
         raise StartError(
             f"cannot listen for other nodes on {cluster.bind} (cluster.bind): {reason}"
         ) from None
@@ -167,9 +167,9 @@ class ClusterService:
         local_node: LocalNode,
         environment: Environment,
     ) -> None:
-        cluster, others = runner.node.cluster, runner.node.broker.cluster
+        cluster, gateway = runner.node.cluster, runner.node.broker.cluster
         assert cluster is not None
-        assert isinstance(others, ClusterGateway)
+        assert isinstance(gateway, ClusterGateway)
         self._runner = runner
         self._config = config
         self._local_node = local_node
@@ -182,8 +182,8 @@ class ClusterService:
             config.cluster.name,
             self.apply_register,
         )
-        self._dispatcher = CommandDispatcher(runner, commands, others)
-        ClusterCommands(runner, commands, cluster, others, self._coordination)
+        self._dispatcher = CommandDispatcher(runner, commands, gateway)
+        ClusterCommands(runner, commands, cluster, gateway, self._coordination)
         self._joined = anyio.Event()
         self._refusal = ""
         self._logged_members = ""
@@ -227,9 +227,9 @@ class ClusterService:
                 # neither.
                 import_file(self._runner.node.broker, self._config.definitions.file)
         register = cluster.election.register or register
-        others = sorted(member.name for member in register.members.values())
+        names = sorted(member.name for member in register.members.values())
         summary = (
-            f"{', '.join(others)}; the controller is {register.members[register.controller].name}"
+            f"{', '.join(names)}; the controller is {register.members[register.controller].name}"
         )
         if summary != self._logged_members:
             self._logged_members = summary
@@ -255,9 +255,7 @@ class ClusterService:
             self._joined.set()
 
     def _compare_configuration(self) -> None:
-        """Warn if the configured users and virtual hosts differ from the cluster's, which
-        prevail.
-        """
+        """Warn if the configured users and virtual hosts differ from those of the cluster."""
         found = [KeyReader(key).name() for key, _ in config_differences(self._runner.node.broker)]
         if found:
             logger.warning(

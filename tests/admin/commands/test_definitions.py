@@ -47,7 +47,7 @@ def exported(process: BrokerProcess) -> dict[str, list[object]]:
 def test_what_was_imported_outlives_a_crash_and_can_be_exported(tmp_path: Path) -> None:
     with broker_process(tmp_path / "data") as process:
         answer = ask(process, "import_definitions", definitions=DOCUMENT)
-        note = "queues[0]: argument x-what of queue 'q' in vhost 'v' is kept but has no effect"
+        note = "queues[0]: argument x-what of queue 'q' in vhost 'v' is stored but has no effect"
         assert answer["result"] == {
             "imported": {"vhosts": 1, "users": 1, "permissions": 1, "queues": 1},
             "notes": [note],
@@ -166,7 +166,8 @@ def test_clients_are_served_while_much_is_imported(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "what"), [(None, "cannot be read: No such file"), ("{", "no JSON: "), ("[]", "object")]
+    ("text", "what"),
+    [(None, "cannot be read: No such file"), ("{", "invalid JSON: "), ("[]", "object")],
 )
 def test_a_file_that_is_no_definitions(tmp_path: Path, text: str | None, what: str) -> None:
     file = tmp_path / "file"

@@ -86,7 +86,10 @@ def test_a_move_waits_for_room(process: BrokerProcess) -> None:
     fill_with_dead(ch, 3)
     ch.declare_queue("full", arguments=FULL)
     refusal = error_of(ask(process, "move_messages", **SOURCE, destination="full"))
-    assert refusal == ("refused", "a queue is full and rejects the message (moved so far: 1)")
+    assert refusal == (
+        "refused",
+        "a queue rejected the message because it is full (moved so far: 1)",
+    )
     move(process, destination="full", wait=False)
     wait_until(lambda: states(process) == [("dead", "waiting")], "the move waits")
     assert "full" in str(rows(process, "list_moves")[0][8])

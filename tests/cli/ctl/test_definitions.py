@@ -43,10 +43,10 @@ def test_what_is_not_honoured_is_on_standard_error(running: Broker) -> None:
     result = invoke(running, "import_definitions", "-p", "/", stdin=json.dumps(document))
     assert (result.exit_code, result.stdout) == (0, "imported: nothing new\n")
     assert result.stderr == (
-        "amqbroker: queues[0]: queue 's' in vhost '/' has the type 'stream', which is unknown; "
+        "amqbroker: queues[0]: queue 's' in vhost '/' has the unsupported type 'stream'; "
         "skipped with its bindings\n"
-        "amqbroker: message retention will differ: queue 's' in vhost '/': it is left out, as "
-        "the type 'stream' is not known\n"
+        "amqbroker: message retention will differ: queue 's' in vhost '/': skipped because "
+        "its type 'stream' is unsupported\n"
     )
     strict = invoke(
         running, "import_definitions", "--strict", "-p", "/", stdin=json.dumps(document)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from amqbroker.cli.rabbitmq.lists import NOT_COUNTED
+from amqbroker.cli.rabbitmq.lists import UNTRACKED_COLUMNS
 from amqbroker.management import listing
 from amqbroker.management.access_listing import RULE_KINDS
 from amqbroker.testing import Broker
@@ -14,7 +14,7 @@ KINDS = {f"list_{kind.name}": kind for kind in (listing.QUEUES, listing.CONNECTI
 
 
 def test_what_is_counted_is_shown() -> None:
-    for name, columns in NOT_COUNTED.items():
+    for name, columns in UNTRACKED_COLUMNS.items():
         assert not set(columns) & set(KINDS[name].columns), name
 
 

@@ -61,7 +61,7 @@ def test_a_pattern_that_cannot_be_read_keeps_nothing_else_out() -> None:
         *("permissions[0]", "topic_permissions[0]", "policies[0]")
     ]
     assert work.notes[0] == (
-        "permissions[0]: write allows nothing: not a regular expression: missing closing "
+        "permissions[0]: write allows nothing: invalid regular expression: missing closing "
         "parenthesis at character 1"
     )
     user = core(house.node).users.users["u"]
@@ -73,7 +73,7 @@ def test_a_pattern_that_cannot_be_read_keeps_nothing_else_out() -> None:
     assert losses(work) == [
         "user 'u' in vhost '/': write allows nothing; write on topics of 'amq.topic' allows "
         "nothing",
-        "policy 'bad' in vhost '/': it is left out, with max-length",
+        "policy 'bad' in vhost '/': skipped, including its max-length",
     ]
 
 

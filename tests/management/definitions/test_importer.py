@@ -325,16 +325,16 @@ def test_what_cannot_be_honoured_is_named() -> None:
     assert work.notes == [
         "moons: unknown section; skipped",
         "vhosts[0]: default queue type 'stream' is not supported; using classic",
-        "parameters[0]: shovel 's' is kept but has no effect",
+        "parameters[0]: shovel 's' is stored but has no effect",
         "parameters[1]: component 'mqtt' is unknown; 'm' is skipped",
         "policies[0]: ha-mode of policy 'ha' has no effect",
         "policies[0]: federation-upstream-set of policy 'ha' is unknown and has no effect",
         "policies[1]: shards-per-node of policy 'fed' is unknown and has no effect",
-        "exchanges[0]: exchange 'late' in vhost '/' has the type 'x-recent-history', which is "
-        "unknown; skipped with its bindings",
-        "queues[0]: queue 's' in vhost '/' has the type 'stream', which is unknown; skipped "
+        "exchanges[0]: exchange 'late' in vhost '/' has the unsupported type 'x-recent-history'; "
+        "skipped with its bindings",
+        "queues[0]: queue 's' in vhost '/' has the unsupported type 'stream'; skipped "
         "with its bindings",
-        "queues[1]: argument x-color of queue 'q' in vhost '/' is kept but has no effect",
+        "queues[1]: argument x-color of queue 'q' in vhost '/' is stored but has no effect",
         "bindings[5]: there is no exchange 'hidden' in vhost '/'; skipped",
         "bindings[6]: there is no queue 'hidden' in vhost '/'; skipped",
         "bindings[7]: there is no exchange 'hidden' in vhost '/'; skipped",
@@ -342,10 +342,10 @@ def test_what_cannot_be_honoured_is_named() -> None:
     assert work.counts["bindings"] == 1
     assert list(house.vhost().policies.by_name) == ["ha", "fed"]
     assert work.losses == [
-        "message retention will differ: queue 's' in vhost '/': it is left out, as the type "
-        "'stream' is not known",
-        "message retention will differ: queue 'q' in vhost '/': there is no exchange 'late' "
-        "to send to it; there is no exchange 'hidden' to send to it",
+        "message retention will differ: queue 's' in vhost '/': skipped because its type "
+        "'stream' is unsupported",
+        "message retention will differ: queue 'q' in vhost '/': its source exchange 'late' "
+        "does not exist; its source exchange 'hidden' does not exist",
     ]
 
 

@@ -41,9 +41,9 @@ def test_queues_that_keep_other_messages_are_named() -> None:
         },
     )
     assert losses(work) == [
-        "exchange 'x' in vhost '/': type stays fanout and is not topic",
-        "queue 'there' in vhost '/': x-expires stays 9000 and is not unset; x-max-length stays 5 "
-        "and is not 3",
+        "exchange 'x' in vhost '/': type remains fanout instead of topic",
+        "queue 'there' in vhost '/': x-expires remains 9000 instead of unset; "
+        "x-max-length remains 5 instead of 3",
         "queue 'p' in vhost '/': dead-letter-exchange of policy 'losing' has no effect",
         "future queues that policy 'later' in vhost '/' matches: "
         "dead-letter-exchange has no effect",
@@ -71,7 +71,7 @@ def test_queues_of_the_deduplication_plug_in_are_named() -> None:
     ]
     document = {"rabbit_version": "3.13.7", "queues": queues}
     assert losses(done(House(), document)) == [
-        "queue 'on' in vhost '/': RabbitMQ's deduplication plug-in forgets an id when its message "
+        "queue 'on' in vhost '/': RabbitMQ's deduplication plugin forgets an id when its message "
         "leaves the queue, but here the id is remembered for 300000 ms (x-cache-ttl), and later "
         "messages with it are dropped"
     ]
