@@ -28,7 +28,7 @@ CHECK_INTERVAL_S: Final = 1.0
 def block_publisher(client: Client) -> None:
     """Stop reading a connection that publishes during an alarm."""
     client.reading_blocked = True
-    _notify_blocked(client, "it publishes", client.broker.alarm)
+    _notify_blocked(client, "it is publishing", client.broker.alarm)
 
 
 def _notify_blocked(client: Client, reason: str, alarm: str) -> None:

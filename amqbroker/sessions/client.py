@@ -646,7 +646,7 @@ class Client(TimerTarget):
         A missing connection.close is not a warning, because many libraries never send it.
         """
         if not self._received_any:
-            self.log_end(log.DEBUG, "closed without a byte: a health check")
+            self.log_end(log.DEBUG, "closed before sending any data")
         elif self.close_reason:
             self.log_end(log.INFO, self.close_reason)
         elif self.handshake.state != handshake.RUNNING:

@@ -129,7 +129,7 @@ def test_a_silent_peer_is_dropped(broker: BrokerProcess) -> None:
     name = name_of(peer)
     peer.expect_dropped()
     broker.expect_log(
-        f"{name}.* (refused: no connection.open within 1 s|closed without a byte: a health check)"
+        f"{name}.* (refused: no connection.open within 1 s|closed before sending any data)"
     )
 
 
@@ -162,7 +162,7 @@ def test_a_load_balancer_that_only_connects_is_no_warning(broker: BrokerProcess)
     peer = broker.raw()
     name = name_of(peer)
     peer.drop()
-    broker.expect_log(f"DEBUG .*{name}.* closed without a byte: a health check")
+    broker.expect_log(f"DEBUG .*{name}.* closed before sending any data")
 
 
 def test_a_wrong_password_is_logged_without_the_password(broker: BrokerProcess) -> None:

@@ -140,7 +140,9 @@ def check_blocked(broker: BrokerProcess) -> Channel:
     late = broker.channel()
     late.publish(b"late", key="kept", properties=PERSISTENT)
     assert late.peer.expect(commands.Connection.Blocked).reason == "low on disk"
-    broker.expect_log("WARNING .* is blocked: it publishes while the broker is low on disk", start)
+    broker.expect_log(
+        "WARNING .* is blocked: it is publishing while the broker is low on disk", start
+    )
     assert broker.connect().is_alive()
     return late
 
@@ -352,7 +354,7 @@ def test_no_publisher_is_faster_than_the_alarm(tmp_path: Path) -> None:
         publisher = threading.Thread(target=publish_for_ever, args=(ch, body), daemon=True)
         publisher.start()
         process.expect_log("WARNING amqbroker the broker is low on disk: publishers are blocked")
-        process.expect_log("is blocked: it publishes while the broker is low on disk")
+        process.expect_log("is blocked: it is publishing while the broker is low on disk")
         # It is answered when all that came before it is on disk.
         process.channel().declare_queue("last", durable=True)
         assert shutil.disk_usage(tmp_path).free > 1_000_000

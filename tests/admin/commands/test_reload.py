@@ -133,7 +133,7 @@ def test_the_log_changes_at_once(tmp_path: Path) -> None:
         assert json.loads(line)["level"] == "INFO"
         assert ask(process, "set_log_level", level="debug")["result"] == {}
         process.raw().transport.close()
-        process.expect_log("closed without a byte: a health check")
+        process.expect_log("closed before sending any data")
         assert error_of(ask(process, "set_log_level", level="loud")) == (
             "bad-argument",
             "unknown log level 'loud': use one of debug, info, warning, error",
