@@ -33,13 +33,14 @@ CORRECTED = {
     },
 }
 
-# The accepted values of a setting are recorded in the words of its error message. This maps the
-# wording of earlier releases to the current one.
+# The accepted values of a setting are recorded in the words of its error message, and the pytest
+# marker with its help text. This maps the wording of earlier releases to the current one.
 REWORDED = {
     "takes a whole number": "takes an integer",
     "or a share of the machine's memory": "or a fraction of the machine's memory",
     "or one item a line behind a dash": "or one `- item` per line",
     "takes a table (one `name: value` a line)": "takes a mapping (one `name: value` per line)",
+    "settings of the broker of the fixture amqp_broker": "settings for the amqp_broker fixture",
 }
 
 

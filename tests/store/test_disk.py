@@ -127,7 +127,7 @@ def test_fake_crash_loses_what_was_not_synced() -> None:
     file = disk.create("a")
     file.write([b"synced"])
     file.sync()
-    disk.sync_folder()
+    disk.sync_directory()
     file.write([b"lost"])
     fill(disk, "b", b"its name was not synced")
     disk.crash()
