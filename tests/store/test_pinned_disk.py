@@ -16,7 +16,7 @@ from tests.store.helpers import SEED, Store, bodies, commit, make_message, take
 @pytest.fixture
 def fake() -> FakeDisk:
     fake = FakeDisk()
-    fake.make_folder("queues")
+    fake.make_directory("queues")
     for name in ("journal-1", "journal-2", "queues/1-1.seg", "definitions"):
         fake.put(name, name.encode())
     return fake
