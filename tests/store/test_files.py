@@ -94,8 +94,8 @@ def test_free_bytes(tmp_path: Path) -> None:
 HOLDER = """
 import sys
 from pathlib import Path
-from amqbroker.store.files import FolderLock
-lock = FolderLock(Path(sys.argv[1]))
+from amqbroker.store.files import DirectoryLock
+lock = DirectoryLock(Path(sys.argv[1]))
 print("locked", flush=True)
 sys.stdin.read()
 """
