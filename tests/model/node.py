@@ -137,7 +137,7 @@ class Node:
         self.node.broker.now = self.now
         return action(self.node.broker)
 
-    async def carry_out(self, action):
+    async def administer_across_turns(self, action):
         return self.administer(action)
 
     async def wait_turn(self):
