@@ -167,7 +167,7 @@ class Node:
             client.finish()
         return client.state == DONE or read_ahead.on_input_closed(client, has_socket=True)
 
-    def client_last_heard(self, connection_id: int, seconds: float, now: float) -> None:
+    def report_client_idle_time(self, connection_id: int, seconds: float, now: float) -> None:
         """Report how many seconds ago a paused connection last sent data, for the heartbeat
         check.
         """
@@ -370,7 +370,7 @@ class Node:
         broker.turn.work = 0
         if broker.memory.needs_paging():
             reduce_memory(broker)
-        if broker.confirming:
+        if broker.channels_to_confirm:
             self._confirm()
         if self._gateway is not None:
             self._gateway.end_turn()
@@ -378,8 +378,8 @@ class Node:
     def _confirm(self) -> None:
         """Send the publisher confirms that are due."""
         broker = self._broker
-        channels = broker.confirming
-        broker.confirming = []
+        channels = broker.channels_to_confirm
+        broker.channels_to_confirm = []
         durable = broker.durable_position()
         for channel in channels:
             channel.confirms_due = False
@@ -490,7 +490,11 @@ class Node:
     def has_work(self) -> bool:
         """Return whether another `end_turn` would make progress without new input."""
         broker = self._broker
-        if broker.confirming or broker.deferred or (broker.turn.queues and not self._is_cut_off()):
+        if (
+            broker.channels_to_confirm
+            or broker.deferred
+            or (broker.turn.queues and not self._is_cut_off())
+        ):
             return True
         return broker.dead_letters.has_work() or any(client.proxy_for for client in broker.outputs)
 

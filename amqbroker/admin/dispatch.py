@@ -85,7 +85,7 @@ class CommandDispatcher:
         # Lets only one list produce rows per event-loop iteration, however many are requested.
         self._listing_lock = asyncio.Lock()
         # The incarnation keeps late responses from before a restart from matching new calls.
-        self._next_id = ((gateway.life & INCARNATION_MASK) << ID_BITS) + 1
+        self._next_id = ((gateway.incarnation & INCARNATION_MASK) << ID_BITS) + 1
         self._tasks: set[asyncio.Task[None]] = set()
         commands.forwarder = self.forward
 

@@ -75,7 +75,7 @@ async def _vhosts(api: Api, request: Request) -> list[Item]:
 
 async def vhosts(api: Api, request: Request) -> Response:
     """List the virtual hosts that the user may see."""
-    return Response(await render_list(api.pace, await _vhosts(api, request), request))
+    return Response(await render_list(api.pacer, await _vhosts(api, request), request))
 
 
 async def vhost(api: Api, request: Request) -> Response:
@@ -125,7 +125,7 @@ def _user(api: Api, name: str) -> Item:
 async def users(api: Api, request: Request) -> Response:
     """List all users."""
     found = [user_item(user) for _, user in sorted(api.broker.users.users.items())]
-    return Response(await render_list(api.pace, found, request))
+    return Response(await render_list(api.pacer, found, request))
 
 
 async def users_without_permissions(api: Api, request: Request) -> Response:
@@ -133,7 +133,7 @@ async def users_without_permissions(api: Api, request: Request) -> Response:
     all_users = sorted(api.broker.users.users.items())
     return Response(
         await render_list(
-            api.pace, [user_item(user) for _, user in all_users if not user.permissions], request
+            api.pacer, [user_item(user) for _, user in all_users if not user.permissions], request
         )
     )
 
@@ -197,7 +197,7 @@ async def permissions(api: Api, request: Request) -> Response:
     """List all permissions, or those of one virtual host or user."""
     return Response(
         await render_list(
-            api.pace, await _list_permissions(api, request, "list_permissions"), request
+            api.pacer, await _list_permissions(api, request, "list_permissions"), request
         )
     )
 
@@ -206,7 +206,7 @@ async def topic_permissions(api: Api, request: Request) -> Response:
     """List all topic permissions, or those of one virtual host or user."""
     return Response(
         await render_list(
-            api.pace, await _list_permissions(api, request, "list_topic_permissions"), request
+            api.pacer, await _list_permissions(api, request, "list_topic_permissions"), request
         )
     )
 
@@ -290,7 +290,7 @@ def _first_or_404(rows: list[Item], request: Request) -> Response:
 async def policies(api: Api, request: Request) -> Response:
     """List all policies, or those of one virtual host."""
     return Response(
-        await render_list(api.pace, await _policies(api, request, "list_policies"), request)
+        await render_list(api.pacer, await _policies(api, request, "list_policies"), request)
     )
 
 
@@ -298,7 +298,7 @@ async def operator_policies(api: Api, request: Request) -> Response:
     """List all operator policies, or those of one virtual host."""
     return Response(
         await render_list(
-            api.pace, await _policies(api, request, "list_operator_policies"), request
+            api.pacer, await _policies(api, request, "list_operator_policies"), request
         )
     )
 
@@ -377,7 +377,7 @@ async def _parameters(api: Api, request: Request) -> list[Item]:
 
 async def parameters(api: Api, request: Request) -> Response:
     """List the runtime parameters, optionally filtered by component and virtual host."""
-    return Response(await render_list(api.pace, await _parameters(api, request), request))
+    return Response(await render_list(api.pacer, await _parameters(api, request), request))
 
 
 async def parameter(api: Api, request: Request) -> Response:
@@ -417,7 +417,7 @@ async def delete_parameter(api: Api, request: Request) -> Response:
 async def global_parameters(api: Api, request: Request) -> Response:
     """List all global parameters."""
     return Response(
-        await render_list(api.pace, await api.rows("list_global_parameters", columns=[]), request)
+        await render_list(api.pacer, await api.rows("list_global_parameters", columns=[]), request)
     )
 
 
@@ -448,7 +448,7 @@ async def vhost_limits(api: Api, request: Request) -> Response:
     """List the limits of all virtual hosts, or of one."""
     rows = await api.iter_visible_rows("list_vhost_limits", request, columns=[])
     found: list[Item] = [{"vhost": row["vhost"], "value": row["limits"]} for row in rows]
-    return Response(await render_list(api.pace, found, request))
+    return Response(await render_list(api.pacer, found, request))
 
 
 async def _limits_of(api: Api, vhost: str) -> Item:
@@ -483,7 +483,7 @@ async def user_limits(api: Api, request: Request) -> Response:
     found: list[Item] = [
         {"user": row["user"], "value": row["limits"]} for row in rows if row["limits"]
     ]
-    return Response(await render_list(api.pace, found, request))
+    return Response(await render_list(api.pacer, found, request))
 
 
 async def put_user_limit(api: Api, request: Request) -> Response:

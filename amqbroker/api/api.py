@@ -34,7 +34,7 @@ class Api:
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self.runner = runner
-        self.pace = Pacer()
+        self.pacer = Pacer()
         self._commands = commands
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -65,7 +65,7 @@ class Api:
     async def iter_rows(self, command: str, **arguments: object) -> Iterator[Item]:
         """Run a listing command and return its rows as a lazy iterator of dicts. Raises ApiError.
 
-        Consume a potentially long result through `pace`, to avoid blocking the event loop.
+        Consume a potentially long result through `pacer`, to avoid blocking the event loop.
         """
         return await self._iter_rows(self._commands.run, command, arguments)
 
@@ -75,7 +75,7 @@ class Api:
 
     async def rows(self, command: str, **arguments: object) -> list[Item]:
         """Run a listing command and return all rows as a list. Use this only for short results."""
-        return await self.pace.collect(await self.iter_rows(command, **arguments))
+        return await self.pacer.collect(await self.iter_rows(command, **arguments))
 
     async def _iter_rows(self, run: Run, command: str, arguments: Item) -> Iterator[Item]:
         try:

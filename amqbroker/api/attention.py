@@ -10,7 +10,7 @@ from amqbroker.management.idle import PAUSED
 
 async def attention(api: Api, request: Request) -> Response:
     """List the findings in the user's virtual hosts, and the total of each kind."""
-    rows = await api.pace.collect(await api.iter_visible_rows("list_findings", request))
+    rows = await api.pacer.collect(await api.iter_visible_rows("list_findings", request))
     counts: dict[str, int] = {}
     behind: dict[str, Item] = {}
     queues: list[Item] = []

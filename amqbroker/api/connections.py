@@ -69,11 +69,11 @@ async def connections(api: Api, request: Request) -> Response:
         row if row is not None and (not user or row["user"] == user) else None
         for row in await _connections(api, request)
     )
-    return Response(await render_list(api.pace, found, request))
+    return Response(await render_list(api.pacer, found, request))
 
 
 async def _find_connection(api: Api, request: Request) -> Item:
-    found = await api.pace.collect(await _connections(api, request, request.path_param("name")))
+    found = await api.pacer.collect(await _connections(api, request, request.path_param("name")))
     if not found:
         raise not_found()
     return found[0]
@@ -130,16 +130,16 @@ async def _channels(api: Api, request: Request, name: str | None = None) -> Iter
 
 async def channels(api: Api, request: Request) -> Response:
     """List all channels, or those of one virtual host."""
-    return Response(await render_list(api.pace, await _channels(api, request), request))
+    return Response(await render_list(api.pacer, await _channels(api, request), request))
 
 
 async def channel(api: Api, request: Request) -> Response:
     """Return one channel with its consumers."""
-    found = await api.pace.collect(await _channels(api, request, request.path_param("name")))
+    found = await api.pacer.collect(await _channels(api, request, request.path_param("name")))
     if not found:
         raise not_found()
     name = found[0]["name"]
-    found[0]["consumer_details"] = await api.pace.collect(
+    found[0]["consumer_details"] = await api.pacer.collect(
         each if each.get("channel_details", {}).get("name") == name else None
         for each in await consumer_details(api, request)
     )
@@ -154,4 +154,4 @@ async def channels_of_connection(api: Api, request: Request) -> Response:
         row if row is not None and row["connection_details"]["name"] == name else None
         for row in await _channels(api, request)
     )
-    return Response(await render_list(api.pace, found, request))
+    return Response(await render_list(api.pacer, found, request))

@@ -254,7 +254,7 @@ async def moves(api: Api, request: Request) -> Response:
         for each in await api.rows("list_moves", vhost=request.path_params.get("vhost", ""))
         if access.may_view_contents(request.user, str(each["vhost"]))
     ]
-    return Response(await render_list(api.pace, found, request))
+    return Response(await render_list(api.pacer, found, request))
 
 
 async def cancel_move(api: Api, request: Request) -> Response:

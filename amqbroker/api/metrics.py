@@ -150,7 +150,7 @@ class Metrics:
 
     def _wait_histogram(self) -> Metric:
         """Return the histogram of queue wait times, sampled at one message per queue per second."""
-        waits = self._api.broker.turn.waits
+        waits = self._api.broker.turn.queueing_latency
         metric = Metric(
             "rabbitmq_message_wait_seconds",
             "Time that messages waited in queues, sampled at one message per queue per second",
@@ -178,7 +178,7 @@ class Metrics:
                     is_age = each.name.startswith(AGE_METRIC_PREFIX)
                     totals[index] = max(total, value) if is_age else total + value
 
-            await self._api.pace.collect(map(add, rows))
+            await self._api.pacer.collect(map(add, rows))
             for each, total in zip(specs, totals, strict=True):
                 found.append(_metric(each.name, each.kind, each.help_text, [({}, total)]))
         return found
@@ -199,7 +199,7 @@ class Metrics:
 
     async def _group_by_metric(self, samples: Iterator[bytes], specs: MetricSpecs) -> list[bytes]:
         """Collect rendered chunks and group them by metric, as the text format requires."""
-        texts = await self._api.pace.collect(samples)
+        texts = await self._api.pacer.collect(samples)
         count = len(specs)
         return [text for index in range(count) for text in texts[index::count]]
 

@@ -137,7 +137,7 @@ def _with_rates(counts: Item, series: Item) -> Item:
 async def _count(api: Api, command: str, request: Request) -> int:
     """Count the listed objects in the virtual hosts that the user may view."""
     rows = await api.iter_visible_rows(command, request, columns=["vhost"])
-    return len(await api.pace.collect(True for _ in rows))
+    return len(await api.pacer.collect(True for _ in rows))
 
 
 async def overview(api: Api, request: Request) -> Response:
@@ -303,7 +303,7 @@ async def _all_nodes(api: Api) -> list[Item]:
 
 async def nodes(api: Api, request: Request) -> Response:
     """List all nodes of the cluster, including those that are down."""
-    return Response(await render_list(api.pace, await _all_nodes(api), request))
+    return Response(await render_list(api.pacer, await _all_nodes(api), request))
 
 
 async def node(api: Api, request: Request) -> Response:
@@ -333,7 +333,7 @@ async def feature_flags(api: Api, request: Request) -> Response:
     """List the RabbitMQ feature flags for the features that this broker implements."""
     columns = ["name", "state", "stability", "provided_by", "desc", "doc_url"]
     return Response(
-        await render_list(api.pace, await api.rows("list_feature_flags", columns=columns), request)
+        await render_list(api.pacer, await api.rows("list_feature_flags", columns=columns), request)
     )
 
 

@@ -91,7 +91,7 @@ async def queues(api: Api, request: Request) -> Response:
         await api.iter_visible_rows("list_queues", request, columns=list(columns)), request
     )
     return Response(
-        await render_list(api.pace, (row and _format_queue(row) for row in rows), request)
+        await render_list(api.pacer, (row and _format_queue(row) for row in rows), request)
     )
 
 
@@ -115,7 +115,7 @@ async def _page(api: Api, request: Request, columns: tuple[str, ...], sort_colum
     rows = _apply_filters(
         await api.iter_visible_rows("list_queues", request, columns=key_columns), request
     )
-    page = await sort_and_paginate(api.pace, map(entry, rows), request)
+    page = await sort_and_paginate(api.pacer, map(entry, rows), request)
     assert isinstance(page, dict), page
     keys, known = page["items"], {}
     intervals, step = requested_range(request, "lengths")
@@ -140,7 +140,7 @@ async def queue(api: Api, request: Request) -> Response:
     if not rows:
         raise not_found()
     found = _format_queue(rows[0])
-    found["consumer_details"] = await api.pace.collect(
+    found["consumer_details"] = await api.pacer.collect(
         each if each["queue"]["name"] == name else None
         for each in await consumer_details(api, request)
     )

@@ -27,7 +27,7 @@ from amqbroker.api.metrics import Metrics
 from amqbroker.api.pacing import Pacer
 from amqbroker.api.routes import Handler
 from amqbroker.api.sockets import HttpConnections, WrongPortWarner
-from amqbroker.api.static_files import PAGE_HEADERS, static_file
+from amqbroker.api.static_files import STATIC_FILE_HEADERS, static_file
 from amqbroker.server.runner import Runner
 
 # The number of requests handled concurrently. Further requests wait.
@@ -115,7 +115,7 @@ class HttpServer:
         parts = [unquote(part, errors="surrogateescape") for part in path.strip("/").split("/")]
         try:
             if "api" not in parts:
-                return await self._send(request, static_file(path), PAGE_HEADERS)
+                return await self._send(request, static_file(path), STATIC_FILE_HEADERS)
             # Ignore any path prefix added by a proxy.
             parts = parts[parts.index("api") + 1 :]
             response = await self._dispatch(request, parts, query)
@@ -224,7 +224,7 @@ class HttpServer:
         elif response.status in (201, 204):
             chunks = []
         else:
-            chunks = await encode_in_slices(self._api.pace, response.document)
+            chunks = await encode_in_slices(self._api.pacer, response.document)
         return await self._send_chunks(
             request, response.status, headers, chunks, response.content_type
         )

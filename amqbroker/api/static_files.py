@@ -19,7 +19,7 @@ INDEX: Final = "index.html"
 RABBITMQADMIN_PATH: Final = ["cli", "rabbitmqadmin"]
 STATIC_DIRECTORY: Final = files("amqbroker.api").joinpath("page")
 # The UI may load only its own resources, and other sites may not embed it in a frame.
-PAGE_HEADERS: Final = {
+STATIC_FILE_HEADERS: Final = {
     "Cache-Control": "no-cache",
     "Content-Security-Policy": "default-src 'self'; frame-ancestors 'none'; base-uri 'none'",
     "Referrer-Policy": "no-referrer",

@@ -71,7 +71,7 @@ def _exchange(row: Item) -> Item:
 async def exchanges(api: Api, request: Request) -> Response:
     """List all exchanges, or those of one virtual host."""
     rows = await api.iter_visible_rows("list_exchanges", request, columns=list(EXCHANGE_FIELDS))
-    return Response(await render_list(api.pace, map(_exchange, rows), request))
+    return Response(await render_list(api.pacer, map(_exchange, rows), request))
 
 
 def exchange_name(request: Request, part: str = "name") -> str:
@@ -164,7 +164,7 @@ async def _bindings(api: Api, request: Request, **wanted: str) -> Iterator[Item 
 
 async def bindings(api: Api, request: Request) -> Response:
     """List all bindings, or those of one virtual host."""
-    return Response(await render_list(api.pace, await _bindings(api, request), request))
+    return Response(await render_list(api.pacer, await _bindings(api, request), request))
 
 
 async def bindings_of_queue(api: Api, request: Request) -> Response:
@@ -173,14 +173,14 @@ async def bindings_of_queue(api: Api, request: Request) -> Response:
     if name not in api.broker.vhosts[request.path_param("vhost")].queues:
         raise not_found()
     found = await _bindings(api, request, destination=name, destination_type="queue")
-    return Response(await render_list(api.pace, found, request))
+    return Response(await render_list(api.pacer, found, request))
 
 
 async def bindings_from(api: Api, request: Request) -> Response:
     """List the bindings whose source is this exchange."""
     return Response(
         await render_list(
-            api.pace,
+            api.pacer,
             await _bindings(api, request, source=_existing_exchange(api, request)),
             request,
         )
@@ -191,7 +191,7 @@ async def bindings_to(api: Api, request: Request) -> Response:
     """List the bindings whose destination is this exchange."""
     name = _existing_exchange(api, request)
     found = await _bindings(api, request, destination=name, destination_type="exchange")
-    return Response(await render_list(api.pace, found, request))
+    return Response(await render_list(api.pacer, found, request))
 
 
 def _existing_exchange(api: Api, request: Request) -> str:
@@ -219,7 +219,7 @@ async def bindings_between(api: Api, request: Request) -> Response:
     """List the bindings between an exchange and a destination."""
     return Response(
         await render_list(
-            api.pace, await _bindings(api, request, **_binding_endpoints(api, request)), request
+            api.pacer, await _bindings(api, request, **_binding_endpoints(api, request)), request
         )
     )
 
@@ -252,7 +252,7 @@ async def bind(api: Api, request: Request) -> Response:
 
 async def _find_binding(api: Api, request: Request) -> Item:
     wanted = request.path_param("properties")
-    for each in await api.pace.collect(
+    for each in await api.pacer.collect(
         await _bindings(api, request, **_binding_endpoints(api, request))
     ):
         key = str(each["properties_key"])
@@ -320,4 +320,4 @@ async def consumer_details(api: Api, request: Request) -> Iterator[Item]:
 
 async def consumers(api: Api, request: Request) -> Response:
     """List all consumers, or those of one virtual host."""
-    return Response(await render_list(api.pace, await consumer_details(api, request), request))
+    return Response(await render_list(api.pacer, await consumer_details(api, request), request))

@@ -14,7 +14,7 @@ from amqbroker.core.apply_config import bootstrap_cluster
 from amqbroker.core.apply_definitions import ORDER, apply_definition, is_shared
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
-from amqbroker.queues.placement import ELSEWHERE, read_placement
+from amqbroker.queues.placement import REMOTE_LEADER, read_placement
 from amqbroker.wire.tables import decode_table
 
 # The encoded name of the placement field in a queue definition.
@@ -170,7 +170,7 @@ class BrokerHost(ClusterHost):
     def membership_interrupted(self) -> None:
         """Mark all messages as redelivered, since other nodes may have nacked their publishes."""
         for queue in self._broker.queues_by_id.values():
-            if queue.role != ELSEWHERE:
+            if queue.role != REMOTE_LEADER:
                 for line in queue.lines():
                     line.mark_all_redelivered()
 
@@ -193,7 +193,7 @@ class BrokerHost(ClusterHost):
 
     def bootstrap_cluster(self) -> None:
         bootstrap_cluster(self._broker, self.gateway.node_id)
-        self.gateway.loads.invalidate()
+        self.gateway.leader_counts.invalidate()
 
     def became_controller(self, epoch: int) -> None:
         """Take over placement decisions, and start a range of queue ids unique to this epoch."""

@@ -25,7 +25,7 @@ from amqbroker.cluster.new_leader import NewLeader, Settlement, pack_claim, send
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import POSITION_MAX
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions import remote_sessions
 from amqbroker.sessions.leader_changes import Claim, detach
@@ -211,7 +211,7 @@ class Claims:
             return
         leader, placement = queue.leader, queue.placement
         if leader == self._nodes.own_id:
-            if queue.role != ELSEWHERE or queue.id in self._new_leader.starting:
+            if queue.role != REMOTE_LEADER or queue.id in self._new_leader.starting:
                 self._new_leader.settle(leader, settlement)
             else:
                 self.hold(settlement)

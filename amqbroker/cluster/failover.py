@@ -28,7 +28,7 @@ from amqbroker.cluster.replication.mirror import MirroredQueues
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.placement import ALONE, ELSEWHERE, LEADER, Placement
+from amqbroker.queues.placement import LEADER, REMOTE_LEADER, SOLE_REPLICA, Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replica import Replica, attach
 from amqbroker.sessions import leader_changes
@@ -91,7 +91,7 @@ class Failover:
                 self._new_leader.begin(queue, placement.term, is_forced=is_forced)
         elif led is not None:
             led.update_placement(placement)
-        if queue.role == ELSEWHERE:
+        if queue.role == REMOTE_LEADER:
             if not self._has_replica(placement):
                 self._clear(queue)
             else:
@@ -152,7 +152,7 @@ class Failover:
         """
         if queue.placement is None:
             return
-        queue.role = ELSEWHERE
+        queue.role = REMOTE_LEADER
         self._convert_to_mirror(queue)
         if not self._has_replica(queue.placement):
             self._clear(queue)
@@ -161,7 +161,7 @@ class Failover:
         """Turn the queue's recovered messages into a mirror's replica."""
         for line in queue.lines():
             replica = attach(line, None)
-            replica.begin([])
+            replica.start_replicating([])
             replica.step_down([])
 
     def queue_created(self, queue: Queue) -> None:
@@ -169,7 +169,7 @@ class Failover:
         placement = queue.placement
         if placement is None:
             return
-        queue.role = LEADER if self.is_leader(placement) else ELSEWHERE
+        queue.role = LEADER if self.is_leader(placement) else REMOTE_LEADER
         if queue.role == LEADER:
             self._led.lead(queue, placement)
         elif self._nodes.own_id in placement.replicas:
@@ -185,7 +185,7 @@ class Failover:
         self._has_deleted = True
         self._led.stop_leading(queue.id)
         self._new_leader.abandon(queue.id, NO_TERM)
-        if queue.role == ELSEWHERE:
+        if queue.role == REMOTE_LEADER:
             self._clear(queue)
         queue.replicator = None
 
@@ -199,16 +199,18 @@ class Failover:
 
         Either its node continues as the leader, or a node that inherited its messages takes over.
         """
-        if queue.role == ALONE:
+        if queue.role == SOLE_REPLICA:
             held = self._held_entries(queue)
             for line in queue.lines():
-                attach(line, None).begin([entry for entry in held if entry.line is line])
+                attach(line, None).start_replicating(
+                    [entry for entry in held if entry.line is line]
+                )
             if self.is_leader(placement):
                 queue.role = LEADER
                 self._led.lead(queue, placement)
             else:
                 # The placement was decided before this node restarted. Wait for a new term.
-                queue.role = ELSEWHERE
+                queue.role = REMOTE_LEADER
                 self._forwarding.stop_accepting(queue)
                 self._step_down(queue)
         elif self._has_replica(placement):
@@ -233,10 +235,10 @@ class Failover:
 
     def _stop_leading(self, queue: Queue) -> None:
         """End this node's term as the leader of a queue."""
-        was_serving = queue.role != ELSEWHERE
+        was_serving = queue.role != REMOTE_LEADER
         placement = queue.placement
         assert placement is not None, queue.name
-        queue.role = ELSEWHERE
+        queue.role = REMOTE_LEADER
         queue.replicator = None
         self._led.stop_leading(queue.id)
         self._forwarding.stop_accepting(queue)
@@ -258,7 +260,7 @@ class Failover:
 
     def stop_serving(self, queue: Queue) -> None:
         """Stop serving a queue, but keep replicating it to its mirrors."""
-        queue.role = ELSEWHERE
+        queue.role = REMOTE_LEADER
         self._forwarding.stop_accepting(queue)
         self._claims.stop_accepting_settlements(queue)
         self._step_down(queue)

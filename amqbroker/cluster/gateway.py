@@ -66,11 +66,13 @@ class ClusterGateway(ClusterApi):
         self._broker = broker
         self.cluster = cluster
         self.nodes = nodes
-        self.life = nodes.election.incarnation
+        self.incarnation = nodes.election.incarnation
         self.statuses = StatusExchange(broker, nodes)
-        self.loads = LeaderCounts(broker)
+        self.leader_counts = LeaderCounts(broker)
         self.deletions = Deletions(broker, nodes)
-        self.placements = Placements(broker, nodes, cluster.commits, self.statuses, self.loads)
+        self.placements = Placements(
+            broker, nodes, cluster.commits, self.statuses, self.leader_counts
+        )
         self.numbers = PublishNumbers(broker.journal, numbers)
         self.led = QueueLeaders(broker, nodes, self.placements, self.numbers)
         self.mirrored = MirroredQueues(broker, nodes, self.placements, self.numbers, self.led)
@@ -92,7 +94,7 @@ class ClusterGateway(ClusterApi):
             self.claims,
         )
         self.handovers = Handovers(
-            broker, nodes, self.led, self.placements, self.loads, self.failover
+            broker, nodes, self.led, self.placements, self.leader_counts, self.failover
         )
         self._reports = ReplicationReports(broker, nodes, self.led)
         # Whether an administrator is draining this node, so that it should lead no queues.
@@ -230,13 +232,13 @@ class ClusterGateway(ClusterApi):
             is_stale = self.is_applying_snapshot and self.awaits_first_snapshot
             if is_stale or (queue.owner != 0 and queue.owner not in self._broker.clients):
                 self.deletions.request(queue)
-        self.loads.leader_changed("", queue.leader)
+        self.leader_counts.leader_changed("", queue.leader)
         self.failover.queue_created(queue)
 
     def queue_deleted(self, queue: Queue) -> None:
         """Forget a deleted queue."""
         self._broker.queues_by_id.pop(queue.id, None)
-        self.loads.leader_changed(queue.leader, "")
+        self.leader_counts.leader_changed(queue.leader, "")
         self.forwarding.forget(queue)
         self.placements.forget(queue)
         self.failover.queue_deleted(queue)
@@ -257,7 +259,7 @@ class ClusterGateway(ClusterApi):
         else:
             before = queue.leader
             self.failover.apply_placement(queue, leader, placement)
-            self.loads.leader_changed(before, queue.leader)
+            self.leader_counts.leader_changed(before, queue.leader)
 
     def rules_changed(self, queue: Queue) -> None:
         """Re-evaluate a queue's replication after its policies changed."""

@@ -22,7 +22,7 @@ from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.leader_counts import LeaderCounts
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.core.broker import Broker
-from amqbroker.queues.placement import ELSEWHERE, Placement
+from amqbroker.queues.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.queue import Queue
 
 # The interval at which RESIGN and RESIGNED are repeated until the next leader is appointed.
@@ -180,7 +180,7 @@ class Handovers:
         if (
             queue is None
             or placement is None
-            or queue.role == ELSEWHERE
+            or queue.role == REMOTE_LEADER
             or placement.version != version
         ):
             return

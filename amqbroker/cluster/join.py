@@ -16,7 +16,7 @@ from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import KeyReader
 from amqbroker.core.delay_queues import is_shared
-from amqbroker.queues.placement import ALONE, ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER, SOLE_REPLICA
 from amqbroker.timers import TimerTarget
 
 # The interval of the cluster's periodic work, such as failure detection.
@@ -69,7 +69,7 @@ def join(
     broker.turn.forwarder = gateway
     for queue in broker.all_queues():
         if is_shared(queue.name):
-            queue.role = ALONE if queue.leader in ("", gateway.node_id) else ELSEWHERE
+            queue.role = SOLE_REPLICA if queue.leader in ("", gateway.node_id) else REMOTE_LEADER
             broker.queues_by_id[queue.id] = queue
             gateway.failover.queue_recovered(queue)
     Ticker(broker, gateway)

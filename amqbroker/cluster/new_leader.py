@@ -28,7 +28,7 @@ from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.groups import NO_KEY
-from amqbroker.queues.placement import ELSEWHERE, LEADER
+from amqbroker.queues.placement import LEADER, REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replica import attach
 from amqbroker.sessions import leader_changes, remote_sessions, revoked, settling
@@ -264,7 +264,7 @@ class NewLeader:
         own_term = remote_sessions.term_of(queue)
         if term < own_term:
             return
-        if queue_id not in self.starting and queue.role != ELSEWHERE:
+        if queue_id not in self.starting and queue.role != REMOTE_LEADER:
             # The queue is already being served, so this claim follows a link reset.
             entries = self._reclaim(
                 queue, node, claim.client_id, claim.channel_number, claim.message_keys
@@ -290,7 +290,7 @@ class NewLeader:
         queue = self._broker.queues_by_id.get(settlement.queue_id)
         if queue is None:
             return
-        if queue.role == ELSEWHERE:
+        if queue.role == REMOTE_LEADER:
             placement = queue.placement
             if queue.id in self.starting or placement is None or term > placement.term:
                 settlement.term = 0 if term == NO_TERM else term
@@ -381,7 +381,7 @@ class NewLeader:
 
     def _serve(self, takeover: Takeover) -> None:
         queue = takeover.queue
-        assert queue.role == ELSEWHERE, "the queue is already being served"
+        assert queue.role == REMOTE_LEADER, "the queue is already being served"
         del self.starting[queue.id]
         self._led.queues[queue.id].is_starting = False
         claims = self._claims.pop((int(queue.id), int(takeover.term)), [])
@@ -517,12 +517,14 @@ def _take_available(
     retries = queue.retries
     if retries is not None:
         for key in message_keys:
-            waiting = retries.pick(key[0], key[1])
+            waiting = retries.take_by_index(key[0], key[1])
             if waiting is not None:
                 found[key] = waiting
     for line in queue.lines():
         for line_id, index in message_keys:
-            entry = line.ready.pick(index) if line_id == line.id and line.is_loaded() else None
+            entry = (
+                line.ready.take_by_index(index) if line_id == line.id and line.is_loaded() else None
+            )
             if entry is not None:
                 found[(line_id, index)] = entry
     return found

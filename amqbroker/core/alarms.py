@@ -154,7 +154,7 @@ class Alarms:
             )
         return advice
 
-    def reason_to_wait(self) -> str:
+    def reply_delay_reason(self) -> str:
         """Return the alarm that may delay replies, or "" if there is none."""
         return self.reason() or (f"low on {DISK}" if self.excluded_nodes_low_on_disk else "")
 

@@ -33,7 +33,7 @@ from amqbroker.queues.discard import DISCARDED_MAX
 from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.line import Line
 from amqbroker.queues.memory import Memory
-from amqbroker.queues.placement import ALONE, ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER, SOLE_REPLICA
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules import NO_LIMIT, Rules
 from amqbroker.queues.turn import Turn
@@ -90,13 +90,13 @@ class Broker:
         self.consumer_timeout_ms: i64 = config.limits.consumer_timeout_ms or NO_LIMIT
         self.clients: dict[int, Client] = {}
         # Exclusive queues by connection id, then by queue id.
-        self.exclusive: dict[int, dict[int, Queue]] = {}
+        self.exclusive_queues: dict[int, dict[int, Queue]] = {}
         # A pool of large output buffers, shared by all connections.
         self.buffer_pool: list[BytesWriter] = []
         # Channels without a connection, which administrators use to inspect messages.
         self.internal_channels: list[Channel] = []
         # Leases and moves, which hold unacknowledged messages without a channel.
-        self.lenders: list[ExternalHolder] = []
+        self.external_holders: list[ExternalHolder] = []
         self.open_connections = 0
         # The number of clients whose consumers wait for space in the output buffer.
         self.clients_awaiting_space = 0
@@ -104,7 +104,7 @@ class Broker:
         # Clients that have bytes to send or must be closed.
         self.outputs: list[Client] = []
         # Channels with publisher confirms that may be sent now.
-        self.confirming: list[Channel] = []
+        self.channels_to_confirm: list[Channel] = []
         # Work deferred from earlier turns.
         self.deferred: list[Work] = []
         # The pending commands of publishers that are paused by backpressure.
@@ -122,7 +122,7 @@ class Broker:
         # Channels with confirms that wait for the journal.
         self.unconfirmed: list[Channel] = []
         # Clients that are throttled by a publish rate limit (sessions/publish_limits.py).
-        self.over_limit: list[Client] = []
+        self.throttled_clients: list[Client] = []
         # Paused connections that have missed heartbeats and may be dead.
         self.silent_connections: list[int] = []
         self.reply_consumers: dict[str, ReplyConsumer] = {}
@@ -208,7 +208,7 @@ class Broker:
         result: list[Holder] = [
             *self.internal_channels,
             *self.closing_channels.values(),
-            *self.lenders,
+            *self.external_holders,
         ]
         result.extend(self.turn.retries.values())
         result.extend(self.turn.blocked_groups.values())
@@ -277,14 +277,14 @@ class Broker:
     def add_queue(self, vhost: VirtualHost, queue: Queue) -> int:
         """Register a new queue, and return the journal position to wait for."""
         if self.cluster is not None:
-            queue.role = ALONE if queue.leader == self.cluster.node_id else ELSEWHERE
+            queue.role = SOLE_REPLICA if queue.leader == self.cluster.node_id else REMOTE_LEADER
             self.queues_by_id[queue.id] = queue
         if queue.owner != 0:
-            self.exclusive.setdefault(queue.owner, {})[queue.id] = queue
+            self.exclusive_queues.setdefault(queue.owner, {})[queue.id] = queue
         position = vhost.add_queue(queue)
         if self.cluster is not None:
             self.cluster.queue_created(queue)
-        if queue.role != ELSEWHERE:
+        if queue.role != REMOTE_LEADER:
             self.churn.queues_created += 1
             self.start_expiry(vhost, queue)
         self.events.queue_created(vhost.name, queue)
@@ -322,15 +322,15 @@ class Broker:
         self.turn.work += DELETION_WORK
         position = vhost.remove_queue(queue)
         if queue.owner != 0:
-            owned = self.exclusive[queue.owner]
+            owned = self.exclusive_queues[queue.owner]
             del owned[queue.id]
             if not owned:
-                del self.exclusive[queue.owner]
+                del self.exclusive_queues[queue.owner]
         count = queue.delete()
         # RabbitMQ cancels a channel's consumers in the order of their tags.
         for consumer in sorted(queue.consumers.all, key=consumer_tag_of):
             consumer.queue_deleted()
-        if queue.role != ELSEWHERE:
+        if queue.role != REMOTE_LEADER:
             self.churn.queues_deleted += 1
         self.events.queue_deleted(vhost.name, queue)
         return count, position

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.turn import Forwarder
 
 if TYPE_CHECKING:
@@ -259,5 +259,5 @@ def require_live_queue(cluster: ClusterApi | None, queue: Queue) -> None:
 
 def require_leader(queue: Queue) -> None:
     """Raise `Redirect` unless this node leads the queue."""
-    if queue.role == ELSEWHERE:
+    if queue.role == REMOTE_LEADER:
         raise Redirect(queue.leader, queue)

@@ -40,7 +40,7 @@ def compact_sparse_file(broker: Broker, number: int) -> None:
     entries = _entries_in(broker, number, short_or_active)
     journal = broker.journal
     cost = sum([entry.message.cost for entry in entries])
-    if cost <= journal.old_files.sparse_bytes(journal.file_bytes_max):
+    if cost <= journal.compaction_policy.sparse_bytes(journal.file_bytes_max):
         journal.rewrite(entries)
 
 

@@ -60,7 +60,7 @@ from amqbroker.queues.discard import (
     Discard,
 )
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.placement import ALONE
+from amqbroker.queues.placement import SOLE_REPLICA
 from amqbroker.queues.rules import REJECT_PUBLISH_DLX
 from amqbroker.timers import TimerTarget
 from amqbroker.wire.properties import EXPIRATION, flags_of, headers_of
@@ -85,17 +85,17 @@ WARNINGS_MAX: Final = 1_000
 class PendingDeadLetter:
     """An entry that stays in its source queue until all its dead letters are stored.
 
-    `open` counts the copies that have not reached their target. `position` is the journal position
-    of the other copies, or a negative marker once the entry is removed. `sent` identifies the
-    copies that were sent to other nodes.
+    `copies_pending` counts the copies that have not reached their target. `position` is the journal
+    position of the other copies, or a negative marker once the entry is removed. `sent` identifies
+    the copies that were sent to other nodes.
     """
 
-    __slots__ = ("entry", "open", "position", "queue", "sent")
+    __slots__ = ("copies_pending", "entry", "position", "queue", "sent")
 
     def __init__(self, queue: Queue, entry: QueueEntry) -> None:
         self.queue = queue
         self.entry = entry
-        self.open: i64 = 1
+        self.copies_pending: i64 = 1
         self.position: i64 = 0
         self.sent: list[tuple[int, int]] = []
 
@@ -149,8 +149,8 @@ class DeadLettering(TimerTarget):
         # Whether a full target may have capacity again.
         self.should_retry = False
         self.unsynced_max: i64 = UNSYNCED_MAX
-        self.held_max: i64 = PENDING_DEAD_LETTERS_MAX
-        self.held_bytes_max: i64 = PENDING_DEAD_LETTER_BYTES_MAX
+        self.blocked_max: i64 = PENDING_DEAD_LETTERS_MAX
+        self.blocked_bytes_max: i64 = PENDING_DEAD_LETTER_BYTES_MAX
 
     def work(self) -> None:
         """Route one turn's share of the discarded messages."""
@@ -218,7 +218,7 @@ class DeadLettering(TimerTarget):
         for required_position, pending in self._unsynced:
             if required_position > position:
                 break
-            if pending.open == 0 and pending.position == required_position:
+            if pending.copies_pending == 0 and pending.position == required_position:
                 self._settle_source(pending)
             done += 1
         del self._unsynced[:done]
@@ -415,11 +415,11 @@ class DeadLettering(TimerTarget):
         under_replicated = self._is_under_replicated(target)
         needs_grant = self._needs_grant(target)
         if under_replicated and _needs_replicas(letter):
-            pending.open += 1
+            pending.copies_pending += 1
             self._warn_and_block(letter)
             return 0
         if needs_grant and may_wait and not self._refuses(target, message):
-            pending.open += 1
+            pending.copies_pending += 1
             self.should_retry = self.should_retry or target.id not in self.blocked
             self._block(letter)
             return 0
@@ -436,10 +436,10 @@ class DeadLettering(TimerTarget):
         # `reject-publish-dlx` applies only if the target is really full, not if it lacks a leader
         # or earlier dead letters are still waiting for it.
         if dead_letters_overflow and (not may_wait or target.refuses(message)):
-            pending.open += 1
+            pending.copies_pending += 1
             self._overflowed.append(letter)
         elif may_wait:
-            pending.open += 1
+            pending.copies_pending += 1
             self._warn_and_block(letter)
         return 0
 
@@ -458,7 +458,11 @@ class DeadLettering(TimerTarget):
     def _refuses(self, target: Queue, message: Message) -> bool:
         """Return whether the queue is full or no cluster member can lead it."""
         cluster = self._broker.cluster
-        if cluster is not None and target.role != ALONE and not cluster.can_have_leader(target):
+        if (
+            cluster is not None
+            and target.role != SOLE_REPLICA
+            and not cluster.can_have_leader(target)
+        ):
             return True
         return target.refuses(message)
 
@@ -481,11 +485,11 @@ class DeadLettering(TimerTarget):
         turn.may_be_refused = not letter.may_wait
         position = target.enqueue(message)
         turn.may_be_refused = False
-        if target.role != ALONE:
+        if target.role != SOLE_REPLICA:
             key = (id(message), int(target.id))
             self._sent[key] = letter
             pending.sent.append(key)
-        if turn.may_be_duplicate and target.role == ALONE:
+        if turn.may_be_duplicate and target.role == SOLE_REPLICA:
             target.mark_redelivered(message)
         turn.may_be_duplicate = False
         return position
@@ -497,8 +501,8 @@ class DeadLettering(TimerTarget):
         the disk before the copies do.
         """
         pending.position = max(pending.position, position)
-        pending.open -= 1
-        if pending.open > 0:
+        pending.copies_pending -= 1
+        if pending.copies_pending > 0:
             return
         entry = pending.entry
         position = pending.position
@@ -524,7 +528,7 @@ class DeadLettering(TimerTarget):
         """Hold a dead letter that a remote target has unexpectedly rejected, for a later retry."""
         letter = self._sent.pop((id(message), int(target.id)), None)
         if letter is not None and letter.may_wait:
-            letter.pending.open += 1
+            letter.pending.copies_pending += 1
             letter.may_be_duplicate = True
             self._warn_and_block(letter)
 
@@ -564,7 +568,7 @@ class DeadLettering(TimerTarget):
         )
 
     def _must_suspend(self, queue: Queue) -> bool:
-        if queue.ensure_dead_letters().has_blocked(self.held_max, self.held_bytes_max):
+        if queue.ensure_dead_letters().has_blocked(self.blocked_max, self.blocked_bytes_max):
             return True
         return queue.retries is not None and queue.retries.is_full
 

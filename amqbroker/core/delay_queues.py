@@ -17,7 +17,7 @@ from amqbroker.core.vhost import DELAY_QUEUE_PREFIX, VirtualHost
 from amqbroker.exchanges.base import Exchange, Table
 from amqbroker.exchanges.delayed import DELAY_MS_MAX
 from amqbroker.queues.delays import round_delay, with_jitter_margin
-from amqbroker.queues.placement import ALONE, ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER, SOLE_REPLICA
 from amqbroker.queues.queue import Queue
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ def add_shared(broker: Broker, vhost: VirtualHost, queue: Queue) -> int:
     """Register a cluster-wide delay queue, and return the journal position to wait for."""
     cluster = broker.cluster
     assert cluster is not None, queue.name
-    queue.role = ALONE if queue.leader == cluster.node_id else ELSEWHERE
+    queue.role = SOLE_REPLICA if queue.leader == cluster.node_id else REMOTE_LEADER
     broker.queues_by_id[queue.id] = queue
     vhost.add_delay_queue(queue)
     position = _persist(broker, vhost, queue)

@@ -25,7 +25,7 @@ SPARE_BYTES: Final = 64 * 1024
 
 
 @final
-class Retry(TimerTarget):
+class WriteRetryTimer(TimerTarget):
     """Retries the failed writes every second until all have succeeded."""
 
     def __init__(self, broker: Broker) -> None:
@@ -57,7 +57,7 @@ def on_disk_full(broker: Broker, reason: str) -> None:
     broker.alarms_changed()
     for line in broker.memory.writing_lines + broker.memory.next_batch_lines:
         line.queue.wake()
-    broker.timers.set(broker.now + RETRY_S, Retry(broker), 0)
+    broker.timers.set(broker.now + RETRY_S, WriteRetryTimer(broker), 0)
 
 
 def serve_unwritten_reads(broker: Broker) -> list[ReadRequest]:

@@ -53,7 +53,7 @@ def _vhost_limits(broker: Broker, found: list[VirtualHost]) -> Iterator[Item]:
 PERMISSIONS: Final = ("configure", "write", "read")
 POLICY: Final = ("vhost", "name", "pattern", "apply-to", "definition", "priority")
 
-RULE_KINDS: Final = (
+ACCESS_KINDS: Final = (
     _kind("users", ("user", "tags"), _node_wide(users.list_users)),
     _kind(
         "vhosts",

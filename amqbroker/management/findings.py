@@ -16,7 +16,7 @@ from amqbroker.management.statistics import COUNTER_INDEXES, DELIVERIES, READY
 from amqbroker.queues import state_names, states
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.dead_letters import has_dead_letter_marker
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.traffic import SAMPLE_S
@@ -26,7 +26,7 @@ UNCONSUMED: Final = "unconsumed"  # The queue has no consumers.
 IDLE: Final = "idle"  # The queue is paused, or delivered and settled nothing in the last minute.
 BLOCKED: Final = "blocked"  # A message has been blocked by its group for a minute or more.
 GROWING: Final = "growing"  # Messages arrive faster than they are consumed.
-DYING: Final = "dying"  # Messages were dead-lettered in the last hour.
+RECENT_DEAD_LETTERS: Final = "dying"  # Messages were dead-lettered in the last hour.
 UNREPLICATED: Final = "unreplicated"  # A durable queue in a cluster has no mirrors.
 BEHIND: Final = "behind"  # A node has mirrors that are not in sync.
 # The web UI of an older node fails on a kind that it does not know.
@@ -64,7 +64,7 @@ NO_DETAILS: Final = (0.0, 0.0, "", "", "")
 
 def severity(kind: str, reason: str) -> str:
     """Return the severity of a finding: one of SEVERITIES."""
-    if kind in (DYING, UNREPLICATED) or reason == DEAD_LETTERS:
+    if kind in (RECENT_DEAD_LETTERS, UNREPLICATED) or reason == DEAD_LETTERS:
         return INFO
     return CRITICAL if kind == IDLE and reason != PAUSED else WARNING
 
@@ -88,13 +88,14 @@ class Findings:
         cluster = broker.cluster
         self._reports_blocked = cluster is None or not cluster.why_unsupported(BLOCKED_SINCE)
         self._rows: dict[str, list[Row]] = {
-            kind: [] for kind in (IDLE, GROWING, UNCONSUMED, DYING, UNREPLICATED, BLOCKED)
+            kind: []
+            for kind in (IDLE, GROWING, UNCONSUMED, RECENT_DEAD_LETTERS, UNREPLICATED, BLOCKED)
         }
         self._behind: dict[str, int] = {}
 
-    def look(self, queue: Queue) -> None:
+    def inspect(self, queue: Queue) -> None:
         """Inspect one queue and record its findings."""
-        if queue.deleted or queue.role == ELSEWHERE:
+        if queue.deleted or queue.role == REMOTE_LEADER:
             return
         placement = queue.placement
         if placement is not None and len(placement.in_sync) < len(placement.replicas):
@@ -111,7 +112,9 @@ class Findings:
                 queue.traffic.history.at(self._sample_number - HOUR_SAMPLES, DEAD_LETTERED)
             )
             if dead_lettered > 0:
-                self._rows[DYING].append(_row(DYING, queue, dead_lettered))
+                self._rows[RECENT_DEAD_LETTERS].append(
+                    _row(RECENT_DEAD_LETTERS, queue, dead_lettered)
+                )
 
     def _inspect_backlog(self, queue: Queue, ready: int) -> None:
         history, now = queue.traffic.history, self._sample_number
@@ -127,9 +130,9 @@ class Findings:
         ):
             kind = IDLE
             reason, connection, client = _first_reason(queue.consumers.all)
-        elif self._reports_blocked and states.oldest_s(queue, state_names.BLOCKED) >= WINDOW_S:
+        elif self._reports_blocked and states.oldest_age_s(queue, state_names.BLOCKED) >= WINDOW_S:
             count = states.count_in(queue, state_names.BLOCKED)
-            age = states.oldest_s(queue, state_names.BLOCKED)
+            age = states.oldest_age_s(queue, state_names.BLOCKED)
             self._rows[BLOCKED].append(_row(BLOCKED, queue, count, growth, age, "", "", ""))
             return
         elif growth >= GROWTH_MIN:

@@ -45,7 +45,7 @@ from amqbroker.management.values import table_to_json
 from amqbroker.queues import state_names, states
 from amqbroker.queues.arguments import queue_type
 from amqbroker.queues.consumers import Consumer
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import DONE, Client
@@ -155,7 +155,7 @@ def _consumer_channel(consumer: Consumer) -> str:
 
 def client_provided_name(client: Client) -> str:
     """Return the client-provided connection name, or "" if there is none."""
-    return "" if client.introduction is None else client.introduction.connection_name
+    return "" if client.hello is None else client.hello.connection_name
 
 
 def _consumer_connection_name(consumer: Consumer) -> str:
@@ -210,7 +210,7 @@ class QueueItem(NamedTuple):
 
     def state(self) -> str:
         """Return `running`, `paused` or `down`."""
-        if self.queue.role == ELSEWHERE:
+        if self.queue.role == REMOTE_LEADER:
             return "down"
         return "paused" if self.queue.consumers.is_paused else "running"
 
@@ -224,7 +224,7 @@ class QueueItem(NamedTuple):
 
     def oldest_s(self, state: str) -> float:
         """Return the age of the oldest message in a state."""
-        return states.oldest_s(self.queue, state)
+        return states.oldest_age_s(self.queue, state)
 
     def oldest_ready_s(self) -> float:
         """Return the age of the oldest ready or blocked message."""
@@ -316,7 +316,7 @@ def _queues_named(broker: Broker, vhosts: list[VirtualHost], name: str) -> Itera
 
 def _is_reported_here(broker: Broker, queue: Queue) -> bool:
     """Return whether this node reports the queue. In a cluster, normally its leader does."""
-    return queue.role != ELSEWHERE or _stands_in_for_leader(broker, queue)
+    return queue.role != REMOTE_LEADER or _stands_in_for_leader(broker, queue)
 
 
 def _all_queues(vhosts: list[VirtualHost]) -> Iterator[tuple[VirtualHost, Queue]]:
@@ -346,7 +346,9 @@ def memory_of(queue: Queue) -> int:
 
 def oldest_ready_s(queue: Queue) -> float:
     """Return the age of the oldest message counted in `messages_ready`."""
-    return max(states.oldest_s(queue, state) for state in (state_names.READY, state_names.BLOCKED))
+    return max(
+        states.oldest_age_s(queue, state) for state in (state_names.READY, state_names.BLOCKED)
+    )
 
 
 QUEUES: Final = Kind("queues", ("name", "messages"), QUEUE_COLUMNS, _queues, _queues_named)
@@ -495,7 +497,7 @@ def parse_address(name: str, end: int) -> tuple[str, int]:
 
 
 def _properties(client: Client) -> dict[str, object]:
-    introduction = client.introduction
+    introduction = client.hello
     return {} if introduction is None else table_to_json(dict(introduction.properties))
 
 
@@ -529,7 +531,7 @@ CONNECTIONS: Final[Kind[Client]] = Kind(
         Column("protocol", lambda _client: PROTOCOL),
         Column(
             "auth_mechanism",
-            lambda client: "" if client.introduction is None else client.introduction.mechanism,
+            lambda client: "" if client.hello is None else client.hello.mechanism,
         ),
         Column("user", lambda client: client.user.name),
         Column("vhost", lambda client: client.vhost_name),

@@ -7,13 +7,13 @@ queue has members, one of which is the leader.
 from __future__ import annotations
 
 from amqbroker.core.broker import Broker
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 
 
 def leader_of(broker: Broker, queue: Queue) -> str:
     """Return the name of the node that leads the queue."""
-    if broker.cluster is None or queue.role != ELSEWHERE:
+    if broker.cluster is None or queue.role != REMOTE_LEADER:
         return broker.name
     return broker.cluster.name_of(queue.leader)
 

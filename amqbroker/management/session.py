@@ -27,7 +27,7 @@ from amqbroker.management.errors import (
 )
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions import consuming, settling
 from amqbroker.sessions.channel import Channel
@@ -46,7 +46,7 @@ NO_CONNECTION: Final = 0
 def why_down(broker: Broker, queue: Queue, vhost: VirtualHost) -> str:
     """Return an error text if the queue's leader is down, or "" otherwise."""
     cluster = broker.cluster
-    if cluster is None or queue.role != ELSEWHERE or cluster.is_up(queue.leader):
+    if cluster is None or queue.role != REMOTE_LEADER or cluster.is_up(queue.leader):
         return ""
     resource, node = queue_resource(queue.name, vhost.name), cluster.name_of(queue.leader)
     return f"{resource} is down: it is on node {node}, which is not running"

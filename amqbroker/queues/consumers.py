@@ -148,12 +148,12 @@ class WaitingGet:
 class PriorityGroup:
     """The unblocked consumers of one priority, served round-robin starting at `cursor`."""
 
-    __slots__ = ("cursor", "priority", "waiting")
+    __slots__ = ("consumers", "cursor", "priority")
 
     def __init__(self, priority: int) -> None:
         self.priority = priority
         self.cursor: i64 = 0
-        self.waiting: list[Consumer] = []
+        self.consumers: list[Consumer] = []
 
 
 @final
@@ -163,10 +163,10 @@ class CapacityMeter:
     For the rest of the period, a message was waiting and all consumers were busy.
     """
 
-    __slots__ = ("_busy_s", "_busy_since", "_sampled_at", "share")
+    __slots__ = ("_busy_s", "_busy_since", "_sampled_at", "fraction")
 
     def __init__(self, turn: Turn) -> None:
-        self.share = 1.0
+        self.fraction = 1.0
         self._busy_s = 0.0
         # -1 while a consumer has capacity or no message is waiting.
         self._busy_since = turn.now
@@ -184,11 +184,11 @@ class CapacityMeter:
             self._busy_since = now
 
     def sample(self, now: float) -> None:
-        """Compute `share` for the period since the last sample, and start a new period."""
+        """Compute `fraction` for the period since the last sample, and start a new period."""
         is_busy = self._busy_since >= 0.0
         self.end_busy(now)
         if now > self._sampled_at:
-            self.share = 1.0 - self._busy_s / (now - self._sampled_at)
+            self.fraction = 1.0 - self._busy_s / (now - self._sampled_at)
             self._busy_s = 0.0
             self._sampled_at = now
         if is_busy:
@@ -277,7 +277,7 @@ class Consumers:
             return min(count_max, active.available_credit())
         credit: i64 = 0
         for group in self._groups:
-            for consumer in group.waiting:
+            for consumer in group.consumers:
                 credit += consumer.available_credit()
                 if credit >= count_max:
                     return count_max
@@ -301,7 +301,7 @@ class Consumers:
         """
         if not self.all or self.is_paused:
             return 0.0
-        return 1.0 if self._capacity is None else self._capacity.share
+        return 1.0 if self._capacity is None else self._capacity.fraction
 
     def has_exclusive(self) -> bool:
         """Return whether the queue has an exclusive consumer."""
@@ -324,9 +324,9 @@ class Consumers:
             return None
         while self._groups:
             group = self._groups[0]
-            if group.cursor >= len(group.waiting):
+            if group.cursor >= len(group.consumers):
                 group.cursor = 0
-            consumer = group.waiting[group.cursor]
+            consumer = group.consumers[group.cursor]
             if consumer.can_take():
                 return consumer
             # Blocking the last consumer of a priority removes its group, exposing the next
@@ -351,14 +351,14 @@ class Consumers:
         for group in self._unblocked:
             if group.priority == consumer.priority:
                 # The list is circular, so its end is just before the next consumer to be served.
-                group.waiting.insert(group.cursor, consumer)
+                group.consumers.insert(group.cursor, consumer)
                 group.cursor += 1
                 return
             if group.priority < consumer.priority:
                 break
             position += 1
         group = PriorityGroup(consumer.priority)
-        group.waiting.append(consumer)
+        group.consumers.append(consumer)
         self._unblocked.insert(position, group)
 
     def _block(self, consumer: Consumer) -> None:
@@ -370,20 +370,24 @@ class Consumers:
         for group in self._unblocked:
             if group.priority != consumer.priority:
                 continue
-            if consumer in group.waiting:
-                position = group.waiting.index(consumer)
-                del group.waiting[position]
+            if consumer in group.consumers:
+                position = group.consumers.index(consumer)
+                del group.consumers[position]
                 if position < group.cursor:
                     group.cursor -= 1
-                if not group.waiting:
+                if not group.consumers:
                     self._unblocked.remove(group)
             self._update_only_consumer()
             return
 
     def _update_only_consumer(self) -> None:
         self._only_consumer = None
-        if len(self._groups) == 1 and len(self._groups[0].waiting) == 1 and not self.single_active:
-            self._only_consumer = self._groups[0].waiting[0]
+        if (
+            len(self._groups) == 1
+            and len(self._groups[0].consumers) == 1
+            and not self.single_active
+        ):
+            self._only_consumer = self._groups[0].consumers[0]
 
 
 def consumer_tag_of(consumer: Consumer) -> str:

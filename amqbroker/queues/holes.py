@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, final
 
 from amqbroker.queues.memory import ReadHandler, ReadRequest
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.store.backlog import SegmentSlice
 from amqbroker.store.records import FILE_HEADER_BYTES
 
@@ -60,7 +60,7 @@ class HoleReader(ReadHandler):
 
     def should_retry(self, request: ReadRequest) -> bool:
         """Return whether a failed read should be retried."""
-        return self._queue.role == ELSEWHERE
+        return self._queue.role == REMOTE_LEADER
 
     def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
         """Record a segment's holes. If it is unreadable, its messages are fetched from the
@@ -68,7 +68,12 @@ class HoleReader(ReadHandler):
         """
         self._is_reading = False
         log, segment = self._log, self._segment
-        if self._queue.deleted or self._queue.role != ELSEWHERE or log is None or segment is None:
+        if (
+            self._queue.deleted
+            or self._queue.role != REMOTE_LEADER
+            or log is None
+            or segment is None
+        ):
             return
         if log.backlog.segment_of(segment.first) is segment and not segment.knows_holes():
             log.scan_holes(segment, data or b"")

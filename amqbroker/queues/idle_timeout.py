@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.timers import Timer, TimerTarget
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ class IdleTimeout(TimerTarget):
     def on_timer(self, kind: int, now: float) -> None:
         """Expire the queue, or set the timer for the earliest time at which it can expire."""
         queue = self.queue
-        if queue.role == ELSEWHERE:
+        if queue.role == REMOTE_LEADER:
             # Only the leader sees every use of the queue.
             queue.idle_timeout = None
             return

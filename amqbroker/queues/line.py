@@ -166,7 +166,7 @@ class Line:
             and queue.turn.now >= self.timed_at + LATENCY_SAMPLE_INTERVAL_S
         ):
             self.timed_at = queue.turn.now
-            queue.turn.waits.add(0.0)
+            queue.turn.queueing_latency.add(0.0)
         log = self.log
         is_logged = log is not None and (message.persistent or self.stores_transient)
         if consumer.no_ack and not is_logged and not queue.rewrites_headers:
@@ -186,7 +186,7 @@ class Line:
         if entry.index == self.timed_index:
             self.timed_index = NOT_TIMED
             turn = self.queue.turn
-            turn.waits.add(turn.now - self.timed_at)
+            turn.queueing_latency.add(turn.now - self.timed_at)
 
     def sample_arrivals(self, now: float, oldest: i64) -> None:
         """Record an arrival-time checkpoint. `oldest` is the lowest index of a message in any

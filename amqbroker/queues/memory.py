@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 MIB: Final = 1024 * 1024
 QUEUE_BYTES_MAX: Final = 128 * MIB
 # A tail whose average message exceeds LARGE_COST bytes is paged out at a lower threshold.
-LARGE_COST: Final = 64 * 1024
+LARGE_MESSAGE_BYTES: Final = 64 * 1024
 LARGE_TAIL_BYTES_MAX: Final = 4 * MIB
 # The size at which the tail of a line with a long backlog on disk is paged out.
 EAGER_BYTES: Final = 256 * 1024
@@ -199,7 +199,7 @@ class Memory:
             count = ready.tail_count()
             if cost > SEGMENT_SIZE_MAX or count > SEGMENT_MESSAGES_MAX:
                 self.spill(line, SEGMENT_SIZE_MAX // 2)
-            elif cost > LARGE_TAIL_BYTES_MAX and cost > count * LARGE_COST:
+            elif cost > LARGE_TAIL_BYTES_MAX and cost > count * LARGE_MESSAGE_BYTES:
                 self.spill(line, 0)
             if ready.paged and line.is_far_behind():
                 self.backlogged_lines.append(line)

@@ -9,9 +9,9 @@ from mypy_extensions import i64
 from amqbroker.exchanges.base import Table
 
 # A node's role for a queue (`Queue.role`).
-ALONE: Final = 0  # this node has the only replica
+SOLE_REPLICA: Final = 0  # this node has the only replica
 LEADER: Final = 1  # this node is the leader, and there may be mirrors
-ELSEWHERE: Final = 2  # another node is the leader, or is about to be
+REMOTE_LEADER: Final = 2  # another node is the leader, or is about to be
 
 # The steps by which the version and the term jump after a forced recovery. A queue uses fewer than
 # this between two such recoveries.

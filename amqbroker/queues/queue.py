@@ -26,7 +26,7 @@ from amqbroker.queues.expiry import drop_expired
 from amqbroker.queues.groups import groups_for
 from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.line import Line
-from amqbroker.queues.placement import ALONE, Placement
+from amqbroker.queues.placement import SOLE_REPLICA, Placement
 from amqbroker.queues.pruner import DROPS_PER_TURN, Pruner
 from amqbroker.queues.replicator import Replicator
 from amqbroker.queues.retries import is_shorter, record_requeues
@@ -131,7 +131,7 @@ class Queue:
         # In a cluster: the leader's node id, this node's role (ALONE, LEADER or ELSEWHERE), the
         # replica set, and the sender that keeps the mirrors up to date.
         self.leader = ""
-        self.role: i64 = ALONE
+        self.role: i64 = SOLE_REPLICA
         self.placement: Placement | None = None
         self.replicator: Replicator | None = None
 
@@ -375,7 +375,7 @@ class Queue:
         """Enqueue a message. Return the journal position that its confirm must wait for, 0 if it
         need not wait, or REFUSED (limits.py) if the queue is full.
         """
-        if self.role != ALONE:
+        if self.role != SOLE_REPLICA:
             assert self.turn.forwarder is not None
             return self.turn.forwarder.forward(self, message)
         return self.admit(message)

@@ -163,7 +163,7 @@ class ReadyList:
             self._requeued_bytes += entry.message.cost
         self._unsorted.extend(entries)
 
-    def pick(self, index: i64) -> QueueEntry | None:
+    def take_by_index(self, index: i64) -> QueueEntry | None:
         """Remove and return the entry with this index, if it is in memory."""
         if self._unsorted:
             self._sort_requeued()
@@ -325,7 +325,8 @@ class ReadyList:
         """Move the tail's entries up to this index to the requeued list, so that everything on disk
         still precedes the tail.
 
-        Such entries exist only if a message was removed out of order by `pick` and then requeued.
+        Such entries exist only if a message was removed out of order by `take_by_index` and then
+        requeued.
         """
         offset = 0
         for entry in self._tail:

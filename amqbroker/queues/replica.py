@@ -93,7 +93,7 @@ class Replica(LogObserver):
 
     def requeued(self, entry: Entry) -> None:
         if self.replicator is not None:
-            self.replicator.returned(self.line, cast("QueueEntry", entry))
+            self.replicator.requeued(self.line, cast("QueueEntry", entry))
 
     # Applying the leader's changes on a mirror.
 
@@ -112,7 +112,7 @@ class Replica(LogObserver):
         position = log.append(entry)
         limit = line.memory.replica_journal_bytes_max
         if self.cost > limit:
-            self.store(limit // KEEP_DIVISOR)
+            self.move_to_segments(limit // KEEP_DIVISOR)
         return position
 
     def drop(self, first: i64, last: i64) -> None:
@@ -224,7 +224,7 @@ class Replica(LogObserver):
 
     # Paging.
 
-    def store(self, keep_bytes: i64) -> None:
+    def move_to_segments(self, keep_bytes: i64) -> None:
         """Move the oldest messages to segments with the next batch, until about `keep_bytes`
         remain.
         """
@@ -385,7 +385,7 @@ class Replica(LogObserver):
         self.line.memory.unloaded += 1
         return entry
 
-    def begin(self, outstanding: list[QueueEntry]) -> None:
+    def start_replicating(self, outstanding: list[QueueEntry]) -> None:
         """Start replicating a line that this node already leads. `outstanding` lists its entries
         that are not ready.
         """

@@ -32,6 +32,6 @@ class Replicator:
         """
         raise NotImplementedError
 
-    def returned(self, line: Line, entry: QueueEntry) -> None:
+    def requeued(self, line: Line, entry: QueueEntry) -> None:
         """Handle a requeued message whose delivery count has changed."""
         raise NotImplementedError

@@ -214,7 +214,7 @@ class Retries(WaitingMessages):
             self.add(entry, now)
         self.update_timer()
 
-    def pick(self, line_id: i64, index: i64) -> QueueEntry | None:
+    def take_by_index(self, line_id: i64, index: i64) -> QueueEntry | None:
         """Remove and return the delayed message with this index, if any. It keeps its group
         slot.
         """

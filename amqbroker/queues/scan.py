@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.turn import Turn
 
-# The results of one step of a scan. FOUND: `found` is the next message. AGAIN: some work was done;
-# call again. HEAD: wait until `is_head_known`. READING: wait while `is_reading`.
+# The results of one step of a scan. FOUND: `current` is the next message. AGAIN: some work was
+# done; call again. HEAD: wait until `is_head_known`. READING: wait while `is_reading`.
 FOUND: Final = 0
 AGAIN: Final = 1
 HEAD: Final = 2
@@ -74,7 +74,7 @@ class QueueScan(ReadHandler):
         # The entry whose body is being read, and the last one for which that failed.
         self._reading: QueueEntry | None = None
         self._failed: QueueEntry | None = None
-        self.found: ScannedMessage | None = None
+        self.current: ScannedMessage | None = None
         self.unreadable = 0
 
     def step(self) -> int:
@@ -114,7 +114,7 @@ class QueueScan(ReadHandler):
         if scanned.state == DELAYED:
             assert queue.retries is not None, queue.name
             scanned.due_at = queue.retries.due_at(entry)
-            queue.retries.pick(entry.queue_id, entry.index)
+            queue.retries.take_by_index(entry.queue_id, entry.index)
         elif scanned.state == BLOCKED:
             assert queue.groups is not None, queue.name
             queue.groups.take(entry)
@@ -193,7 +193,7 @@ class QueueScan(ReadHandler):
         return entry
 
     def _set_found(self, entry: QueueEntry, message: Message, state: str) -> int:
-        self.found = ScannedMessage(entry, message, state, self._advance_past(entry))
+        self.current = ScannedMessage(entry, message, state, self._advance_past(entry))
         return FOUND
 
     def _advance_past(self, entry: QueueEntry) -> bool:

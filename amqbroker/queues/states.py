@@ -63,7 +63,7 @@ def bytes_in(queue: Queue, state: str) -> int:
     return 0 if waiting is None else int(waiting.body_bytes)
 
 
-def oldest_s(queue: Queue, state: str) -> float:
+def oldest_age_s(queue: Queue, state: str) -> float:
     """Return the age of the oldest message in this state in seconds; 0 if there is none."""
     now = queue.turn.now
     return max([line.arrivals.age(now, _oldest_index(line, state)) for line in queue.lines()])

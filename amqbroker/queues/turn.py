@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 WORK_PER_TURN: Final = 8_192
 # One connection may use this fraction of the budget, which covers one socket read of small messages
 # for a single queue.
-SHARE_DIVISOR: Final = 4
+CONNECTION_SHARE_DIVISOR: Final = 4
 # Once a turn has used this multiple of its budget, further input waits for the next turn.
 OVERRUN_FACTOR: Final = 2
 # The maximum number of blocked, or of delayed, messages in one queue. Their entries take 160 MB,
@@ -124,9 +124,9 @@ class Turn:
         self.sample_number: i64 = 0
         self.sampled_at = 0.0
         # The node's per-minute statistics, and the number of the latest minute.
-        self.minutes = History()
+        self.minute_history = History()
         self.minute: i64 = 0
-        self.waits = WaitHistogram()
+        self.queueing_latency = WaitHistogram()
         # The number of messages lost because they could not be read from disk.
         self.messages_lost = 0
         # The work done in this turn (commands, entries created and settled, queues served), and its
@@ -145,7 +145,7 @@ class Turn:
         are still answered promptly.
         """
         if self.work < self.work_max:
-            return self.work + self.work_max // SHARE_DIVISOR
+            return self.work + self.work_max // CONNECTION_SHARE_DIVISOR
         return self.work + 1 if self.work < OVERRUN_FACTOR * self.work_max else self.work
 
     def log(self, level: int, text: str, **fields: object) -> None:

@@ -398,7 +398,7 @@ class Runner:
         for connection_id in self.node.take_silent_connections():
             transport = self.connections[connection_id].transport()
             if transport is not None:
-                self.node.client_last_heard(
+                self.node.report_client_idle_time(
                     connection_id, seconds_since_activity(transport), self.now
                 )
         self.end_turn()

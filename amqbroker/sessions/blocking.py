@@ -37,14 +37,14 @@ def _notify_blocked(client: Client, reason: str, alarm: str) -> None:
         return
     client.notified_blocked = True
     _log(client, log.WARNING, f"is blocked: {reason} while the broker is {alarm}")
-    if client.introduction is not None and client.introduction.connection_blocked:
+    if client.hello is not None and client.hello.connection_blocked:
         client.send(0, m.ConnectionBlocked(alarm))
 
 
 def _notify_unblocked(client: Client) -> None:
     client.notified_blocked = False
     _log(client, log.INFO, "is no longer blocked")
-    if client.introduction is not None and client.introduction.connection_blocked:
+    if client.hello is not None and client.hello.connection_blocked:
         client.send(0, m.ConnectionUnblocked())
 
 
@@ -100,14 +100,14 @@ class AlarmNotifier(TimerTarget):
             # Check again at once: most clients that are still blocked get their replies in this
             # turn.
             self._set_timer(broker.now)
-        elif self._timer is None and broker.alarms.reason_to_wait():
+        elif self._timer is None and broker.alarms.reply_delay_reason():
             self._check_clients()
             self._set_timer(broker.now + CHECK_INTERVAL_S)
 
     def on_timer(self, kind: int, now: float) -> None:
         """Check the clients, and repeat while an alarm lasts or a client is still blocked."""
         self._timer = None
-        if self._check_clients() or self._broker.alarms.reason_to_wait():
+        if self._check_clients() or self._broker.alarms.reply_delay_reason():
             self._set_timer(now + CHECK_INTERVAL_S)
         else:
             self._snapshots = {}
@@ -134,7 +134,7 @@ class AlarmNotifier(TimerTarget):
         Return whether any client is still blocked.
         """
         broker = self._broker
-        reason = broker.alarms.reason_to_wait()
+        reason = broker.alarms.reply_delay_reason()
         before = self._snapshots
         self._snapshots = {}
         was_cut_off = self._is_cut_off

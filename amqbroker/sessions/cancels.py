@@ -27,7 +27,7 @@ class CancelNotifier:
 
     def is_supported(self) -> bool:
         """Return whether the client advertised support for basic.cancel from the broker."""
-        introduction = self._client.introduction
+        introduction = self._client.hello
         return introduction is not None and introduction.consumer_cancel_notify
 
     def defer(self) -> None:

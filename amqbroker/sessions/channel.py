@@ -230,7 +230,7 @@ class Channel(Holder):
         """Schedule the channel's confirms to be flushed at the end of the turn."""
         if not self.confirms_due:
             self.confirms_due = True
-            self.client.broker.confirming.append(self)
+            self.client.broker.channels_to_confirm.append(self)
 
     def on_settled(self, entry: QueueEntry) -> None:
         """Release the prefetch capacity that a settled delivery was using.

@@ -117,7 +117,7 @@ class Client(TimerTarget):
         # The expiry time of the certificate used to log in; 0 for other logins.
         self.credential_expires_at = 0.0
         self.handshake = Handshake(broker.offer)
-        self.introduction: ClientHello | None = None
+        self.hello: ClientHello | None = None
         # Until tune-ok, frames are limited to the protocol's minimum frame size.
         self.parser = Parser(frames.FRAME_SIZE_MIN, limits.message_size_bytes_max)
         self.state = RUNNING

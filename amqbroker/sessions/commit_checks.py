@@ -19,7 +19,7 @@ from amqbroker.core.cluster_api import ClusterApi, CommitPart, Committer
 from amqbroker.errors import partial_commit_error, precondition_failed
 from amqbroker.message import ON_REMOTE_NODE, Message
 from amqbroker.queues.limits import has_capacity_for
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT
 from amqbroker.sessions.ack_timeouts import timeout_ms
 from amqbroker.sessions.consumer import ChannelConsumer
@@ -58,7 +58,7 @@ def check(channel: Channel, transaction: Transaction, frame: Frame) -> bool:
         raise partial_commit_error()
     parts = _group_publishes(channel, transaction)
     for part in parts:
-        if part.queue.role != ELSEWHERE and not can_accept_all(part.queue, part.messages):
+        if part.queue.role != REMOTE_LEADER and not can_accept_all(part.queue, part.messages):
             raise partial_commit_error()
     cluster = channel.client.broker.cluster
     if cluster is None or transaction.verdict == ACCEPTED:
@@ -144,7 +144,7 @@ def _remote_checks(
     uncertain = {
         int(part.queue.id): part
         for part in parts
-        if part.queue.role == ELSEWHERE
+        if part.queue.role == REMOTE_LEADER
         and (_rejects_when_full(part.queue) or not cluster.is_up(part.queue.leader))
     }
     supports_checks = not cluster.why_unsupported(CHECKS_SINCE)
@@ -159,7 +159,7 @@ def _remote_checks(
                 continue
             # The delivery's tag on the leader is cleared when the session or term ends.
             was_interrupted = entry.deliveries == 0
-            if queue.role != ELSEWHERE or (was_interrupted and not supports_claims(queue)):
+            if queue.role != REMOTE_LEADER or (was_interrupted and not supports_claims(queue)):
                 # Either this node became the leader and could not restore the delivery to this
                 # channel, or the leader requeued it when the session ended.
                 raise precondition_failed(REVOKED_TEXT)

@@ -33,7 +33,7 @@ def receive_header(client: Client, data: bytes) -> bytes:
         return verdict.rest
     if verdict.verdict == handshake.REFUSED:
         client.log_refusal(verdict.diagnosis)
-        client.send_bytes(verdict.answer)
+        client.send_bytes(verdict.reply)
         client.finish()
     return b""
 
@@ -61,12 +61,12 @@ def handle(client: Client, frame: Frame) -> None:
 
 
 def _start_ok(client: Client, frame: Frame) -> None:
-    client.introduction = client.handshake.start_ok_received(frame)
-    mechanism = client.introduction.mechanism
+    client.hello = client.handshake.start_ok_received(frame)
+    mechanism = client.hello.mechanism
     if mechanism == EXTERNAL:
         _log_in_by_certificate(client)
         return
-    credentials = read_response(mechanism, client.introduction.response, decode_table)
+    credentials = read_response(mechanism, client.hello.response, decode_table)
     authenticators = client.broker.authenticators
     # A loopback-only user who connects remotely always goes through the full password check, so
     # that timing does not reveal whether the password was correct.
@@ -139,7 +139,7 @@ def _login_accepted(client: Client, user: User) -> None:
 
 def _login_refused(client: Client, credentials: Credentials, reason: str) -> None:
     """Refuse a login, sending 403 if the client supports it and nothing otherwise."""
-    hello = client.introduction
+    hello = client.hello
     assert hello is not None
     client.log_refusal(f"login with {hello.mechanism} refused: {reason}")
     events.login(client, credentials.user, reason)
@@ -163,7 +163,7 @@ def _open(client: Client, frame: Frame) -> None:
         raise
     client.on_opened(vhost)
     client.send(0, m.ConnectionOpenOk())
-    hello = client.introduction
+    hello = client.hello
     assert hello is not None
     fields = {} if client.tls is None else {"tls": client.tls.version, "cipher": client.tls.cipher}
     client.broker.log(

@@ -67,7 +67,7 @@ def release_queue(broker: Broker, queue: Queue) -> list[QueueEntry]:
             _detach_channel(channel, queue, bool(client.proxy_for), entries)
     for channel in [*broker.internal_channels, *broker.closing_channels.values()]:
         _detach_channel(channel, queue, True, entries)
-    for holder in broker.lenders:
+    for holder in broker.external_holders:
         entries.extend(holder.surrender(queue))
     entries.extend(queue.take_waiting())
     for get in queue.consumers.waiting_gets:

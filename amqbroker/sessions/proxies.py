@@ -38,7 +38,7 @@ def open_proxy(
     proxy = Client(broker, client_id, name, host, broker.now)
     proxy.proxy_for = node
     proxy.handshake.state = handshake.RUNNING
-    proxy.introduction = ClientHello(
+    proxy.hello = ClientHello(
         m.ConnectionStartOk({"capabilities": {"consumer_cancel_notify": True}}, "PLAIN", "", "")
     )
     proxy.user = user

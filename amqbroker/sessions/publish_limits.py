@@ -53,9 +53,9 @@ def throttle_if_needed(client: Client, size: i64) -> bool:
     if may_publish(broker, client.user, client.vhost, size):
         return False
     client.is_over_limit = True
-    if not broker.over_limit:
+    if not broker.throttled_clients:
         broker.timers.set(broker.now + CHECK_INTERVAL_S, ThrottleTimer(broker), 0)
-    broker.over_limit.append(client)
+    broker.throttled_clients.append(client)
     return True
 
 
@@ -69,7 +69,7 @@ class ThrottleTimer(TimerTarget):
     def on_timer(self, kind: int, now: float) -> None:
         """Resume the publishers that are below their limits again."""
         broker = self._broker
-        throttled = broker.over_limit.copy()
+        throttled = broker.throttled_clients.copy()
         waiting: list[Client] = []
         for client in throttled:
             if _can_resume(client, now):
@@ -78,8 +78,8 @@ class ThrottleTimer(TimerTarget):
                 client.pending.resume()
             else:
                 waiting.append(client)
-        broker.over_limit = waiting + broker.over_limit[len(throttled) :]
-        if broker.over_limit:
+        broker.throttled_clients = waiting + broker.throttled_clients[len(throttled) :]
+        if broker.throttled_clients:
             broker.timers.set(now + CHECK_INTERVAL_S, self, kind)
 
 

@@ -33,7 +33,7 @@ from amqbroker.queues.dead_letters import (
     without_bcc,
 )
 from amqbroker.queues.limits import REFUSED
-from amqbroker.queues.placement import ALONE
+from amqbroker.queues.placement import SOLE_REPLICA
 from amqbroker.sessions import access, remote_sessions
 from amqbroker.sessions.confirms import Confirms
 from amqbroker.sessions.reply_to import own_reply_address, reply
@@ -99,7 +99,7 @@ def deliver(channel: Channel, message: Message, queues: list[Queue]) -> i64:
     for queue in queues:
         if queue.deleted:
             continue
-        if queue.role != ALONE:
+        if queue.role != SOLE_REPLICA:
             queue_position = remote_sessions.publish(channel, queue, message)
         else:
             queue_position = queue.publish(message, client.id)

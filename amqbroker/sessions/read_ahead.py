@@ -258,7 +258,7 @@ class InputDrain:
     def __init__(self, client: Client) -> None:
         self._client = client
         self.has_socket = True
-        owned = client.broker.exclusive.get(client.id, {})
+        owned = client.broker.exclusive_queues.get(client.id, {})
         self._exclusive = {queue.name: True for queue in owned.values()}
         # The deliveries that the buffered input will settle: single ones by (channel, tag), and for
         # `multiple` settlements the highest tag on each channel.
@@ -427,7 +427,7 @@ def has_orphaned_backlog(broker: Broker, user: User) -> bool:
     The user must not connect in that case, or each new connection could add to the backlog.
     """
     return is_total_limit_reached(broker) and any(
-        client.user is user and client.is_draining() for client in broker.over_limit
+        client.user is user and client.is_draining() for client in broker.throttled_clients
     )
 
 

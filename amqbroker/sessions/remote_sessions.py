@@ -31,7 +31,7 @@ from amqbroker.exchanges.base import Table
 from amqbroker.message import ON_REMOTE_NODE, RELEASED_MESSAGE, Message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.groups import key_of, key_placeholder
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.sessions.remote_confirms import ChannelPublisher
@@ -645,7 +645,7 @@ def publish(channel: Channel, queue: Queue, message: Message) -> i64:
     assert cluster is not None
     confirms = channel.confirms
     sequence: i64 = 0 if confirms is None else confirms.publish_seq + 1
-    if queue.role == ELSEWHERE:
+    if queue.role == REMOTE_LEADER:
         channel.client.last_publish_node = queue.leader
     if channel.publisher is None:
         channel.publisher = ChannelPublisher(channel)

@@ -12,7 +12,7 @@ from mypy_extensions import i64
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.states import ALL, sample_ages, unacknowledged_of
 from amqbroker.queues.unacked import Holder
@@ -48,7 +48,7 @@ class Sampling:
         turn.sample_number = max(turn.sample_number + 1, broker.wall_ms() // (SAMPLE_S * 1000))
         turn.sampled_at = broker.now
         self._sample_number = turn.sample_number
-        self._queues = [queue for queue in broker.all_queues() if queue.role != ELSEWHERE]
+        self._queues = [queue for queue in broker.all_queues() if queue.role != REMOTE_LEADER]
         self._clients = list(broker.clients.values())
         self._holders = broker.holders()
         # The lowest unacknowledged index in each line, by line id.
@@ -146,7 +146,7 @@ class Sampling:
         minute = self._sample_number // SAMPLES_PER_MINUTE
         if minute != turn.minute:
             turn.minute = minute
-            turn.minutes.add(minute, values, MINUTE_SAMPLES_MAX)
+            turn.minute_history.add(minute, values, MINUTE_SAMPLES_MAX)
 
     def _sample_exchanges(self, vhost: VirtualHost) -> i64:
         """Sample the exchanges, and return the number of messages they have routed to queues."""

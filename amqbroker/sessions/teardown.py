@@ -64,7 +64,7 @@ class ExclusiveQueueCleanup(Work):
         self._broker = broker
         self._vhost = vhost
         self.position = 0
-        self.queues = list(broker.exclusive.get(owner, {}).values())
+        self.queues = list(broker.exclusive_queues.get(owner, {}).values())
         self.queues.reverse()
 
     def is_complete(self, owner: Client) -> bool:

@@ -557,7 +557,7 @@ class Backlog:
         else:
             segment.invalidate()
         if was_live:
-            self._outbox.parts.append(segment.to_record(segment.last + 1))
+            self._outbox.records.append(segment.to_record(segment.last + 1))
         self._restart_reading()
         self._drop_if_done(segment)
         return dropped

@@ -62,7 +62,7 @@ class InFlightBatch:
         self.definitions: list[tuple[bytes, bytes | None]] = []
         self.rewritten: list[RewrittenEntry] = []
         self.replaced: list[Entry] = []
-        self.parts: list[SegmentRecord] = []
+        self.segment_records: list[SegmentRecord] = []
         self.counts: list[tuple[QueueLog, list[tuple[int, int]]]] = []
         self.ranges: list[tuple[i64, list[tuple[int, int]]]] = []
         # Journal files that the batch deletes.

@@ -127,7 +127,7 @@ class Journal:
         self._is_stopping = False
         self._redelivered: list[Entry] = []
         self._rewrites: list[Entry] = []
-        self.old_files = CompactionPolicy()
+        self.compaction_policy = CompactionPolicy()
         self.segments = SegmentOutbox(seed)
         # Position of the batch in flight, or 0 if there is none.
         self._in_flight_position: i64 = 0
@@ -295,13 +295,15 @@ class Journal:
         """Return the number of a file to compact because there are too many files, or 0."""
         if self._rewrites or self.is_disk_full():
             return 0
-        return self.old_files.select_excess(self._files, self.file_bytes_max, resident_bytes)
+        return self.compaction_policy.select_excess(
+            self._files, self.file_bytes_max, resident_bytes
+        )
 
     def sparse_file(self) -> int:
         """Return the number of a file with few live entries, to compact if they are small, or 0."""
         if self._rewrites or self.is_disk_full():
             return 0
-        return self.old_files.select_sparse(self._files, self.file_bytes_max)
+        return self.compaction_policy.select_sparse(self._files, self.file_bytes_max)
 
     def rewrite(self, entries: list[Entry]) -> None:
         """Schedule entries to be rewritten to the current file, which frees their old one."""
@@ -592,24 +594,24 @@ class Journal:
         kept: list[SegmentRecord] = []
         # For each queue, the first index whose settlement must not be recorded yet.
         limits: dict[int, int] = {}
-        for record in outbox.parts:
+        for record in outbox.records:
             if segment_name(record.queue_id, record.number) in unwritten:
                 kept.append(record)
                 limit: int = record.added_from
                 limits[record.queue_id] = min(limit, limits.get(record.queue_id, limit))
             else:
                 self._writer.segment(record)
-                in_flight.parts.append(record)
-        outbox.parts = kept
+                in_flight.segment_records.append(record)
+        outbox.records = kept
         in_flight.numbers = self.numbers.encode_resets(self._writer)
         self._encode_settled(in_flight, limits)
         return True
 
     def _encode_segments(self, in_flight: InFlightBatch) -> None:
-        for record in self.segments.parts:
+        for record in self.segments.records:
             self._writer.segment(record)
-        in_flight.parts.extend(self.segments.parts)
-        self.segments.parts = []
+        in_flight.segment_records.extend(self.segments.records)
+        self.segments.records = []
 
     def _encode_definitions(self, in_flight: InFlightBatch) -> None:
         encoding.encode_definitions(self._writer, self._pending_definitions)
@@ -698,7 +700,7 @@ class Journal:
         self._is_atomic = self._is_atomic or in_flight.is_atomic
         if in_flight.numbers is not None:
             self.numbers.put_back(in_flight.numbers)
-        self.segments.parts = in_flight.parts + self.segments.parts
+        self.segments.records = in_flight.segment_records + self.segments.records
 
     def _take_deletable(self, in_flight: InFlightBatch) -> list[int]:
         deletable: list[int] = []

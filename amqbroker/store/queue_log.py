@@ -153,7 +153,7 @@ class QueueLog:
     def scan_holes(self, segment: Segment, data: bytes) -> None:
         """Find the indexes without a message in a segment's `data`, and record them as settled."""
         holes = segment.scan_holes(data)
-        self.journal.segments.parts.append(segment.to_record(segment.last + 1))
+        self.journal.segments.records.append(segment.to_record(segment.last + 1))
         self.settle_ranges(holes)
 
     def moved_to_segment(self, entries: list[Entry]) -> None:

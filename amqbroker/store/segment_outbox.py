@@ -32,7 +32,7 @@ DELETE_OVERHEAD_BYTES: Final = 256 * 1024
 class SegmentWrite:
     """A pending append that extends a segment from `offset` to `end`. Offset 0 creates the file.
 
-    `part` is the SEGMENT record for the same batch, or None if the data is all transient.
+    `record` is the SEGMENT record for the same batch, or None if the data is all transient.
     """
 
     def __init__(self, segment: Segment, offset: i64) -> None:
@@ -42,7 +42,7 @@ class SegmentWrite:
         self.end: i64 = offset
         self.chunks: list[bytes] = []
         self.sync = False
-        self.part: SegmentRecord | None = None
+        self.record: SegmentRecord | None = None
 
     def mark_readable(self) -> None:
         """Make the written data readable, up to the segment's current valid size."""
@@ -61,7 +61,7 @@ class SegmentOutbox:
         self.writes: list[SegmentWrite] = []
         # The pending writes that can still be extended, by segment name.
         self._open_writes: dict[str, SegmentWrite] = {}
-        self.parts: list[SegmentRecord] = []
+        self.records: list[SegmentRecord] = []
         # Files to delete, in order, with their remaining sizes.
         self.unlinks: dict[str, int] = {}
         # Number of those files that were already scheduled when the last batch was taken.
@@ -79,7 +79,7 @@ class SegmentOutbox:
 
     def has_work(self) -> bool:
         """Return whether any operation is pending."""
-        return bool(self.writes or self.parts or self.unlinks or self.quarantined)
+        return bool(self.writes or self.records or self.unlinks or self.quarantined)
 
     def write(self, segment: Segment, offset: i64, chunks: list[bytes], added_from: i64) -> None:
         """Schedule an append to a segment whose previous size was `offset`.
@@ -97,11 +97,11 @@ class SegmentOutbox:
         if added_from < 0:
             return
         write.sync = True
-        if write.part is None:
-            write.part = segment.to_record(added_from)
-            self.parts.append(write.part)
+        if write.record is None:
+            write.record = segment.to_record(added_from)
+            self.records.append(write.record)
         else:
-            segment.update_record(write.part)
+            segment.update_record(write.record)
 
     def unlink(self, segment: Segment) -> None:
         """Schedule a segment for deletion."""
@@ -130,7 +130,7 @@ class SegmentOutbox:
         """Record the segment as invalid, so that recovery does not look for its file."""
         if segment.count > 0:
             segment.invalidate()
-            self.parts.append(segment.to_record(segment.last + 1))
+            self.records.append(segment.to_record(segment.last + 1))
 
     def pending_bytes(self) -> int:
         """Return the total size of the pending writes."""
@@ -239,7 +239,7 @@ class SegmentOutbox:
             return []
         pruned: list[SegmentRecord] = []
         kept: list[SegmentRecord] = []
-        for record in self.parts:
+        for record in self.records:
             name = segment_name(record.queue_id, record.number)
             if name not in is_new:
                 kept.append(record)
@@ -247,7 +247,7 @@ class SegmentOutbox:
                 pruned.append(record)
             elif not is_new[name]:
                 kept.append(record)
-        self.parts = kept
+        self.records = kept
         self.writes = [write for write in self.writes if write.name not in is_new]
         for name in is_new:
             self.refused.pop(name, None)

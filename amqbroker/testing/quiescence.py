@@ -14,7 +14,7 @@ from typing import Final
 
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.core.broker import Broker
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.read_ahead import has_deferred
 from amqbroker.testing.broker_thread import BrokerThread
@@ -63,7 +63,7 @@ def _waits_for_nodes(broker: Broker, gateway: ClusterGateway) -> bool:
     if gateway.forwarding.acked_up_to() >= 0:
         return True
     return any(
-        queue.role == ELSEWHERE
+        queue.role == REMOTE_LEADER
         and (queue.leader == gateway.node_id or not gateway.is_up(queue.leader))
         and gateway.can_have_leader(queue)
         for queue in broker.all_queues()

@@ -57,7 +57,7 @@ class Leases(ExternalHolder):
         self.leased_count = 0
         self.waiting = 0
         self._leases: dict[str, Lease] = {}
-        broker.lenders.append(self)
+        broker.external_holders.append(self)
 
     def exists(self, name: str) -> bool:
         """Return whether a lease with this name exists."""

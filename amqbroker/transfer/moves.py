@@ -20,7 +20,7 @@ from amqbroker.queues.consumers import WaitingGet
 from amqbroker.queues.dead_letters import Origin, encode_address, has_bcc, origin_of
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits import REFUSED
-from amqbroker.queues.placement import ALONE, ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER, SOLE_REPLICA
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT
 from amqbroker.queues.scan import AGAIN, END, FOUND, HEAD, QueueScan, ScannedMessage
@@ -45,10 +45,10 @@ class InFlightMessage:
     delayed by another node waits for an individual confirm instead.
     """
 
-    __slots__ = ("awaits_confirm", "found", "is_refused", "position", "target")
+    __slots__ = ("awaits_confirm", "is_refused", "position", "scanned", "target")
 
     def __init__(self, scanned: ScannedMessage, target: Queue) -> None:
-        self.found = scanned
+        self.scanned = scanned
         self.target = target
         self.position: i64 = 0
         self.is_refused = False
@@ -97,7 +97,7 @@ class HeadRequest(WaitingGet):
 
     def can_complete(self, queue: Queue) -> bool:
         """Return whether the first ready message is in memory, even if its group is blocked."""
-        return self._move.walk.is_head_known()
+        return self._move.scan.is_head_known()
 
     def complete(self) -> None:
         """Process the message immediately, before it can be paged out again."""
@@ -145,7 +145,7 @@ class Targets:
             if count > 0:
                 warnings.append(f"queue '{target.name}' is full and {verb} {count} of its messages")
             elif (
-                target.role == ELSEWHERE
+                target.role == REMOTE_LEADER
                 and rules.has_length_limit()
                 and rules.overflow == DROP_HEAD
             ):
@@ -200,7 +200,7 @@ class Move(ExternalHolder):
         self.skipped = 0
         # The number of messages still to process. Consumers may take some of them first.
         self.remaining = int(queue.waiting_count())
-        self.walk = QueueScan(queue)
+        self.scan = QueueScan(queue)
         self.targets = Targets()
         # Whether the first ready message is being paged in, and whether the scan has reached the
         # end.
@@ -212,12 +212,12 @@ class Move(ExternalHolder):
         self._selection = selection
         self._user = user
         self._publisher = MovePublisher()
-        broker.lenders.append(self)
+        broker.external_holders.append(self)
 
     @property
     def is_waiting(self) -> bool:
         """Whether the next message is still being read from disk."""
-        return self.awaits_head or self.walk.is_reading()
+        return self.awaits_head or self.scan.is_reading()
 
     def send_batch(self, count: int, scan_max: int) -> int:
         """Scan up to `scan_max` messages and publish the selected ones, until `count` are in
@@ -237,17 +237,17 @@ class Move(ExternalHolder):
         """Process the next message. Return False if the move is waiting, finished or aborted."""
         if self.is_waiting or self.is_aborted():
             return False
-        outcome = self.walk.step()
+        outcome = self.scan.step()
         self.is_done = outcome == END
         if outcome == HEAD:
             self.awaits_head = True
             self.queue.consumers.waiting_gets.append(HeadRequest(self))
             self.queue.wake()
         elif outcome == FOUND:
-            scanned = self.walk.found
+            scanned = self.scan.current
             assert scanned is not None, self.queue.name
             if not self._send(scanned):
-                self.walk.leave(scanned)
+                self.scan.leave(scanned)
                 if scanned.is_new:
                     self.remaining -= 1
         return outcome in (FOUND, AGAIN)
@@ -269,8 +269,8 @@ class Move(ExternalHolder):
     def warning(self) -> str:
         """Return a warning about dropped or unreadable messages, or "" if there were none."""
         warnings = self.targets.warnings()
-        if self.walk.unreadable > 0:
-            warnings.append(f"{self.walk.unreadable} messages are unreadable and were not moved")
+        if self.scan.unreadable > 0:
+            warnings.append(f"{self.scan.unreadable} messages are unreadable and were not moved")
         return "; ".join(warnings)
 
     def _send(self, scanned: ScannedMessage) -> bool:
@@ -299,7 +299,7 @@ class Move(ExternalHolder):
         return queue
 
     def _publish(self, scanned: ScannedMessage, target: Queue, address: bytes) -> None:
-        self.walk.take(scanned)
+        self.scan.take(scanned)
         self.targets.add(target)
         original = scanned.message
         message = Message(0, address, MOVED, original.header, original.body, original.persistent)
@@ -312,7 +312,7 @@ class Move(ExternalHolder):
             target.expect_expiry()
         if has_bcc(message.header):
             target.expect_bcc()
-        if target.role == ALONE:
+        if target.role == SOLE_REPLICA:
             sent.position = target.publish(message, 0)
         else:
             cluster = self._broker.cluster
@@ -343,7 +343,7 @@ class Move(ExternalHolder):
             if sent.is_refused or sent.awaits_confirm or not self._broker.is_durable(sent.position):
                 refused.append(sent)
             else:
-                done.append(sent.found.entry)
+                done.append(sent.scanned.entry)
         self._publisher = MovePublisher()
         self._release(done)
         for entry in done:
@@ -353,7 +353,7 @@ class Move(ExternalHolder):
             traffic.acknowledged += len(done)
         self.moved += len(done)
         self.remaining -= len(done)
-        self._put_back([sent.found for sent in refused])
+        self._put_back([sent.scanned for sent in refused])
         self.targets.update_drop_counts()
         return refused
 
@@ -362,8 +362,8 @@ class Move(ExternalHolder):
         self.settle()
         self.awaits_head = False
         if not self.lost_leadership:
-            self.walk.end()
-        self._broker.lenders.remove(self)
+            self.scan.end()
+        self._broker.external_holders.remove(self)
 
     def _put_back(self, taken: list[ScannedMessage]) -> None:
         entries = [scanned.entry for scanned in taken]
@@ -372,7 +372,7 @@ class Move(ExternalHolder):
             for entry in entries:
                 entry.line.settle(entry)
         elif entries:
-            self.walk.put_back(taken)
+            self.scan.put_back(taken)
             self.is_done = False
 
     def _release(self, entries: list[QueueEntry]) -> None:
@@ -383,7 +383,7 @@ class Move(ExternalHolder):
     # The `ExternalHolder` interface.
 
     def held(self) -> list[QueueEntry]:
-        return [sent.found.entry for sent in self._publisher.sent]
+        return [sent.scanned.entry for sent in self._publisher.sent]
 
     def loaded(self) -> list[QueueEntry]:
         return [entry for entry in self.held() if not entry.message.is_evicted()]

@@ -18,7 +18,7 @@ HEADER: Final = 2
 BODY: Final = 3
 HEARTBEAT: Final = 8
 # Cluster-internal frame type: the position of the next message in its queue.
-PLACE: Final = 16
+POSITION: Final = 16
 END: Final = 0xCE
 
 # The prefix holds type, channel and size. The overhead is the prefix plus the frame-end byte.

@@ -99,7 +99,7 @@ class HeaderVerdict:
     def __init__(self, verdict: int, rest: bytes, answer: bytes, diagnosis: str) -> None:
         self.verdict = verdict
         self.rest = rest
-        self.answer = answer
+        self.reply = answer
         self.diagnosis = diagnosis
 
 
@@ -144,10 +144,10 @@ class ClientHello:
         self.properties = properties
         self.mechanism: str = frame.mechanism
         self.response: bytes = long_string_bytes(frame.response)
-        self.connection_name = text_of(properties, "connection_name")
-        self.product = text_of(properties, "product")
-        self.version = text_of(properties, "version")
-        self.platform = text_of(properties, "platform")
+        self.connection_name = string_field(properties, "connection_name")
+        self.product = string_field(properties, "product")
+        self.version = string_field(properties, "version")
+        self.platform = string_field(properties, "platform")
         self.consumer_cancel_notify = capabilities.get("consumer_cancel_notify") is True
         self.connection_blocked = capabilities.get("connection.blocked") is True
         self.authentication_failure_close = capabilities.get("authentication_failure_close") is True
@@ -197,7 +197,7 @@ class Handshake:
             raise self.out_of_order(frame)
         hello = ClientHello(frame)
         if hello.mechanism not in self.offer.mechanisms:
-            raise blame(
+            raise attribute_to_method(
                 command_invalid(f"unknown authentication mechanism '{hello.mechanism}'"),
                 frame,
             )
@@ -232,7 +232,7 @@ class Handshake:
 
     def out_of_order(self, frame: Frame) -> ConnectionException:
         """Return the 504 error for a method that is not allowed in the current state."""
-        return blame(unexpected_method(self.state_name()), frame)
+        return attribute_to_method(unexpected_method(self.state_name()), frame)
 
     def state_name(self) -> str:
         """Return RabbitMQ's name for the current state."""
@@ -321,7 +321,7 @@ def login_refused(mechanism: str) -> ConnectionException:
     )
 
 
-def blame(error: ConnectionException, frame: Frame) -> ConnectionException:
+def attribute_to_method(error: ConnectionException, frame: Frame) -> ConnectionException:
     """Set the error's class and method ids to those of the offending frame, and return it."""
     error.class_id = frame.index >> 16
     error.method_id = frame.index & 0xFFFF
@@ -333,7 +333,7 @@ def long_string_bytes(long_string: str | None) -> bytes:
     return (long_string or "").encode(errors="surrogateescape")
 
 
-def text_of(table: FieldTable, key: str) -> str:
+def string_field(table: FieldTable, key: str) -> str:
     """Return a string field of a table, or "" if it is missing or has another type."""
     value = table.get(key)
     return value if isinstance(value, str) else ""

@@ -22,10 +22,10 @@ Piece = bytes | memoryview
 LARGE_BODY_BYTES: Final = 16_384
 # At this size, an outbox switches to a pooled buffer that is already large, because growing its own
 # buffer would copy the contents repeatedly.
-GROWN_FROM_BYTES: Final = 4_096
+POOL_THRESHOLD_BYTES: Final = 4_096
 # Limits of the shared buffer pool, which retains at most 8 MiB.
-GROWN_BUFFERS_MAX: Final = 16
-GROWN_BUFFER_MAX_BYTES: Final = 262_144
+POOLED_BUFFERS_MAX: Final = 16
+POOLED_BUFFER_BYTES_MAX: Final = 262_144
 
 
 @final
@@ -58,7 +58,7 @@ class Outbox:
         self._pieces.append(data)
         self._closed_size += len(data)
 
-    def grow(self) -> BytesWriter:
+    def switch_to_pooled_buffer(self) -> BytesWriter:
         """Move the contents of `small` to a pooled buffer, and return that buffer."""
         buffer = self._pool.pop() if self._pool else BytesWriter()
         buffer.write(self.small.getvalue())
@@ -77,7 +77,7 @@ class Outbox:
 
     def _return_to_pool(self, size: i64) -> None:
         self.uses_pooled_buffer = False
-        if size <= GROWN_BUFFER_MAX_BYTES and len(self._pool) < GROWN_BUFFERS_MAX:
+        if size <= POOLED_BUFFER_BYTES_MAX and len(self._pool) < POOLED_BUFFERS_MAX:
             self.small.truncate(0)
             self._pool.append(self.small)
 

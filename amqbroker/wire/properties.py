@@ -75,7 +75,7 @@ FLAGS: Final[dict[str, int]] = {
 }
 
 # The properties that are not short strings, and those that take a single byte.
-NOT_TEXT: Final = HEADERS | DELIVERY_MODE | PRIORITY | TIMESTAMP
+NOT_STRINGS: Final = HEADERS | DELIVERY_MODE | PRIORITY | TIMESTAMP
 ONE_OCTET: Final = DELIVERY_MODE | PRIORITY
 
 BODY_SIZE_AT: Final = 4
@@ -101,7 +101,7 @@ def check_properties(header: bytes) -> bool:
     flag: i64 = CONTENT_TYPE
     while flag >= CLUSTER_ID:
         if flags & flag != 0:
-            if flag & NOT_TEXT == 0:
+            if flag & NOT_STRINGS == 0:
                 if position >= size:
                     raise syntax_error("content properties are truncated")
                 position += 1 + i64(header[position])
@@ -188,7 +188,7 @@ def _offset_of(header: bytes, wanted: i64) -> i64:
 
 def _end_of(header: bytes, flag: i64, position: i64) -> i64:
     """Return the end offset of the property that starts at `position`."""
-    if flag & NOT_TEXT == 0:
+    if flag & NOT_STRINGS == 0:
         return position + 1 + i64(header[position])
     if flag & ONE_OCTET != 0:
         return position + 1
@@ -305,7 +305,7 @@ def decode_properties(header: bytes) -> FieldTable:
         if flags & flag == 0:
             continue
         end = _end_of(header, flag, position)
-        if flag & NOT_TEXT == 0:
+        if flag & NOT_STRINGS == 0:
             found[name] = header[position + 1 : end].decode(errors="replace")
         elif flag == HEADERS:
             found[name] = decode_checked_table(header, position)
@@ -353,7 +353,7 @@ def _encode_property(name: str, flag: int, value: object) -> bytes:
             return value.to_bytes(8, "big")
     if flag & ONE_OCTET and isinstance(value, int):
         return bytes([value])
-    if flag & NOT_TEXT == 0 and isinstance(value, str):
+    if flag & NOT_STRINGS == 0 and isinstance(value, str):
         return _short_string(value)
     raise TypeError(f"the message property {name} cannot be a {type(value).__name__}")
 

@@ -82,7 +82,7 @@ def read_replies(data: bytes) -> list[object]:
             content.message.header = data[start:position]
         elif content is not None and kind == frames.BODY:
             content.message.body = data[start:position]
-        elif kind == frames.PLACE:
+        elif kind == frames.POSITION:
             line_id = read_i64_be(data, start)
             index = read_i64_be(data, start + 8)
         position += 1

@@ -17,7 +17,7 @@ from mypy_extensions import i16, i32, i64
 
 from amqbroker.message import Message
 from amqbroker.wire import frames
-from amqbroker.wire.outbox import GROWN_FROM_BYTES, LARGE_BODY_BYTES, Outbox
+from amqbroker.wire.outbox import LARGE_BODY_BYTES, POOL_THRESHOLD_BYTES, Outbox
 
 # Templates for writing eight bytes as one 64-bit integer, which is faster than separate writes.
 # Callers OR in the channel and the size. METHOD_START covers a frame prefix and the high byte of
@@ -121,7 +121,7 @@ def write_return(
 def write_position(outbox: Outbox, channel: i64, line_id: i64, index: i64) -> None:
     """Write the queue position of the next message, which the client's node needs to settle it."""
     out = outbox.small
-    out.append(frames.PLACE)
+    out.append(frames.POSITION)
     write_i16_be(out, as_i16(channel))
     write_i32_be(out, 16)
     write_i64_be(out, line_id)
@@ -137,8 +137,8 @@ def write_content(
     The body is split at the peer's frame size limit. An empty body has no body frame.
     """
     out = outbox.small
-    if not outbox.uses_pooled_buffer and i64(len(out)) >= GROWN_FROM_BYTES:
-        out = outbox.grow()
+    if not outbox.uses_pooled_buffer and i64(len(out)) >= POOL_THRESHOLD_BYTES:
+        out = outbox.switch_to_pooled_buffer()
     channel_bits: i64 = channel << 32
     size: i64 = len(body)
     write_i64_be(out, END_AND_HEADER | channel_bits | i64(len(header)))

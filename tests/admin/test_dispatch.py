@@ -32,7 +32,7 @@ class OtherNodes:
 
     def __init__(self, home):
         self.node_id = home
-        self.life = 1
+        self.incarnation = 1
         self.other = None
         self.controls = False
         self.is_there = True
@@ -292,9 +292,9 @@ def test_a_node_that_starts_again_numbers_its_questions_anew():
 
     async def test():
         numbers = []
-        for life in (1, 2):
+        for incarnation in (1, 2):
             others, commands = OtherNodes("a"), Commands()
-            others.other, others.life = OtherNodes("b"), life
+            others.other, others.incarnation = OtherNodes("b"), life
             others.other.controls = True
             commands.add(On.CONTROLLER, add_user)
             CommandDispatcher(Runner(), commands, others)
@@ -302,7 +302,7 @@ def test_a_node_that_starts_again_numbers_its_questions_anew():
             await asyncio.sleep(0)
             numbers.append(Unpacker(others.other._calls[0].body).number())
             asked.cancel()
-        # An answer for the life before is no answer to any of them.
+        # An answer for the incarnation before is no answer to any of them.
         assert numbers[0] != numbers[1]
 
     asyncio.run(test())

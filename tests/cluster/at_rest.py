@@ -14,7 +14,7 @@ from amqbroker.cluster.replication.catch_up import CatchUp
 from amqbroker.cluster.replication.policies import ReplicaSpec, configured_replicas
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, ON_REMOTE_NODE
 from amqbroker.queues.discard import Discard
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.sessions.leader_changes import Claim
 from amqbroker.sessions.remote_sessions import RemoteCommand
 from amqbroker.store.ranges import merged
@@ -159,7 +159,7 @@ def check_accounts(cluster):
             if copy is not None:
                 written = len(copy.entries)
                 assert sum(line.log.live.values()) == written, f"{node.name}: {line.queue.name}"
-            is_copy = copy is not None and line.queue.role == ELSEWHERE
+            is_copy = copy is not None and line.queue.role == REMOTE_LEADER
             entries += copy.entries.values() if is_copy else line.ready.entries()
         for queue in broker.all_queues():
             entries += [] if queue.deduplication is None else queue.deduplication.entries()

@@ -6,7 +6,7 @@ from amqbroker.cluster.join import Identity
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.register import Member
 from amqbroker.node import Node
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from tests.semantics.transports import WALL_AT_ZERO, Broker, NodeBroker
 
 STEP_S = 0.05
@@ -192,7 +192,7 @@ class MemoryCluster(Broker):
         brokers = [node.node.broker for node in self.up()]
         return any(
             queue.placement is not None
-            and all(broker.queues_by_id[queue.id].role == ELSEWHERE for broker in brokers)
+            and all(broker.queues_by_id[queue.id].role == REMOTE_LEADER for broker in brokers)
             for queue in brokers[0].queues_by_id.values()
         )
 

@@ -5,7 +5,7 @@ from pamqp.commands import Basic, Exchange
 
 from amqbroker.cluster.links.packing import Unpacker, pack_integers
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.placement import ELSEWHERE, LEADER
+from amqbroker.queues.placement import LEADER, REMOTE_LEADER
 from tests.cluster import at_rest
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_mirrored import declared
@@ -128,7 +128,7 @@ def test_an_ack_counts_that_a_leader_ignored_before_it_led_again():
     cluster, ch, tag = consuming()
     cluster.late = {("b", "c")}
     broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "b")
-    cluster.until(lambda: queue(cluster, "b").role == ELSEWHERE)
+    cluster.until(lambda: queue(cluster, "b").role == REMOTE_LEADER)
     ch.ack(tag)
     cluster.advance(1.0)
     assert queue(cluster, "b").role == LEADER
@@ -145,7 +145,7 @@ def test_a_message_that_was_on_its_way_when_its_leader_led_again_comes_once():
     cluster.late = {("b", "c")}
     channel(cluster, "b").publish(b"late", key="q")
     broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "b")
-    cluster.until(lambda: queue(cluster, "b").role == ELSEWHERE)
+    cluster.until(lambda: queue(cluster, "b").role == REMOTE_LEADER)
     cluster.advance(1.0)
     assert queue(cluster, "b").role == LEADER
     cluster.late = set()
@@ -252,7 +252,7 @@ def test_a_message_that_is_given_back_during_a_handover_comes_back_once(is_heard
     for tag in tags:
         ch.nack(tag)
     others.handovers.move(queue(cluster, "a"), "a")
-    cluster.until(lambda: queue(cluster, "b").role == ELSEWHERE)
+    cluster.until(lambda: queue(cluster, "b").role == REMOTE_LEADER)
     if not is_heard:
         cluster.run()
     cluster.late = set()

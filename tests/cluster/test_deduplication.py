@@ -215,7 +215,7 @@ def test_a_mirror_has_the_id_of_an_unconfirmed_message_only_with_the_message(
     fail_over_with_a_stray_publish(cluster, **arguments)
     mirror = cluster.nodes["c"]
     if place == "segment":
-        attach(queue(cluster, "c").line, None).store(0)
+        attach(queue(cluster, "c").line, None).move_to_segments(0)
     cluster.until(
         lambda: queue(cluster, "c").leader == "a" and queue(cluster, "c").deduplication.count() == 0
     )

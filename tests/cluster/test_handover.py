@@ -4,7 +4,7 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_mirrored import declared
 from tests.cluster.test_sessions import broker, channel, queue
@@ -18,7 +18,7 @@ def test_another_node_leads_if_the_chosen_one_dies_meanwhile():
     cluster.administered.cluster.handovers.move(queue(cluster, "a"), "c")
     cluster.advance(0.2)
     # Nobody serves it before the mirrors have all messages.
-    assert (queue(cluster, "b").role, queue(cluster, "a").leader) == (ELSEWHERE, "b")
+    assert (queue(cluster, "b").role, queue(cluster, "a").leader) == (REMOTE_LEADER, "b")
     cluster.nodes["c"].stop()
     cluster.slow_disks = set()
     cluster.advance(2.0)
@@ -95,7 +95,7 @@ def test_a_client_of_the_controller_gets_a_message_though_the_leader_has_just_re
     ch = channel(cluster, "a")
     assert broker(cluster, "a").cluster.is_controller()
     broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "c")
-    cluster.until(lambda: queue(cluster, "b").role == ELSEWHERE)
+    cluster.until(lambda: queue(cluster, "b").role == REMOTE_LEADER)
     assert queue(cluster, "a").leader == "b"
     ch.send(Basic.Get(queue="q"))
     cluster.advance(2.0)

@@ -5,7 +5,7 @@ from pamqp import commands
 from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_deleted_queues import without_memory
 from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
@@ -150,7 +150,7 @@ def test_a_leader_that_hung_follows_the_next_one_and_its_clients_go_on(cluster):
     assert queue(cluster, "a").leader in "ac"
     cluster.hung.clear()
     cluster.advance(4.0)
-    assert queue(cluster, "b").role == ELSEWHERE
+    assert queue(cluster, "b").role == REMOTE_LEADER
     ch.send(Basic.Ack(first.method.delivery_tag))
     assert ch.expect_delivery(b"2", "t").method.redelivered
     ch.publish(b"3", key="q")

@@ -8,7 +8,7 @@ from __future__ import annotations
 from amqbroker.core.broker import Broker
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, ON_REMOTE_NODE, VOLATILE
 from amqbroker.queues.page_in import any_paged_out
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from tests.semantics.transports import NodeBroker
 
 
@@ -20,7 +20,7 @@ def check_accounts(broker: Broker) -> None:
     assert all(entry.outstanding for entry in held), "a message is held, and not marked"
     for line in broker.all_lines():
         copy = None if line.log is None else line.log.observer
-        is_copy = copy is not None and line.queue.role == ELSEWHERE
+        is_copy = copy is not None and line.queue.role == REMOTE_LEADER
         ready = line.ready.entries()
         entries += copy.entries.values() if is_copy else ready
         assert line.ready.count == len(ready) + line.ready.on_disk, line.queue.name
@@ -63,7 +63,7 @@ def _check_clients(broker: Broker) -> None:
         assert (user.connections, user.channels) == (0, 0), user.name
     for vhost in broker.vhosts.values():
         assert vhost.connections == 0, vhost.name
-    lenders = [*broker.internal_channels, *broker.lenders]
+    lenders = [*broker.internal_channels, *broker.external_holders]
     lent = [entry for lender in lenders for entry in lender.held()]
     for queue in broker.all_queues():
         assert not queue.consumers.all, queue.name

@@ -140,7 +140,7 @@ def test_an_exclusive_queue_goes_with_its_connection_and_with_no_channel(
     house: House, ch: Channel
 ) -> None:
     ch.declare_queue("q", exclusive=True)
-    exclusive = core(house.node).exclusive
+    exclusive = core(house.node).exclusive_queues
     assert exclusive == {house.core_client(ch.peer).id: {house.queue("q").id: house.queue("q")}}
     ch.close()
     assert "q" in house.vhost().queues

@@ -163,7 +163,7 @@ def test_a_dead_letter_behind_one_on_disk_keeps_no_old_file(house: House, ch: Ch
     press(house)
     broker = core(house.node)
     broker.memory.bytes_max = 1 << 30
-    broker.dead_letters.held_max = 5
+    broker.dead_letters.blocked_max = 5
     ch.publish(b"in memory", key="q", properties=PERSISTENT)
     tags.append(ch.must_get("q").tag)
     house.paused = True

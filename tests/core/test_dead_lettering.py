@@ -326,7 +326,7 @@ def test_with_too_much_refused_a_queue_holds_back(
     house: House, ch: Channel, count: int, size: int
 ) -> None:
     dead_letters = core(house.node).dead_letters
-    dead_letters.held_max, dead_letters.held_bytes_max = count, size
+    dead_letters.blocked_max, dead_letters.blocked_bytes_max = count, size
     narrow(house, ch, message_ttl=5_000)
     ch.fill("q", *[bytes(1000)] * 3, b"4", b"5", properties=PERSISTENT)
     reject_all(ch, "q", 3)

@@ -77,7 +77,9 @@ class CutHouse(House):
     def _start(self) -> None:
         self._disk = self.folder  # type: ignore[assignment]
         super()._start()
-        core(self.node).journal.old_files.sparse_divisor = self._draws.choice([1, SPARSE_DIVISOR])
+        core(self.node).journal.compaction_policy.sparse_divisor = self._draws.choice(
+            [1, SPARSE_DIVISOR]
+        )
         memory = core(self.node).memory
         memory.bytes_max = self._draws.choice([0, 0, 3_000, 20_000])
         memory.read_bytes = self._draws.choice([1, 300])

@@ -13,7 +13,7 @@ def findings(house):
     """The queues by what was found of them, and how many there are of each kind."""
     found = Findings(core(house.node))
     for queue in core(house.node).all_queues():
-        found.look(queue)
+        found.inspect(queue)
     rows = [dict(zip(COLUMNS, row, strict=True)) for row in found.rows()]
     counts = {row["kind"]: row["count"] for row in rows if not row["name"] and row["count"]}
     return {(row["kind"], row["name"]): row for row in rows if row["name"]}, counts

@@ -12,7 +12,7 @@ from amqbroker.management.errors import ManagementError
 from amqbroker.management.policies import set_policy
 from amqbroker.management.queue_settings import change_queue, pause_queue
 from amqbroker.management.session import Session
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_sessions import PERSISTENT
 from tests.semantics.conftest import Bench
@@ -84,7 +84,7 @@ def test_only_administrators_take_messages_of_a_paused_queue(bench):
     ch.fill("q", b"1", b"2")
     pause(bench)
     assert ch.get("q") is None
-    node = next(each for each in nodes(bench) if queue_on(each).role != ELSEWHERE)
+    node = next(each for each in nodes(bench) if queue_on(each).role != REMOTE_LEADER)
     session = Session(node.node.broker, node.node.broker.vhosts["/"])
     session.get("q")
     assert [entry.message.body for entry in session.fetched()] == [b"1"]

@@ -62,7 +62,10 @@ def test_operators_see_how_long_messages_wait(house: House, ch: Channel) -> None
     ch.publish(b"3", key="q")
     house.advance(20)
     ch.must_get("q")
-    assert (broker.turn.waits.seconds, sum(broker.turn.waits.counts)) == (20, 1)
+    assert (broker.turn.queueing_latency.seconds, sum(broker.turn.queueing_latency.counts)) == (
+        20,
+        1,
+    )
 
 
 def test_the_first_message_of_a_line_on_disk_is_the_oldest_that_waits() -> None:

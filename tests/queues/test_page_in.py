@@ -125,7 +125,7 @@ def delete_while_the_target_is_full(house: House, ch: Channel) -> None:
     tags = rejected(house, ch)
     limit: FieldTable = {"x-max-length": 5, "x-overflow": "reject-publish"}
     change_queue(core(house.node), "/", "dead", limit)
-    core(house.node).dead_letters.held_max = 10
+    core(house.node).dead_letters.blocked_max = 10
     reject_all_and_delete(house, ch, tags)
     assert core(house.node).memory.unloaded > 0
 
@@ -229,7 +229,7 @@ def test_one_that_waits_behind_those_on_disk_keeps_no_journal_file(
     tags = rejected(house, ch, {"x-dead-letter-routing-key": "full"})
     broker = core(house.node)
     broker.memory.bytes_max = 1 << 30
-    broker.dead_letters.held_max = 5
+    broker.dead_letters.blocked_max = 5
     ch.publish(b"in memory", key="q", properties=PERSISTENT)
     in_memory = ch.must_get("q").tag
     house.paused = True

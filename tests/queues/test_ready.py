@@ -63,7 +63,7 @@ class Pair:
         if self.model and order.random() < 0.7:
             index = self.model[order.randrange(min(3, len(self.model)))].index
         wanted = [entry for entry in self.model if entry.index == index]
-        found = self.ready.pick(index)
+        found = self.ready.take_by_index(index)
         if found is None:
             assert not wanted or (self.ready.paged and index >= self.ready.disk_next)
             return
@@ -185,8 +185,8 @@ def test_an_entry_is_found_as_soon_as_it_is_back() -> None:
         ready.append(make_entry(queue, index))
     taken = ready.take()
     ready.put_back([taken])
-    assert ready.pick(0) is taken
-    assert ready.pick(0) is None
+    assert ready.take_by_index(0) is taken
+    assert ready.take_by_index(0) is None
     assert [entry.index for entry in ready.entries()] == [1, 2]
 
 

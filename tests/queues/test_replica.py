@@ -35,7 +35,7 @@ class Mirror:
         self.copy = Replica(self.line)
         assert self.line.log is not None
         self.line.log.observer = self.copy
-        self.copy.begin([])
+        self.copy.start_replicating([])
         queue.step_down()
         self.copy.step_down([])
 
@@ -230,7 +230,7 @@ def test_a_queue_that_gets_mirrors_has_its_messages_in_the_copy() -> None:
     copy = Replica(mirror.line)
     assert mirror.line.log is not None
     mirror.line.log.observer = copy
-    copy.begin(held)
+    copy.start_replicating(held)
     mirror.copy = copy
     assert mirror.indexes() == [TERM, TERM + 1, TERM + 2]
     ch.ack(tag)
@@ -256,12 +256,12 @@ def test_a_message_that_comes_again_stays_in_the_journal() -> None:
     for index in range(10):
         mirror.put(index)
         assert mirror.copy.cost == mirror.copied_bytes()
-    mirror.copy.store(0)
+    mirror.copy.move_to_segments(0)
     mirror.house.advance(0.1)
     mirror.drop(1, 1)
     mirror.house.advance(0.1)
     mirror.put(1)
-    mirror.copy.store(0)
+    mirror.copy.move_to_segments(0)
     mirror.house.advance(0.1)
     assert sorted(mirror.copy.entries) == [1]
     assert mirror.copy.cost == mirror.copied_bytes()

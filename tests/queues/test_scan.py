@@ -128,7 +128,7 @@ def test_a_message_that_cannot_be_read_stays_and_is_reported():
     for name, data in list(house._disk.segments.items()):
         house._disk.segments[name] = type(data)(len(data))
     move = begin(house, "q", "other", headers={"customer": "b"})
-    while move.walk.unreadable < 2:
+    while move.scan.unreadable < 2:
         move.send_batch(1, 1)
         house.run()
     assert "2 messages are unreadable" in move.warning()

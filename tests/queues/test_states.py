@@ -181,7 +181,7 @@ def test_the_age_of_the_oldest_message_is_known_in_each_state(state):
             pass
         scene.house.advance(20)
     core(scene.house.node).now = scene.house.now
-    ages = {each: round(states.oldest_s(scene.queue, each)) for each in STATES}
+    ages = {each: round(states.oldest_age_s(scene.queue, each)) for each in STATES}
     old = [state, UNACKNOWLEDGED] if scene.others else [state]
     assert ages == {each: 60 * (each in old) for each in STATES}
 

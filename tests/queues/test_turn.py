@@ -24,8 +24,8 @@ def test_whoever_has_something_to_do_is_listed_once(house: House, ch: Channel) -
     house.hand_over()
     broker = core(house.node)
     assert [queue.name for queue in broker.turn.queues] == ["q"]
-    assert [channel.number for channel in broker.confirming] == [ch.number]
+    assert [channel.number for channel in broker.channels_to_confirm] == [ch.number]
     assert broker.outputs == [house.core_client(ch.peer)]
     house.paused = False
     house.run()
-    assert (broker.turn.queues, broker.confirming, broker.outputs) == ([], [], [])
+    assert (broker.turn.queues, broker.channels_to_confirm, broker.outputs) == ([], [], [])

@@ -379,7 +379,7 @@ class NodeBroker(Broker):
         self.node.fire_timers(self.now)
         for connection_id in self.node.take_silent_connections():
             heard_at = self._connections[connection_id].heard_at
-            self.node.client_last_heard(connection_id, self.now - heard_at, self.now)
+            self.node.report_client_idle_time(connection_id, self.now - heard_at, self.now)
 
     def advance(self, seconds: float) -> None:
         """Advance the clock, running the node at each timer deadline."""

@@ -92,7 +92,7 @@ def test_an_operator_who_closes_a_waiting_connection_discards_its_input(bench):
     (ch,) = publishers(bench, 1, 10)
     client_of(bench, ch).force_close("enough")
     bench.advance(1.0)
-    assert bench.node.node.broker.over_limit == []
+    assert bench.node.node.broker.throttled_clients == []
     clear_user_limits(bench.administered, "guest")
     bench.advance(1.0)
     assert ready(bench) == 0

@@ -104,7 +104,7 @@ def test_the_age_of_the_oldest_message_and_how_long_messages_waited(house, ch):
         sample(house)
     assert column(house, QUEUES, "oldest_message_s") == 2 * SAMPLE_S
     ch.must_get("q", no_ack=True)
-    waits = core(house.node).turn.waits
+    waits = core(house.node).turn.queueing_latency
     assert waits.seconds == 3 * SAMPLE_S
     ch.fill("q", b"2")
     house.advance(4.0)
@@ -138,7 +138,7 @@ def test_the_figures_of_the_first_sample_of_a_minute_are_kept_for_long(house, ch
         sample(house)
         if not known or known[-1][0] != turn.sample_number // SAMPLES_PER_MINUTE:
             known.append((turn.sample_number // SAMPLES_PER_MINUTE, house.queue("q").ready_count()))
-    assert [(minute, turn.minutes.at(minute, READY)) for minute, _ in known] == known
+    assert [(minute, turn.minute_history.at(minute, READY)) for minute, _ in known] == known
     assert turn.minute == known[-1][0]
 
 

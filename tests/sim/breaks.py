@@ -14,7 +14,7 @@ from amqbroker.cluster.membership import election, in_sync
 from amqbroker.cluster.replication import leader, mirror, placement, publish_numbers
 from amqbroker.queues import deduplication, groups, limits, replica
 from amqbroker.queues.idle_timeout import IdleTimeout
-from amqbroker.queues.placement import ELSEWHERE, LEADER, Placement
+from amqbroker.queues.placement import LEADER, REMOTE_LEADER, Placement
 from amqbroker.sessions import transactions
 from tests.sim import members, messages, mixed
 from tests.sim.scripted import SCRIPTED
@@ -76,7 +76,7 @@ def _leader_twice(patch):
             return
         queue.role = LEADER
         for line in queue.lines():
-            replica.attach(line, None).begin([])
+            replica.attach(line, None).start_replicating([])
         self._led.lead(queue, placement)
 
     patch(failover.Failover, "queue_recovered", lead_on)
@@ -298,7 +298,7 @@ def _lead_without_ids(patch):
     note = deduplication.DeduplicationCache.record
 
     def note_own(self, message, priority, index):
-        if self._queue.role != ELSEWHERE:
+        if self._queue.role != REMOTE_LEADER:
             note(self, message, priority, index)
 
     patch(deduplication.DeduplicationCache, "record", note_own)

@@ -117,7 +117,7 @@ def test_what_is_appended_between_two_batches_is_one_write_and_one_record() -> N
     store.move(store.put(1))
     store.move(store.put(2, transient=True))
     store.move(store.put(3))
-    assert len(store.journal.segments.parts) == 1
+    assert len(store.journal.segments.records) == 1
     batch = store.commit()
     assert batch is not None
     assert [(write.name, write.sync) for write in batch.segments] == [(segment_name(1, 1), True)]

@@ -286,7 +286,7 @@ def test_deliveries_are_counted_and_traced(ch: Channel, lender: Lender, house: H
     ch.fill("q", b"1")
     house.advance(3)
     lender.open().start_expiry(10)
-    assert core(house.node).turn.waits.seconds == 3
+    assert core(house.node).turn.queueing_latency.seconds == 3
     assert ch.get_bodies("copies") == [b"1"]
     lender.settle("a", 1, ACK)
     for traffic in (house.queue("q").traffic, house.vhost().traffic):

@@ -49,7 +49,7 @@ def test_messages_keep_their_order(ch: Channel, house: House) -> None:
     carry_out(house, move, 2)
     carry_out(house, move)
     move.end()
-    assert (move.moved, core(house.node).lenders) == (3, [])
+    assert (move.moved, core(house.node).external_holders) == (3, [])
     assert ch.get_bodies("other") == [b"1", b"2", b"3"]
     assert ch.get_bodies("q") == []
 
@@ -64,7 +64,7 @@ def test_a_moved_message_is_counted_and_keeps_its_secrets(ch: Channel, house: Ho
     carry_out(house, move)
     move.end()
     assert ch.must_get("other", no_ack=True).properties.headers == {"h": 1}
-    assert core(house.node).turn.waits.seconds == 3
+    assert core(house.node).turn.queueing_latency.seconds == 3
     for traffic in (house.queue("q").traffic, house.vhost().traffic):
         assert (traffic.gets, traffic.acknowledged) == (1, 1)
 

@@ -95,7 +95,7 @@ def test_0_9_is_accepted_as_0_9_1() -> None:
 def test_anything_else_is_answered_with_our_header(octets: bytes, diagnosis: str) -> None:
     handshake = make()
     verdict = handshake.receive_header(octets)
-    assert (verdict.verdict, verdict.answer) == (REFUSED, b"AMQP\x00\x00\x09\x01")
+    assert (verdict.verdict, verdict.reply) == (REFUSED, b"AMQP\x00\x00\x09\x01")
     assert re.search(diagnosis, verdict.diagnosis)
 
 

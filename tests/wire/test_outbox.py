@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from librt.strings import BytesWriter
 
 from amqbroker.message import Message
-from amqbroker.wire.outbox import GROWN_FROM_BYTES, Outbox
+from amqbroker.wire.outbox import POOL_THRESHOLD_BYTES, Outbox
 from amqbroker.wire.writer import deliver_prefix, write_deliver
 
 
@@ -19,7 +19,7 @@ def test_a_new_outbox_is_empty() -> None:
 
 # Short, or so long that the buffer has to grow.
 writes = st.binary(min_size=1, max_size=9).flatmap(
-    lambda octets: st.sampled_from((octets, octets * GROWN_FROM_BYTES))
+    lambda octets: st.sampled_from((octets, octets * POOL_THRESHOLD_BYTES))
 )
 
 

@@ -28,7 +28,7 @@ from amqbroker.auth.passwords import SALT_SIZE, hash_password
 from amqbroker.auth.sasl import Credentials
 from amqbroker.core.broker import Broker
 from amqbroker.management import feature_flags, parameters, policies, users, vhosts
-from amqbroker.management.access_listing import PERMISSIONS, RULE_KINDS, Item
+from amqbroker.management.access_listing import ACCESS_KINDS, PERMISSIONS, Item
 from amqbroker.server.authentication import authenticate
 from amqbroker.server.runner import Runner
 
@@ -53,7 +53,7 @@ class AccessCommands:
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
         self._commands = commands
-        for kind in RULE_KINDS:
+        for kind in ACCESS_KINDS:
             add_list(commands, runner, On.NAMED_NODE, kind)
         commands.add(On.NAMED_NODE, self.list_user_permissions)
         commands.add(On.NAMED_NODE, self.list_user_topic_permissions)

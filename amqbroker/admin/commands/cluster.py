@@ -27,7 +27,7 @@ from amqbroker.cluster.replication.critical_queues import (
 from amqbroker.core.apply_definitions import apply_definition
 from amqbroker.core.broker import Broker
 from amqbroker.queues.arguments import queue_type
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.server.cluster.coordination import Coordination
 from amqbroker.server.runner import Runner
@@ -274,7 +274,9 @@ def _is_mirrored_here(queue: Queue, gateway: ClusterGateway) -> bool:
     """Return whether this node has a replica of the queue but is not its leader."""
     placement = queue.placement
     return (
-        placement is not None and queue.role == ELSEWHERE and gateway.node_id in placement.replicas
+        placement is not None
+        and queue.role == REMOTE_LEADER
+        and gateway.node_id in placement.replicas
     )
 
 

@@ -50,7 +50,7 @@ class DiagnosticCommands:
             broker, is_unreplicated if await self._should_report_unreplicated() else None
         )
         for index, queue in enumerate(queues):
-            found.look(queue)
+            found.inspect(queue)
             if index % ITEMS_PER_SLICE == ITEMS_PER_SLICE - 1:
                 await anyio.lowlevel.checkpoint()
         return Rows(list(findings.COLUMNS), iter(found.rows()))

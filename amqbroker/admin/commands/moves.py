@@ -29,7 +29,7 @@ from amqbroker.management.session import queue_full_text, why_down
 from amqbroker.management.users import find_user
 from amqbroker.management.values import field_value_error
 from amqbroker.queues.limits import REFUSED as NOT_TAKEN
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.server.runner import Runner
 from amqbroker.sessions.access import locked_error
 from amqbroker.transfer.moves import SKIPPED_MAX, InFlightMessage, Move
@@ -184,7 +184,7 @@ class MoveCommands:
         selection = _selection(dict(request.where))
         if queue.owner != 0:
             raise refused_error(locked_error(name, vhost.name))
-        if queue.role == ELSEWHERE:
+        if queue.role == REMOTE_LEADER:
             raise ManagementError(REFUSED, leader_changed_text(name))
         queue.catch_up()
         move = Move(broker, vhost, queue, target, selection, user)

@@ -19,7 +19,7 @@ from amqbroker.management.actions import find_queue
 from amqbroker.management.state_columns import TOTALS
 from amqbroker.management.statistics import COUNTER_INDEXES, LENGTHS, UNACKED, samples, totals_of
 from amqbroker.queues.discard import REASONS
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.server.runner import Runner
 from amqbroker.sessions.sampling import MINUTE_SAMPLES_MAX, SAMPLES_PER_HOUR, Sampling
 from amqbroker.traffic import CHURN_COUNTERS, SAMPLE_S, History
@@ -146,7 +146,7 @@ def _minutes(broker: Broker, count: int) -> Result:
     found: Result = {"at_ms": minute * 60_000}
     for name, indexes in SERIES.items():
         found[name] = samples(
-            broker.turn.minutes, minute, indexes, min(count + 1, MINUTE_SAMPLES_MAX)
+            broker.turn.minute_history, minute, indexes, min(count + 1, MINUTE_SAMPLES_MAX)
         )
     return found
 
@@ -156,7 +156,7 @@ async def _count_objects(broker: Broker) -> Result:
     led = consumers = ready = unacked = behind = 0
     queues = [queue for vhost in broker.vhosts.values() for queue in vhost.queues.values()]
     for index, queue in enumerate(queues, 1):
-        if queue.role != ELSEWHERE:
+        if queue.role != REMOTE_LEADER:
             led += 1
             consumers += len(queue.consumers.all)
             ready += queue.ready_count()

@@ -20,7 +20,7 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import CommitPart, Committer
 from amqbroker.message import Message
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules import NO_LIMIT, REJECT_PUBLISH
 from amqbroker.releases import release_of
@@ -83,7 +83,7 @@ class CapacityChecks:
         checks.
         """
         rules = queue.rules
-        if queue.role != ELSEWHERE or rules.overflow != REJECT_PUBLISH:
+        if queue.role != REMOTE_LEADER or rules.overflow != REJECT_PUBLISH:
             return False
         if rules.max_length == NO_LIMIT and rules.max_length_bytes == NO_LIMIT:
             return False

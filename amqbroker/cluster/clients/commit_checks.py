@@ -21,7 +21,7 @@ from amqbroker.config.model import MESSAGE_SIZE_BYTES_CAP
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import CommitPart, Committer
 from amqbroker.message import Message
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.commit_checks import can_accept_all, exempt_from_timeout
 from amqbroker.sessions.remote_sessions import term_of
@@ -129,7 +129,7 @@ class CommitChecks:
             term = unpacker.number()
             tags.extend(_read_tags(unpacker, channel))
             messages = _read_messages(unpacker)
-            if queue is None or queue.role == ELSEWHERE or term_of(queue) != term:
+            if queue is None or queue.role == REMOTE_LEADER or term_of(queue) != term:
                 return UNDECIDED
             if not can_accept_all(queue, messages):
                 return QUEUE_FULL

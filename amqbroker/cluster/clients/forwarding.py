@@ -32,7 +32,7 @@ from amqbroker.core.cluster_api import Publisher
 from amqbroker.message import Message
 from amqbroker.queues.dead_letters import has_bcc
 from amqbroker.queues.limits import REFUSED
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.wire.properties import EXPIRATION, HEADERS, flags_of
 
@@ -194,7 +194,7 @@ class Forwarding(ReplicaCountListener):
         self._needs_resend = False
         for node, buffer in self._buffers.items():
             for pending in buffer.pending:
-                if pending.publisher is None and pending.queue.role != ELSEWHERE:
+                if pending.publisher is None and pending.queue.role != REMOTE_LEADER:
                     continue
                 if not pending.is_refused and not self.can_have_leader(pending.queue):
                     pending.is_refused = True
@@ -290,7 +290,7 @@ class Forwarding(ReplicaCountListener):
 
     def _accepts_publishes(self, queue: Queue) -> bool:
         """Return whether this node accepts publishes for the queue."""
-        if queue.role != ELSEWHERE:
+        if queue.role != REMOTE_LEADER:
             return queue.leader == self._nodes.own_id
         led = self._led.queues.get(queue.id)
         return led is not None and led.is_starting
@@ -410,7 +410,7 @@ class Forwarding(ReplicaCountListener):
         self._led.number = number
         limits_were_checked = queue.turn.limits_checked
         queue.turn.limits_checked = flags & CAPACITY_CHECKED != 0
-        if queue.role == ELSEWHERE:
+        if queue.role == REMOTE_LEADER:
             # The queue is not being served yet, because claims are still outstanding.
             assert led is not None, queue.name
             position = led.store(message)
@@ -420,7 +420,7 @@ class Forwarding(ReplicaCountListener):
             position = queue.admit(message)
         else:
             position = queue.publish(message, publisher)
-        if position != REFUSED and flags & RESENT != 0 and queue.role != ELSEWHERE:
+        if position != REFUSED and flags & RESENT != 0 and queue.role != REMOTE_LEADER:
             queue.mark_redelivered(message)
         queue.turn.limits_checked = limits_were_checked
         self._led.source = 0

@@ -119,7 +119,7 @@ class Reservations:
         if reservation is None:
             reservation = Reservation()
             self._by_node[node] = reservation
-            self._broker.lenders.append(reservation)
+            self._broker.external_holders.append(reservation)
         reservation.expires_at = self._broker.now + RESERVATION_TIMEOUT_S
         for proxy in proxies:
             for channel in proxy.channels.values():
@@ -164,7 +164,7 @@ class Reservations:
         if reservation is None:
             return
         broker = self._broker
-        broker.lenders.remove(reservation)
+        broker.external_holders.remove(reservation)
         for placeholder in reservation.placeholders.values():
             queue = placeholder.queue
             if not queue.deleted:

@@ -15,7 +15,7 @@ from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
-from amqbroker.queues.placement import ELSEWHERE
+from amqbroker.queues.placement import REMOTE_LEADER
 
 # The interval for recounting queues, which takes about a microsecond per queue.
 RECOUNT_INTERVAL_S: Final = 1.0
@@ -145,7 +145,7 @@ class StatusExchange:
         if self._broker.now - self._counted_at >= RECOUNT_INTERVAL_S:
             self._counted_at = self._broker.now
             queues = self._broker.queues_by_id.values()
-            self._leader_count = sum(queue.role != ELSEWHERE for queue in queues)
+            self._leader_count = sum(queue.role != REMOTE_LEADER for queue in queues)
             self._under_replicated_count = under_replicated
         status.leader_count = self._leader_count
         status.under_replicated_count = self._under_replicated_count

@@ -76,7 +76,7 @@ class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
             raise
         self._socket = sock
         if self._is_aborted:
-            self.cut()
+            self.abort()
         return sock
 
     def spawn(self, func: Callable[..., None], *args: object, **kwargs: object) -> Any:
@@ -90,7 +90,7 @@ class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
 
         return super().spawn(run)
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Shut down the connection, or make it fail if it is still being established."""
         self._is_aborted = True
         if self._socket is not None:
@@ -156,11 +156,11 @@ class Session:
         except TimeoutError:
             pass
         finally:
-            self._handler.cut()
+            self._handler.abort()
 
     def abort(self) -> None:
         """Abort the session without notifying the server. Its threads exit in the background."""
-        self._handler.cut()
+        self._handler.abort()
         self._loop.run_in_executor(None, self._stop)
 
     def _stop(self) -> None:

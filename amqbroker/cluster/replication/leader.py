@@ -223,7 +223,7 @@ class QueueLeader(Replicator):
         else:
             ranges.append((int(first), int(last)))
 
-    def returned(self, line: Line, entry: QueueEntry) -> None:
+    def requeued(self, line: Line, entry: QueueEntry) -> None:
         """Send the mirrors the delivery count of a requeued message."""
         queue_id = self.queue.id
         data = pack_integers(queue_id, line.id - queue_id, entry.index, entry.deliveries)

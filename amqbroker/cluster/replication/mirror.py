@@ -22,7 +22,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.queues.deduplication import DeduplicationCache
 from amqbroker.queues.holes import HoleReader
 from amqbroker.queues.line import Line
-from amqbroker.queues.placement import ELSEWHERE, Placement
+from amqbroker.queues.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replica import NO_INDEX, Replica, attach
 
@@ -301,7 +301,7 @@ class MirroredQueues:
         for queue in list(self._lost.values()):
             placement = queue.placement
             if (
-                queue.role != ELSEWHERE
+                queue.role != REMOTE_LEADER
                 or placement is None
                 or self._nodes.own_id not in placement.in_sync
             ):
