@@ -294,7 +294,7 @@ def test_a_node_that_starts_again_numbers_its_questions_anew():
         numbers = []
         for incarnation in (1, 2):
             others, commands = OtherNodes("a"), Commands()
-            others.other, others.incarnation = OtherNodes("b"), life
+            others.other, others.incarnation = OtherNodes("b"), incarnation
             others.other.controls = True
             commands.add(On.CONTROLLER, add_user)
             CommandDispatcher(Runner(), commands, others)
@@ -302,7 +302,7 @@ def test_a_node_that_starts_again_numbers_its_questions_anew():
             await asyncio.sleep(0)
             numbers.append(Unpacker(others.other._calls[0].body).number())
             asked.cancel()
-        # An answer for the incarnation before is no answer to any of them.
+        # A reply to the previous incarnation matches none of these requests.
         assert numbers[0] != numbers[1]
 
     asyncio.run(test())
