@@ -135,6 +135,7 @@ class MessageGroups(WaitingMessages):
         "_released",
         "_released_indexes",
         "_slot_holders",
+        "_vacated",
         "expiring",
         "header",
         "is_head_deliverable",
@@ -158,6 +159,8 @@ class MessageGroups(WaitingMessages):
         self._slot_holders: dict[int, MessageGroup] = {}
         self._released: dict[int, MessageGroup] = {}
         self._released_indexes: list[int] = []
+        # The group of each released message that was dropped since the last `sweep`.
+        self._vacated: list[MessageGroup] = []
         # The most recently parsed key, and the index of its message.
         self._head_key = NO_KEY
         self._head_index: i64 = -1
@@ -280,14 +283,18 @@ class MessageGroups(WaitingMessages):
         if group is not None:
             group.in_flight -= 1
             self._fill_slots(group, 1)
-        if not self.is_head_deliverable or entry.index in self._released:
+        vacated = self._remove_released(entry.index)
+        if vacated is not None:
+            self._vacated.append(vacated)
+        if not self.is_head_deliverable or vacated is not None:
             self._queue.wake()
 
     def sweep(self) -> i64:
         """Release successors for the released messages that left the ready list without taking a
         slot. Return the number of such messages.
         """
-        replaced: i64 = 0
+        # Find them all first: a released successor moves the head of the ready list back.
+        vacated = self._vacated
         while self._released_indexes:
             index = self._released_indexes[0]
             if index in self._released and not self._has_left_ready_list(index):
@@ -295,9 +302,13 @@ class MessageGroups(WaitingMessages):
             heapq.heappop(self._released_indexes)
             group = self._remove_released(index)
             if group is not None:
-                self._fill_slots(group, 1)
-                replaced += 1
-        return replaced
+                vacated.append(group)
+        if not vacated:
+            return 0
+        self._vacated = []
+        for each in vacated:
+            self._fill_slots(each, 1)
+        return len(vacated)
 
     def limit_changed(self) -> None:
         """Release more messages of each key if the limit was raised."""
@@ -388,7 +399,9 @@ class MessageGroups(WaitingMessages):
         return group
 
     def _remove_if_idle(self, group: MessageGroup) -> None:
-        if group.in_flight == 0 and group.released == 0 and group.blocked is None:
+        is_idle = group.in_flight == 0 and group.released == 0 and group.blocked is None
+        # A vacated group may have been removed, and its key reused, before the sweep.
+        if is_idle and self._by_key.get(group.key) is group:
             del self._by_key[group.key]
 
     # Blocked messages.
@@ -471,4 +484,5 @@ class MessageGroups(WaitingMessages):
         self._slot_holders = {}
         self._released = {}
         self._released_indexes = []
+        self._vacated = []
         self._head_index = -1

@@ -28,7 +28,10 @@ DELETED_WHILE_LOADING = 2000157
 LETTERS_IN_A_BATCH = 6000722
 # A dead letter becomes the head of a queue with priorities before the old head expires.
 LETTER_BEFORE_EXPIRY = 6001280
+# Requeued messages of two groups expire in one pass, and both groups must be unblocked.
+EXPIRE_TOGETHER = 12000031
 RARE_CASES = [
+    EXPIRE_TOGETHER,
     LETTER_BEFORE_EXPIRY,
     LETTERS_IN_A_BATCH,
     DELETED_WHILE_LOADING,

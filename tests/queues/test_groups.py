@@ -666,3 +666,18 @@ def test_a_group_keeps_its_limit_after_the_groups_were_reset(house, ch):
     house.queue("q").groups.release_entries()
     assert ch.must_get("q").body == b"a1"
     assert ch.get("q") is None
+
+
+def test_requeued_messages_that_expire_together_unblock_all_their_groups(house, ch):
+    declare(ch)
+    for body, expiration in [(b"a1", "100"), (b"a2", None), (b"b1", "100"), (b"b2", None)]:
+        properties = Basic.Properties(headers={"customer": chr(body[0])}, expiration=expiration)
+        ch.publish(body, key="q", properties=properties)
+    worker = house.channel()
+    worker.consume("q")
+    assert sorted(bodies(worker)) == [b"a1", b"b1"]
+    house.advance(0.2)
+    worker.close()
+    house.advance(0.1)
+    found = core(house.node).vhosts["/"].queues["q"]
+    assert (found.groups.blocked_count, found.ready_count()) == (0, 2)
