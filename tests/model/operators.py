@@ -186,9 +186,12 @@ def move(run):
     if target and any(bodies.count(message.content.body) > 1 for message in meant):
         return  # two copies of a message in one queue could not be told apart
     homes = {message: target or _home(run, queue, message) for message in meant}
+    has_limit = min(queue.rules.max_length, queue.rules.max_bytes) < rules.UNLIMITED
+    is_crowded = queue.rules.refuses or (has_limit and run.model.pages)
     for home in filter(None, homes.values()):
-        # A move from disk takes several turns, and dead letters may return between them.
-        comes_back = queue.rules.refuses and home.rules.dead_letters_to == queue.name
+        # A move from disk takes several turns. Dead letters that return between them may be
+        # refused, or push out messages that have yet to be moved.
+        comes_back = is_crowded and home.rules.dead_letters_to == queue.name
         if home.depends_on_turns() or (home.takers() and home.rules.max_priority) or comes_back:
             count = 1
     plan = [(message, home) for message, home in homes.items() if home][: count or None]
