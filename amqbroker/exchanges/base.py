@@ -27,8 +27,8 @@ Table = dict[str, object]
 QUEUE: Final = 0
 EXCHANGE: Final = 1
 
-# `freeze` treats all values nested deeper than this as equal, so that a peer cannot overflow the
-# stack.
+# Maximum nesting depth to which binding arguments are compared. The limit prevents a peer from
+# overflowing the stack.
 NESTING_MAX: Final = 64
 
 
@@ -60,7 +60,7 @@ class Destination:
 
 @final
 class Binding:
-    """A binding of a source exchange. `serial` orders the exchange's bindings by creation."""
+    """A binding from an exchange to a destination. `serial` increases with each new binding."""
 
     __slots__ = ("arguments", "destination", "key", "serial")
 
@@ -86,7 +86,7 @@ def freeze(value: object, depth: i64 = 0) -> object:
     if isinstance(value, int):
         return value
     if isinstance(value, float):
-        # NaN is not equal to itself, so a binding that contains it could never be found again.
+        # Replace NaN, which is not equal to itself, so that its binding can be looked up again.
         return ("float", value if value == value else "nan")
     if isinstance(value, (bytes, bytearray)):
         try:
@@ -116,30 +116,30 @@ def binding_identity(key: str, arguments: Table) -> object:
 class Bucket:
     """A group of bindings that match the same messages, in creation order."""
 
-    __slots__ = ("_targets", "bindings")
+    __slots__ = ("_cached_destinations", "bindings")
 
     def __init__(self) -> None:
         self.bindings: dict[int, Binding] = {}
-        self._targets: list[Destination] | None = None
+        self._cached_destinations: list[Destination] | None = None
 
     def add(self, binding: Binding) -> None:
         """Add a binding, which must be newer than all others in the bucket."""
         self.bindings[binding.serial] = binding
-        self._targets = None
+        self._cached_destinations = None
 
     def remove(self, binding: Binding) -> None:
         """Remove a binding, which must be in the bucket."""
         del self.bindings[binding.serial]
-        self._targets = None
+        self._cached_destinations = None
 
     def destinations(self) -> list[Destination]:
         """Return a new list of the distinct destinations, in binding order."""
-        if self._targets is None:
+        if self._cached_destinations is None:
             distinct: dict[Destination, None] = {}
             for binding in self.bindings.values():
                 distinct[binding.destination] = None
-            self._targets = list(distinct)
-        return self._targets.copy()
+            self._cached_destinations = list(distinct)
+        return self._cached_destinations.copy()
 
 
 def merge(buckets: list[Bucket]) -> list[Destination]:
@@ -155,7 +155,7 @@ def merge(buckets: list[Bucket]) -> list[Destination]:
 
 
 def in_order(found: dict[int, Binding]) -> list[Destination]:
-    """Return the distinct destinations of bindings keyed by serial number, in binding order."""
+    """Return the distinct destinations of `found` (bindings by serial), in binding order."""
     distinct: dict[Destination, None] = {}
     for serial in sorted(found):
         distinct[found[serial].destination] = None
@@ -165,12 +165,13 @@ def in_order(found: dict[int, Binding]) -> list[Destination]:
 class Exchange:
     """An exchange's definition and bindings. Subclasses implement the routing."""
 
-    # Whether routing depends on a message's headers or properties. If so, routes cannot be cached
-    # by exchange and routing key.
+    # Whether routing depends on a message's headers or properties. Such routes cannot be cached by
+    # exchange and routing key.
     needs_headers: bool = False
     # The message property whose value `route_all` needs, or "" if it needs none.
     needs_property: str = ""
-    # The arguments that this exchange type interprets. A redeclaration must match them.
+    # Names of the arguments specific to this exchange type. A redeclaration must not change their
+    # values.
     type_arguments: tuple[str, ...] = ()
     # Whether messages can be delayed before routing (delayed.py).
     delays: bool = False
@@ -193,7 +194,7 @@ class Exchange:
         # The alternate exchange, which receives unroutable messages. A policy can also set it.
         alternate = arguments.get("alternate-exchange")
         self.alternate = alternate if isinstance(alternate, str) else None
-        # The number of partition queues created with this exchange, and their arguments.
+        # The number of partition queues that are created with this exchange.
         self.partitions = 0
         self.partition_arguments: Table = {}
         self._by_destination: dict[Destination, dict[object, Binding]] = {}
@@ -294,7 +295,7 @@ class Exchange:
         return None if by_identity is None else by_identity.get(binding_identity(key, arguments))
 
     def has_bindings(self) -> bool:
-        """Return whether this exchange is the source of any binding (if-unused, auto-delete)."""
+        """Return whether this exchange is the source of any binding."""
         return len(self._by_destination) > 0
 
     def _validate(self, key: str, arguments: Table) -> None:

@@ -44,7 +44,7 @@ HASH_HEADER: Final = "hash-header"
 HASH_PROPERTY: Final = "hash-property"
 PROPERTIES: Final = ("correlation_id", "message_id", "timestamp")
 
-# An amqbroker extension: queues that are created with the exchange (core/partitions.py).
+# Exchange arguments that create partition queues with the exchange (an amqbroker extension).
 PARTITIONS: Final = "x-partitions"
 PARTITION_ARGUMENTS: Final = "x-partition-arguments"
 PARTITIONS_MAX: Final = 1000
@@ -56,7 +56,7 @@ RANGE: Final = 4_294_967_296.0
 
 @final
 class _Member:
-    """A destination with its total weight and the 64-bit seed of its scores (`high`, `low`)."""
+    """A destination with its total weight. `high` and `low` are the halves of its hash seed."""
 
     __slots__ = ("destination", "high", "low", "scale", "weight")
 
@@ -84,7 +84,7 @@ class _Member:
         return -math.log((float(uniform) + 0.5) / RANGE) * self.scale
 
     def precedes(self, other: _Member) -> bool:
-        """Return whether this member wins a tie. The result does not depend on binding order."""
+        """Return whether this member wins over `other` when their scores are equal."""
         if self.high != other.high:
             return self.high < other.high
         return self.low < other.low
@@ -92,7 +92,7 @@ class _Member:
 
 @final
 class ConsistentHashExchange(Exchange):
-    """Routes to one destination by a hash."""
+    """An exchange that routes each message to one destination by consistent hashing."""
 
     def __init__(
         self,
@@ -104,20 +104,20 @@ class ConsistentHashExchange(Exchange):
         arguments: Table,
     ) -> None:
         super().__init__(name, type_name, durable, auto_delete, internal, arguments)
-        self._header = _string_argument(arguments, HASH_HEADER)
+        self._hash_header_name = _string_argument(arguments, HASH_HEADER)
         hash_property = _string_argument(arguments, HASH_PROPERTY)
         if hash_property is not None:
-            if self._header is not None:
+            if self._hash_header_name is not None:
                 raise precondition_failed("hash-header and hash-property are mutually exclusive")
             if hash_property not in PROPERTIES:
                 raise precondition_failed(f"Unsupported property: {hash_property}")
             self.needs_property = hash_property
-        self.needs_headers = self._header is not None or hash_property is not None
+        self.needs_headers = self._hash_header_name is not None or hash_property is not None
         self.type_arguments = (HASH_HEADER, HASH_PROPERTY, PARTITIONS, PARTITION_ARGUMENTS)
-        self.partitions = _partitions(arguments)
+        self.partitions = _parse_partition_count(arguments)
         self.partition_arguments = _partition_arguments(arguments)
         self._members: dict[Destination, _Member] = {}
-        self._owners: dict[int, Destination] = {}  # cache, keyed by slot
+        self._slot_owners: dict[int, Destination] = {}  # cached destination of each hash slot
 
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
         return self.route_all([routing_key], headers, None)
@@ -128,15 +128,15 @@ class ConsistentHashExchange(Exchange):
         if not self._members:
             return []
         hashed: str | None = routing_keys[0]
-        if self._header is not None:
-            hashed = None if headers is None else _header_text(headers.get(self._header))
+        if self._hash_header_name is not None:
+            hashed = None if headers is None else _header_text(headers.get(self._hash_header_name))
         elif self.needs_property:
             hashed = property_text
         slot: i64 = 0 if hashed is None else hash_text(hashed) % SLOTS
-        owner = self._owners.get(slot)
+        owner = self._slot_owners.get(slot)
         if owner is None:
             owner = self._find_owner(slot)
-            self._owners[slot] = owner
+            self._slot_owners[slot] = owner
         return [owner]
 
     def _find_owner(self, slot: i64) -> Destination:
@@ -152,7 +152,7 @@ class ConsistentHashExchange(Exchange):
         return best.destination
 
     def _validate(self, key: str, arguments: Table) -> None:
-        if _weight(key) < 1:
+        if _parse_weight(key) < 1:
             raise precondition_failed("The binding key must be greater than 0")
 
     def _added(self, binding: Binding) -> None:
@@ -160,15 +160,15 @@ class ConsistentHashExchange(Exchange):
         if member is None:
             member = _Member(binding.destination)
             self._members[binding.destination] = member
-        member.add(_weight(binding.key))
-        self._owners = {}
+        member.add(_parse_weight(binding.key))
+        self._slot_owners = {}
 
     def _removed(self, binding: Binding) -> None:
         member = self._members[binding.destination]
-        member.add(-_weight(binding.key))
+        member.add(-_parse_weight(binding.key))
         if member.weight == 0:
             del self._members[binding.destination]
-        self._owners = {}
+        self._slot_owners = {}
 
 
 def _string_argument(arguments: Table, name: str) -> str | None:
@@ -181,7 +181,7 @@ def _string_argument(arguments: Table, name: str) -> str | None:
     return value
 
 
-def _partitions(arguments: Table) -> int:
+def _parse_partition_count(arguments: Table) -> int:
     """Return the requested number of partitions, or 0 if there are none. Raises 406 if invalid."""
     if PARTITIONS not in arguments:
         return 0
@@ -210,11 +210,11 @@ def _partition_arguments(arguments: Table) -> Table:
 
 
 def _header_text(value: object) -> str | None:
-    """Return the string to hash for a header value. Integer width does not affect the result."""
+    """Return the string to hash for a header value, or None if the header has no value."""
     return value if value is None or isinstance(value, str) else term(value)
 
 
-def _weight(key: str) -> int:
+def _parse_weight(key: str) -> int:
     """Parse a binding key as a weight. Raises 406 if it is not an integer."""
     digits = key[1:] if key[:1] in ("-", "+") else key
     if not (digits.isascii() and digits.isdigit()):

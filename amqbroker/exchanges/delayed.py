@@ -16,13 +16,13 @@ from amqbroker.exchanges.base import Binding, Destination, Exchange, Table
 
 DELAYED_TYPE: Final = "x-delayed-type"
 DELAY: Final = "x-delay"
-# About 49 days. As in the plug-in, a message with a longer delay is routed immediately.
+# Maximum delay, about 49 days. As in RabbitMQ, a message with a longer delay is not delayed.
 DELAY_MS_MAX: Final = 4_294_967_295
 
 
 @final
 class DelayedExchange(Exchange):
-    """Delegates routing to `inner`, an exchange that holds a copy of the bindings."""
+    """A delayed-message exchange. It delegates routing to `inner`, which has the same bindings."""
 
     def __init__(
         self,
@@ -35,28 +35,28 @@ class DelayedExchange(Exchange):
         inner: Exchange,
     ) -> None:
         super().__init__(name, type_name, durable, auto_delete, internal, arguments)
-        self._inner = inner
+        self._inner_exchange = inner
         self.delays = True
         self.needs_headers = True
         self.needs_property = inner.needs_property
         self.type_arguments = (DELAYED_TYPE, *inner.type_arguments)
 
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
-        return self._inner.route(routing_key, headers)
+        return self._inner_exchange.route(routing_key, headers)
 
     def route_all(
         self, routing_keys: list[str], headers: Table | None, property_text: str | None
     ) -> list[Destination]:
-        return self._inner.route_all(routing_keys, headers, property_text)
+        return self._inner_exchange.route_all(routing_keys, headers, property_text)
 
     def _validate(self, key: str, arguments: Table) -> None:
-        self._inner.check_binding(key, arguments)
+        self._inner_exchange.check_binding(key, arguments)
 
     def _added(self, binding: Binding) -> None:
-        self._inner.bind(binding.destination, binding.key, binding.arguments)
+        self._inner_exchange.bind(binding.destination, binding.key, binding.arguments)
 
     def _removed(self, binding: Binding) -> None:
-        self._inner.unbind(binding.destination, binding.key, binding.arguments)
+        self._inner_exchange.unbind(binding.destination, binding.key, binding.arguments)
 
 
 def delayed_type(arguments: Table) -> str:

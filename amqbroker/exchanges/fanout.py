@@ -26,13 +26,13 @@ class FanoutExchange(Exchange):
         arguments: Table,
     ) -> None:
         super().__init__(name, type_name, durable, auto_delete, internal, arguments)
-        self._all = Bucket()
+        self._all_bindings = Bucket()
 
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
-        return self._all.destinations()
+        return self._all_bindings.destinations()
 
     def _added(self, binding: Binding) -> None:
-        self._all.add(binding)
+        self._all_bindings.add(binding)
 
     def _removed(self, binding: Binding) -> None:
-        self._all.remove(binding)
+        self._all_bindings.remove(binding)

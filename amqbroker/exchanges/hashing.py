@@ -19,7 +19,7 @@ FACTOR: Final = 0x45D9F3B
 
 
 def mix(value: i64) -> i64:
-    """Permute the 32-bit integers so that every input bit affects every output bit."""
+    """Scramble a 32-bit integer so that every input bit affects every output bit."""
     value = (((value >> 16) ^ value) * FACTOR) & MASK
     value = (((value >> 16) ^ value) * FACTOR) & MASK
     return (value >> 16) ^ value

@@ -31,7 +31,10 @@ MATCH_VALUES: Final = ("all", "any", "all-with-x", "any-with-x")
 
 @final
 class _Condition:
-    """A header that a binding requires. `value` is a frozen value, or None to accept any value."""
+    """A header that a binding requires. `value` is the hashable form of the required value.
+
+    If `value` is None, the header only has to be present.
+    """
 
     __slots__ = ("name", "value")
 
@@ -42,7 +45,7 @@ class _Condition:
 
 @final
 class _Pattern:
-    """A binding with its conditions. `indexed` lists the conditions under which it is indexed."""
+    """A binding with its header conditions. `indexed` lists the conditions used as index keys."""
 
     __slots__ = ("binding", "conditions", "indexed", "is_any")
 
@@ -55,7 +58,7 @@ class _Pattern:
         self.indexed: list[_Condition] = []
         for name, value in binding.arguments.items():
             if name != MATCH and (with_x or not name.startswith(X_PREFIX)):
-                self.conditions.append(_Condition(name, _frozen(value)))
+                self.conditions.append(_Condition(name, _comparable_value(value)))
 
 
 @final
@@ -73,24 +76,24 @@ class HeadersExchange(Exchange):
     ) -> None:
         super().__init__(name, type_name, durable, auto_delete, internal, arguments)
         self.needs_headers = True
-        # Patterns by header name, value and serial number. The value None tests only for presence.
+        # Patterns by header name, then required value (None for any), then binding serial number.
         self._index: dict[str, dict[object, dict[int, _Pattern]]] = {}
-        self._unconditional: dict[int, Binding] = {}
+        self._unconditional_bindings: dict[int, Binding] = {}
         self._patterns: dict[int, _Pattern] = {}
 
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
-        found = self._unconditional.copy()
+        found = self._unconditional_bindings.copy()
         if headers is not None:
             frozen: Table = {}
             for name, value in headers.items():
                 by_value = self._index.get(name)
                 if by_value is None:
                     continue
-                frozen_value = _frozen(value)
+                frozen_value = _comparable_value(value)
                 frozen[name] = frozen_value
-                _collect(by_value.get(None), headers, frozen, found)
+                _collect_matches(by_value.get(None), headers, frozen, found)
                 if frozen_value is not None:
-                    _collect(by_value.get(frozen_value), headers, frozen, found)
+                    _collect_matches(by_value.get(frozen_value), headers, frozen, found)
         return in_order(found)
 
     def _validate(self, key: str, arguments: Table) -> None:
@@ -114,9 +117,9 @@ class HeadersExchange(Exchange):
         if pattern.is_any:
             pattern.indexed = pattern.conditions
         elif pattern.conditions:
-            pattern.indexed = [self._rarest(pattern.conditions)]
+            pattern.indexed = [self._rarest_condition(pattern.conditions)]
         else:
-            self._unconditional[binding.serial] = binding
+            self._unconditional_bindings[binding.serial] = binding
         for condition in pattern.indexed:
             by_value = self._index.get(condition.name)
             if by_value is None:
@@ -130,7 +133,7 @@ class HeadersExchange(Exchange):
 
     def _removed(self, binding: Binding) -> None:
         pattern = self._patterns.pop(binding.serial)
-        self._unconditional.pop(binding.serial, None)
+        self._unconditional_bindings.pop(binding.serial, None)
         for condition in pattern.indexed:
             by_value = self._index[condition.name]
             candidates = by_value[condition.value]
@@ -140,18 +143,18 @@ class HeadersExchange(Exchange):
                 if not by_value:
                     del self._index[condition.name]
 
-    def _rarest(self, conditions: list[_Condition]) -> _Condition:
+    def _rarest_condition(self, conditions: list[_Condition]) -> _Condition:
         """Return the condition with the fewest indexed patterns, preferring the first in a tie."""
         best = conditions[0]
-        fewest = self._count(best)
+        fewest = self._count_patterns(best)
         for condition in conditions:
-            count = self._count(condition)
+            count = self._count_patterns(condition)
             if count < fewest:
                 best = condition
                 fewest = count
         return best
 
-    def _count(self, condition: _Condition) -> int:
+    def _count_patterns(self, condition: _Condition) -> int:
         by_value = self._index.get(condition.name)
         if by_value is None:
             return 0
@@ -159,7 +162,7 @@ class HeadersExchange(Exchange):
         return 0 if candidates is None else len(candidates)
 
 
-def _frozen(value: object) -> object:
+def _comparable_value(value: object) -> object:
     """Return a header value in comparable form. A timestamp becomes its number of seconds."""
     if isinstance(value, datetime):
         return int(value.timestamp())
@@ -168,10 +171,13 @@ def _frozen(value: object) -> object:
     return freeze(value)
 
 
-def _collect(
+def _collect_matches(
     candidates: dict[int, _Pattern] | None, headers: Table, frozen: Table, found: dict[int, Binding]
 ) -> None:
-    """Add the matching candidates to `found`. Their indexed condition is already known to match."""
+    """Add the bindings of the candidates that match `headers` to `found`.
+
+    Each candidate is already known to meet the condition under which it is indexed.
+    """
     if candidates is None:
         return
     for serial, pattern in candidates.items():
@@ -184,7 +190,7 @@ def _collect(
 
 
 def _all_match(conditions: list[_Condition], headers: Table, frozen: Table) -> bool:
-    """Return whether the headers meet all conditions. `frozen` caches the frozen header values."""
+    """Return whether the headers meet all conditions. `frozen` caches comparable header values."""
     for condition in conditions:
         name = condition.name
         if name not in headers:
@@ -193,7 +199,7 @@ def _all_match(conditions: list[_Condition], headers: Table, frozen: Table) -> b
             continue
         value = frozen.get(name)
         if value is None:
-            value = _frozen(headers[name])
+            value = _comparable_value(headers[name])
             frozen[name] = value
         if value != condition.value:
             return False

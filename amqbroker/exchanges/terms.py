@@ -16,7 +16,7 @@ from typing import Final
 
 from mypy_extensions import i64
 
-# Limits recursion on untrusted input. Deeper levels would not fit in a 255-byte reply text.
+# Maximum nesting depth to format. Deeper levels would not fit in a 255-byte reply text.
 DEPTH_MAX: Final = 16
 
 SIGNED_INT_MIN: Final = -(2**31)
@@ -80,11 +80,11 @@ def term(value: object, depth: i64 = 0) -> str:
     if isinstance(value, datetime):
         return str(int(value.timestamp()))
     if isinstance(value, (dict, list)):
-        return "[...]" if depth >= DEPTH_MAX else _nested(value, depth + 1)
+        return "[...]" if depth >= DEPTH_MAX else _container_term(value, depth + 1)
     return str(value)
 
 
-def _nested(value: object, depth: i64) -> str:
+def _container_term(value: object, depth: i64) -> str:
     """Format a table or an array as a list of tuples that include each value's type."""
     parts: list[str] = []
     if isinstance(value, dict):

@@ -93,7 +93,7 @@ def split_words(key: str) -> list[str]:
     return key.split(".") if key else []
 
 
-def _enter(first: _Node, reached: list[_Node], step: i64) -> None:
+def _activate_node(first: _Node, reached: list[_Node], step: i64) -> None:
     """Activate a node and the chain of `#` nodes below it, since `#` can match zero words."""
     node: _Node | None = first
     while node is not None and node.step != step:
@@ -122,20 +122,20 @@ class TopicExchange(Exchange):
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
         step = self._step + 1
         reached: list[_Node] = []
-        _enter(self._root, reached, step)
+        _activate_node(self._root, reached, step)
         for word in split_words(routing_key):
             step += 1
             previous = reached
             reached = []
             for node in previous:
                 if node.is_any_words:
-                    _enter(node, reached, step)
+                    _activate_node(node, reached, step)
                 if node.one_word is not None:
-                    _enter(node.one_word, reached, step)
+                    _activate_node(node.one_word, reached, step)
                 if node.children is not None:
                     child = node.children.get(word)
                     if child is not None:
-                        _enter(child, reached, step)
+                        _activate_node(child, reached, step)
             if not reached:
                 break
         self._step = step

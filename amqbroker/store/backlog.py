@@ -65,16 +65,16 @@ class Backlog:
     """The segments of one queue."""
 
     __slots__ = (
-        "_cursor",
+        "_cursor_offset",
+        "_cursor_position",
         "_is_rereading",
+        "_is_searching_for_block",
         "_min_read_bytes",
-        "_next_number",
-        "_offset",
+        "_next_segment_number",
         "_open_segment",
         "_outbox",
         "_read_length",
-        "_reading",
-        "_searching",
+        "_segment_being_read",
         "dropped",
         "generation",
         "is_partial_block",
@@ -93,34 +93,35 @@ class Backlog:
         self.segments: list[Segment] = []
         self.unread: i64 = 0
         self.unread_bytes: i64 = 0
-        # Lower bound on the index of any unread message.
+        # No unread message has a lower index than this.
         self.next_index: i64 = 0
         # Indexes of messages on disk that have been delivered before.
         self.redelivered = Ranges()
-        # Incremented to invalidate reads in flight.
+        # Generation counter of reads. Incrementing it makes the results of earlier reads stale.
         self.generation: i64 = 0
         self.is_reading = False
         self._outbox = outbox
-        self._next_number: i64 = 1
+        self._next_segment_number: i64 = 1
         self._open_segment: Segment | None = None
-        # Ranges that were evicted and then dropped. The caller must settle them in the queue's log.
+        # Index ranges of evicted messages that were dropped. The caller must settle these ranges.
         self.dropped: list[tuple[int, int]] = []
-        # The read cursor: byte `_offset` of the segment at list position `_cursor`. `_is_rereading`
-        # is set while it is rereading evicted messages.
+        # Whether the reader is reloading evicted messages, as opposed to reading new ones.
         self._is_rereading = False
-        self._cursor: i64 = 0
-        self._offset: i64 = FILE_HEADER_BYTES
+        # Position in `segments` of the segment to read next.
+        self._cursor_position: i64 = 0
+        self._cursor_offset: i64 = FILE_HEADER_BYTES
         self._min_read_bytes: i64 = 0
-        self._searching = False
-        self._reading: Segment | None = None
-        # Filter for the records of the current block, set by `wants_block`.
+        self._is_searching_for_block = False
+        self._segment_being_read: Segment | None = None
+        # The flags that a record in the current block must have in order to be loaded.
         self.wanted_flags: i64 = 0
+        # Whether only some of the current block's messages are unread.
         self.is_partial_block = False
         self._read_length: i64 = 0
 
     def recover(self, segments: list[Segment], redelivered: Ranges, next_number: i64) -> None:
         """Adopt the segments found by recovery, which are in index order."""
-        self._next_number = next_number
+        self._next_segment_number = next_number
         for segment in segments:
             segment.recovered = True
             segment.settled_at_recovery = segment.settled.total
@@ -133,11 +134,11 @@ class Backlog:
         self.redelivered = redelivered
         self._seek_first_unread()
 
-    # Role changes of a replica. No consumer may be reading.
+    # Methods used when a replica changes its role. No consumer may be reading at that time.
 
     def reset_to_unread(self) -> None:
         """Reset all messages to unread, as after a restart, and flag them as redelivered."""
-        self._reset()
+        self._reset_read_state()
         for segment in self.segments:
             segment.reset_reads()
             self.unread += segment.unread
@@ -147,15 +148,15 @@ class Backlog:
 
     def mark_all_read(self) -> None:
         """Mark all messages as read, because the leader on another node now serves consumers."""
-        self._reset()
+        self._reset_read_state()
         for segment in self.segments:
             segment.mark_all_read()
 
-    def _reset(self) -> None:
+    def _reset_read_state(self) -> None:
         self.generation += 1
         self.cancel_read()
         self._open_segment = None
-        self._cursor = 0
+        self._cursor_position = 0
         self.unread = 0
         self.unread_bytes = 0
         kept: list[Segment] = []
@@ -167,10 +168,10 @@ class Backlog:
         self.segments = kept
 
     def mark_unacked(self, indexes: list[int]) -> list[int]:
-        """Mark messages as unacknowledged before any reading starts.
+        """Mark the messages at `indexes` as unacknowledged. Call this before the first read.
 
-        Return the indexes that could not be marked, because they are not in the backlog or their
-        segment's holes are unknown.
+        Return the indexes that could not be marked. Marking fails if a message is not in the
+        backlog, or if it is not known which indexes in its segment have no message.
         """
         remaining: list[int] = []
         groups: dict[int, list[int]] = {}
@@ -211,7 +212,7 @@ class Backlog:
         return None
 
     def stored_ranges(self, first: i64, last: i64) -> list[tuple[int, int]]:
-        """Return the parts of an index range that lie within segments."""
+        """Return the subranges of `first` to `last` that are covered by segments."""
         parts: list[tuple[int, int]] = []
         position = bisect_segments(self.segments, first)
         while position < len(self.segments) and self.segments[position].first <= last:
@@ -220,13 +221,13 @@ class Backlog:
             position += 1
         return parts
 
-    # Writing.
+    # Writing segments.
 
     def append(self, writer: SegmentWriter, entries: list[Entry]) -> list[tuple[int, int]]:
         """Append entries, sorted by index, to be written with the next batch.
 
-        A segment accounts for every index in its range. Return the holes, meaning the ranges
-        without a message, which the caller must settle again.
+        Return the index ranges between the entries that have no message. The caller must record
+        these gaps as settled, because a segment accounts for every index in its range.
         """
         segment = self._open_segment
         holes = holes_between(entries)
@@ -243,23 +244,26 @@ class Backlog:
         return holes
 
     def insert(self, writer: SegmentWriter, entries: list[Entry]) -> list[tuple[int, int]]:
-        """Write sorted entries to a new segment that is inserted in index order.
+        """Write sorted entries to a new segment, and insert the segment in index order.
 
-        No other segment or live message may have an index within their range. Return the holes,
-        which the caller must settle again.
+        No other segment or live message may have an index between the first and last entry. Return
+        the index gaps between the entries, which the caller must record as settled.
         """
         segment = self._new_segment(entries[0].index)
         position = bisect_segments(self.segments, segment.first)
         self.segments.insert(position, segment)
         holes = holes_between(entries)
         self._write(writer, segment, entries, holes)
-        if position <= self._cursor:
-            self._cursor = position
+        if position <= self._cursor_position:
+            self._cursor_position = position
             self._restart_reading()
         return holes
 
     def insert_unacked(self, writer: SegmentWriter, entries: list[Entry]) -> list[tuple[int, int]]:
-        """Insert unacknowledged entries as `insert` does, but mark them as already read."""
+        """Write unacknowledged entries to a new segment, and mark them as already read.
+
+        Return the index gaps that the caller must record as settled.
+        """
         self._open_segment = None
         segment = self._new_segment(entries[0].index)
         position = bisect_segments(self.segments, segment.first)
@@ -269,21 +273,21 @@ class Backlog:
         self.unread -= segment.unread
         self.unread_bytes -= segment.unread_bytes
         segment.mark_new_as_read(writer)
-        if position <= self._cursor:
-            self._cursor += 1
-        # Settling anything in a segment without durable messages would delete the segment.
+        if position <= self._cursor_position:
+            self._cursor_position += 1
+        # Report no gaps for a segment without durable messages: settling them would delete it.
         return holes if segment.count > 0 else []
 
     def next_stored_index(self, index: i64) -> i64:
-        """Return the lowest index from `index` onward that lies in a segment, or INDEX_MAX."""
+        """Return the lowest index >= `index` that a segment covers, or INDEX_MAX if none does."""
         position = bisect_segments(self.segments, index)
         if position == len(self.segments):
             return INDEX_MAX
         return max(index, self.segments[position].first)
 
     def _new_segment(self, first: i64) -> Segment:
-        segment = Segment(self.queue_id, self._next_number, self._outbox.seed, first)
-        self._next_number += 1
+        segment = Segment(self.queue_id, self._next_segment_number, self._outbox.seed, first)
+        self._next_segment_number += 1
         return segment
 
     def _write(
@@ -324,7 +328,7 @@ class Backlog:
             if segment is self._open_segment or segment.readable < segment.size
         ]
 
-    # Reading.
+    # Reading segments.
 
     def next_read(self, length: i64) -> SegmentSlice | None:
         """Start a read of about `length` bytes and return its byte range.
@@ -334,36 +338,38 @@ class Backlog:
         if self.is_reading or self.unread == 0:
             return None
         segment = self.next_segment()
-        available = self._read_limit(segment) - self._offset
+        available = self._read_limit(segment) - self._cursor_offset
         if available <= 0:
             return None
         length = min(max(length, self._min_read_bytes), available)
-        length = self._outbox.read_length(segment.name, self._offset, length)
+        length = self._outbox.read_length(segment.name, self._cursor_offset, length)
         self.is_reading = True
-        self._reading = segment
+        self._segment_being_read = segment
         self._read_length = length
         if not self._is_rereading:
             segment.add_seek_point()
-        return SegmentSlice(segment.name, self._offset, length, self.generation)
+        return SegmentSlice(segment.name, self._cursor_offset, length, self.generation)
 
     def begin_read(self, data: bytes) -> SegmentReader:
         """Return a reader for the data of the current read. Call `end_read` afterwards."""
-        segment = self._reading
+        segment = self._segment_being_read
         assert segment is not None, self.queue_id
         end = self._read_limit(segment)
-        return SegmentReader(data, self._offset, end, segment.crc, self._searching)
+        return SegmentReader(
+            data, self._cursor_offset, end, segment.crc, self._is_searching_for_block
+        )
 
     def _read_limit(self, segment: Segment) -> i64:
-        """Return the offset at which the current pass over the segment ends."""
+        """Return the file offset at which the current read or reread of `segment` must stop."""
         return min(segment.offset, segment.readable) if self._is_rereading else segment.readable
 
     def wants_block(self, reader: SegmentReader) -> bool:
         """Return whether the reader's current block may contain an unread message.
 
-        This also sets the filter for the block. A record is unread if it has the flags in
-        `wanted_flags` and, in a partially wanted block, `wants` accepts its index.
+        As a side effect, set the attributes that tell the caller which flags an unread record has,
+        and whether each record's index must be checked individually.
         """
-        segment = self._reading
+        segment = self._segment_being_read
         assert segment is not None
         first, last = reader.first, reader.last
         if self._is_rereading:
@@ -375,8 +381,8 @@ class Backlog:
         return not self.is_partial_block or not segment.settled.covers(first, last)
 
     def wants(self, index: i64) -> bool:
-        """Return whether a message in a partially wanted block is still unread."""
-        segment = self._reading
+        """Return whether message `index` is unread. Used for blocks that are only partly unread."""
+        segment = self._segment_being_read
         assert segment is not None
         if self._is_rereading:
             return segment.evicted.contains(index)
@@ -385,45 +391,45 @@ class Backlog:
     def end_read(
         self, reader: SegmentReader, size: i64, loaded: i64, durable: i64, body_bytes: i64
     ) -> i64:
-        """Finish a read of `size` bytes, and return the number of messages found to be lost.
+        """Finish a read of `size` bytes, and return the number of messages lost to file damage.
 
-        The caller loaded `loaded` messages, `durable` of them durable, with bodies totalling
-        `body_bytes`.
+        `loaded` is the number of messages that the caller loaded, `durable` the number of durable
+        messages among them, and `body_bytes` the total size of the loaded bodies.
         """
-        segment = self._reading
+        segment = self._segment_being_read
         assert segment is not None
         end = self._read_limit(segment)
-        advanced = reader.offset > self._offset
+        advanced = reader.offset > self._cursor_offset
         self._min_read_bytes = reader.needed_bytes
-        self._searching = reader.searching
-        self._offset = reader.offset
+        self._is_searching_for_block = reader.searching
+        self._cursor_offset = reader.offset
         if reader.last >= self.next_index:
             self.next_index = reader.last + 1
         if size < self._read_length and reader.offset < end:
             reader.problems.append((reader.offset, "the file ends unexpectedly"))
-            self._offset = segment.size
+            self._cursor_offset = segment.size
         elif not advanced and reader.needed_bytes <= size:
             reader.problems.append((reader.offset, "the rest of the file is unreadable"))
-            self._offset = segment.size
+            self._cursor_offset = segment.size
         return self._finish_read(segment, loaded, durable, body_bytes, bool(reader.problems))
 
     def read_failed(self) -> i64:
-        """Skip a range that could not be read. Return the number of messages found to be lost."""
-        segment = self._reading
+        """Skip the byte range of a failed read, and return the number of messages lost."""
+        segment = self._segment_being_read
         assert segment is not None
-        self._offset += self._read_length
+        self._cursor_offset += self._read_length
         self._min_read_bytes = 0
-        self._searching = True
+        self._is_searching_for_block = True
         return self._finish_read(segment, 0, 0, 0, True)
 
     def is_damaged(self) -> bool:
         """Return whether damage was found in the segment being read."""
-        return self._reading is not None and self._reading.is_damaged
+        return self._segment_being_read is not None and self._segment_being_read.is_damaged
 
     def cancel_read(self) -> None:
         """Cancel the current read, so that the same range can be requested again."""
         self.is_reading = False
-        self._reading = None
+        self._segment_being_read = None
 
     def _finish_read(
         self, segment: Segment, loaded: i64, durable: i64, body_bytes: i64, damaged: bool
@@ -433,14 +439,14 @@ class Backlog:
         if self._is_rereading:
             lost = self._finish_reread(segment, loaded, durable)
         else:
-            segment.offset = self._offset
+            segment.offset = self._cursor_offset
             segment.read_to = self.next_index
-            segment.searching = self._searching
+            segment.searching = self._is_searching_for_block
         segment.durable_read += durable
         segment.unread -= loaded + lost
         self.unread -= loaded + lost
         if segment.unread == 0:
-            # The segment is fully read, so clear any error in the estimate.
+            # The segment's unread size may be an estimate. Subtract all of it to reach exactly 0.
             body_bytes = segment.unread_bytes
         segment.unread_bytes -= body_bytes
         self.unread_bytes -= body_bytes
@@ -449,22 +455,22 @@ class Backlog:
         if self._is_rereading:
             if segment.evicted.total == 0:
                 self._seek_first_unread()
-        elif self._offset >= segment.size and (segment.unread > 0 or segment.is_damaged):
+        elif self._cursor_offset >= segment.size and (segment.unread > 0 or segment.is_damaged):
             lost = segment.unread
             self.unread -= lost
             self.unread_bytes -= segment.unread_bytes
             segment.drop_unread_after(segment.last, segment.size)
-        self._drop_if_done(segment)
+        self._remove_if_unneeded(segment)
         if self.unread > 0:
-            # Keep `next_index` current, since in-memory messages below it are delivered first.
+            # Update `next_index`: the queue delivers in-memory messages with lower indexes first.
             segment = self.next_segment()
             if self._is_rereading:
                 self.next_index = segment.evicted.first()
         return lost
 
     def _finish_reread(self, segment: Segment, loaded: i64, durable: i64) -> i64:
-        """Account for a reread of evicted messages, and return how many of them were lost."""
-        is_finished = self._offset >= segment.offset
+        """Update the segment after evicted messages were reread. Return the number of lost ones."""
+        is_finished = self._cursor_offset >= segment.offset
         return (
             segment.finish_reread(segment.last if is_finished else self.next_index - 1, durable)
             - loaded
@@ -489,43 +495,47 @@ class Backlog:
             if entry.redelivered:
                 self.redelivered.add(index, index)
         if len(remaining) < len(entries):
-            self._cursor = 0
-            while self.segments[self._cursor].unread == 0:
-                self._cursor += 1
+            self._cursor_position = 0
+            while self.segments[self._cursor_position].unread == 0:
+                self._cursor_position += 1
             self._restart_reading()
         return remaining
 
     def unread_segments(self) -> list[Segment]:
-        """Return the segments from the read cursor onward. The first may be partly read."""
-        return self.segments[self._cursor :] if self.unread > 0 else []
+        """Return the segments from the read cursor onward. The first segment may be partly read."""
+        return self.segments[self._cursor_position :] if self.unread > 0 else []
 
     def unread_offset(self) -> int:
         """Return the offset of the read cursor within its segment."""
-        return int(self._offset)
+        return int(self._cursor_offset)
 
-    # Unacknowledged messages.
+    # Tracking unacknowledged messages.
 
     def segment_with_copy(self, index: i64) -> Segment | None:
-        """Return the segment that holds, or is about to hold, a message that counts as read."""
+        """Return the segment that stores message `index`, if the message is marked as read.
+
+        The segment's data may still be waiting to be written to disk.
+        """
         position = bisect_segments(self.segments, index)
         if position < len(self.segments) and self.segments[position].was_read(index):
             return self.segments[position]
         return None
 
     def adjust_unacked_transient(self, index: i64, count: i64) -> None:
-        """Adjust the number of unacknowledged transient messages that pin `index`'s segment.
+        """Add `count` to the number of unacknowledged transient messages in a segment.
 
-        `count` may be negative. The segment is deleted if it is no longer needed.
+        The segment is the one that stores message `index`. `count` may be negative, and the segment
+        is deleted once no message needs it.
         """
         segment = self.segment_with_copy(index)
         if segment is not None:
             segment.unacked_transient += count
-            self._drop_if_done(segment)
+            self._remove_if_unneeded(segment)
 
-    # Settling.
+    # Settling and dropping messages.
 
     def settle(self, ranges: list[tuple[int, int]]) -> None:
-        """Settle sorted index ranges in whichever segments they overlap."""
+        """Mark sorted index ranges as settled in the segments that cover them."""
         if not self.segments or ranges[0][0] > self.segments[-1].last:
             return
         for first, last in ranges:
@@ -533,17 +543,17 @@ class Backlog:
             while position < len(self.segments) and self.segments[position].first <= last:
                 segment = self.segments[position]
                 segment.settled.add(max(i64(first), segment.first), min(i64(last), segment.last))
-                if not self._drop_if_done(segment):
+                if not self._remove_if_unneeded(segment):
                     position += 1
 
     def next_segment(self) -> Segment:
-        """Return the segment with the next unread message, which must exist."""
-        while self.segments[self._cursor].unread == 0:
+        """Return the segment that holds the next unread message. There must be such a message."""
+        while self.segments[self._cursor_position].unread == 0:
             self._advance_segment()
-        return self.segments[self._cursor]
+        return self.segments[self._cursor_position]
 
     def drop_next(self) -> i64:
-        """Drop the unread messages of the next segment, and return their number."""
+        """Drop the unread messages of the first segment that has any. Return the number dropped."""
         segment = self.next_segment()
         dropped = segment.unread
         if segment is self._open_segment:
@@ -559,7 +569,7 @@ class Backlog:
         if was_live:
             self._outbox.records.append(segment.to_record(segment.last + 1))
         self._restart_reading()
-        self._drop_if_done(segment)
+        self._remove_if_unneeded(segment)
         return dropped
 
     def drop_unread(self) -> None:
@@ -594,8 +604,8 @@ class Backlog:
             return False
         return not self.segments[position].settled.contains(index)
 
-    def _drop_if_done(self, segment: Segment) -> bool:
-        """Remove the segment if none of its messages is needed, and return whether it was."""
+    def _remove_if_unneeded(self, segment: Segment) -> bool:
+        """Remove the segment if none of its messages is needed. Return True if it was removed."""
         if segment.unread > 0 or segment.live() > 0 or segment.unacked_transient > 0:
             return False
         if segment is self._open_segment:
@@ -608,14 +618,14 @@ class Backlog:
             outbox.unlink(segment)
         position = i64(self.segments.index(segment))
         del self.segments[position]
-        if position < self._cursor:
-            self._cursor -= 1
-        elif position == self._cursor:
+        if position < self._cursor_position:
+            self._cursor_position -= 1
+        elif position == self._cursor_position:
             self._seek_first_unread()
         return True
 
     def _advance_segment(self) -> None:
-        self._cursor += 1
+        self._cursor_position += 1
         self._seek_first_unread()
 
     def _restart_reading(self) -> None:
@@ -626,16 +636,16 @@ class Backlog:
 
     def _seek_first_unread(self) -> None:
         self._min_read_bytes = 0
-        self._searching = False
+        self._is_searching_for_block = False
         self._is_rereading = False
-        self._offset = FILE_HEADER_BYTES
-        if self._cursor < len(self.segments):
-            segment = self.segments[self._cursor]
+        self._cursor_offset = FILE_HEADER_BYTES
+        if self._cursor_position < len(self.segments):
+            segment = self.segments[self._cursor_position]
             if segment.evicted.total > 0:
                 self._is_rereading = True
                 self.next_index = segment.evicted.first()
-                self._offset = segment.offset_of(self.next_index)
+                self._cursor_offset = segment.offset_of(self.next_index)
             else:
-                self._searching = segment.searching
+                self._is_searching_for_block = segment.searching
                 self.next_index = segment.read_to
-                self._offset = segment.offset
+                self._cursor_offset = segment.offset

@@ -30,7 +30,7 @@ STEP_BYTES: Final = 8 * 1024 * 1024
 
 @final
 class GrowingFiles:
-    """The segments that may still grow, and the queues that a backup can skip.
+    """Tells a backup which segment files may still grow, and which queues it can skip.
 
     `transient_queues` holds the ids of queues that do not survive a restart.
     """
@@ -63,19 +63,19 @@ class Backup:
         self.linked = 0
         self.bytes = 0
         self._source = source
-        self._partial = destination.with_name(destination.name + PARTIAL_SUFFIX)
-        # Current path of the copy while it is incomplete.
+        self._partial_path = destination.with_name(destination.name + PARTIAL_SUFFIX)
+        # Path of the incomplete backup directory, to be removed if the backup fails.
         self._incomplete_path: Path | None = None
         self._can_link = True
-        # Contents of the snapshot and the mark, read up front because they may be replaced.
+        # Contents of the snapshot and `journal.last`, read early because they may be replaced.
         self._small_files: dict[str, bytes] = {}
-        self._plan: list[_PlannedFile] = []
-        # Bytes copied so far from the first file in the plan.
-        self._copied = 0
+        self._planned_files: list[_PlannedFile] = []
+        # Number of bytes copied so far from the current file.
+        self._copied_bytes = 0
 
     def begin(self) -> None:
         """Validate the destination and create the partial directory."""
-        destination, partial = self.destination, self._partial
+        destination, partial = self.destination, self._partial_path
         if not destination.is_absolute():
             raise DiskError(f"the backup directory must be an absolute path, not {destination}")
         source = self._source.resolve()
@@ -97,18 +97,20 @@ class Backup:
         """Record the files to copy. No batch may be in flight, and deletions must be suspended."""
         try:
             numbers = {
-                number: name for name in os.listdir(self._source) if (number := _number(name))
+                number: name
+                for name in os.listdir(self._source)
+                if (number := _journal_number_or_zero(name))
             }
             last = max(numbers, default=0)
             for number in sorted(numbers):
-                self._add(numbers[number], number == last)
+                self._plan_file(numbers[number], number == last)
             for name in sorted(os.listdir(self._source / SEGMENTS_DIRECTORY)):
                 segment = f"{SEGMENTS_DIRECTORY}/{name}"
                 queue_id = name.partition("-")[0]
                 if name.endswith(SEGMENT_SUFFIX) and not (
                     queue_id.isdigit() and int(queue_id) in growing.transient_queues
                 ):
-                    self._add(segment, segment in growing.segments)
+                    self._plan_file(segment, segment in growing.segments)
             for name in (SNAPSHOT_NAME, MARK_NAME):
                 path = self._source / name
                 if path.exists():
@@ -117,13 +119,13 @@ class Backup:
             raise _disk_error("read", self._source, error) from error
 
     def copy_step(self) -> bool:
-        """Link one file or copy part of one. Return False if nothing is left to do."""
-        if not self._plan:
+        """Hard-link the next file, or copy its next chunk. Return False if no files remain."""
+        if not self._planned_files:
             return False
-        planned = self._plan[0]
-        source, target = self._source / planned.name, self._partial / planned.name
+        planned = self._planned_files[0]
+        source, target = self._source / planned.name, self._partial_path / planned.name
         try:
-            if planned.grows or not self._link(source, target):
+            if planned.grows or not self._try_hard_link(source, target):
                 done = self._copy_chunk(source, target, planned.size)
             else:
                 self.linked += 1
@@ -133,13 +135,13 @@ class Backup:
         if done:
             self.files += 1
             self.bytes += planned.size
-            self._copied = 0
-            del self._plan[0]
+            self._copied_bytes = 0
+            del self._planned_files[0]
         return True
 
     def finish(self) -> None:
-        """Write the snapshot and the mark, sync the copy, and rename it to its final name."""
-        partial = self._partial
+        """Write the snapshot and `journal.last`, sync the backup, and give it its final name."""
+        partial = self._partial_path
         try:
             for name, data in self._small_files.items():
                 _write_synced(partial / name, data)
@@ -162,11 +164,11 @@ class Backup:
             shutil.rmtree(self._incomplete_path, ignore_errors=True)
             self._incomplete_path = None
 
-    def _add(self, name: str, grows: bool) -> None:
+    def _plan_file(self, name: str, grows: bool) -> None:
         size = os.stat(self._source / name).st_size
-        self._plan.append(_PlannedFile(name, size, grows))
+        self._planned_files.append(_PlannedFile(name, size, grows))
 
-    def _link(self, source: Path, target: Path) -> bool:
+    def _try_hard_link(self, source: Path, target: Path) -> bool:
         if not self._can_link:
             return False
         try:
@@ -180,15 +182,15 @@ class Backup:
         return self._can_link
 
     def _copy_chunk(self, source: Path, target: Path, size: int) -> bool:
-        """Copy the next part of a file. Return True once the copy is complete and synced."""
-        length = min(STEP_BYTES, size - self._copied)
-        flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | (0 if self._copied else os.O_EXCL)
+        """Copy the next chunk of a file. Return True once the whole file is copied and synced."""
+        length = min(STEP_BYTES, size - self._copied_bytes)
+        flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | (0 if self._copied_bytes else os.O_EXCL)
         source_fd = os.open(source, os.O_RDONLY | os.O_CLOEXEC)
         try:
             target_fd = os.open(target, flags, 0o600)
             try:
-                self._copy_bytes(source_fd, target_fd, self._copied + length, source)
-                if self._copied == size:
+                self._copy_bytes(source_fd, target_fd, self._copied_bytes + length, source)
+                if self._copied_bytes == size:
                     sync_all(target_fd)
                     return True
             finally:
@@ -198,15 +200,19 @@ class Backup:
         return False
 
     def _copy_bytes(self, source_fd: int, target_fd: int, end: int, source: Path) -> None:
-        while self._copied < end:
-            data = os.pread(source_fd, min(1024 * 1024, end - self._copied), self._copied)
+        while self._copied_bytes < end:
+            data = os.pread(
+                source_fd, min(1024 * 1024, end - self._copied_bytes), self._copied_bytes
+            )
             if not data:
-                raise DiskError(f"{source} was truncated to {self._copied} bytes during the backup")
-            written = os.pwrite(target_fd, data, self._copied)
-            self._copied += written
+                raise DiskError(
+                    f"{source} was truncated to {self._copied_bytes} bytes during the backup"
+                )
+            written = os.pwrite(target_fd, data, self._copied_bytes)
+            self._copied_bytes += written
 
 
-def _number(name: str) -> int:
+def _journal_number_or_zero(name: str) -> int:
     """Return the number of a journal file, or 0 for any other name."""
     return 0 if name.endswith(DAMAGED_SUFFIX) else journal_number(name) or 0
 

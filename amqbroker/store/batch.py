@@ -9,7 +9,7 @@ from mypy_extensions import i64
 if TYPE_CHECKING:
     from amqbroker.store.segment_outbox import SegmentWrite
 
-# Maximum size of a small batch, which may be written on the event loop and into padding.
+# A batch up to this size may be written on the event loop, and may overwrite preallocated zeros.
 SMALL_BYTES: Final = 4096
 
 

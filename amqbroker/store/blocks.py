@@ -18,7 +18,7 @@ from amqbroker.store.records import (
     header_crc,
 )
 
-# The description of a block that extends beyond the end of its file.
+# The problem description for a block that extends beyond the end of its file.
 INCOMPLETE_BLOCK: Final = "a block is incomplete"
 
 
@@ -95,7 +95,7 @@ class BlockReader:
         return False
 
     def tail_is_padding(self) -> bool:
-        """Return whether the tail contains only zeros, which makes it unused padding."""
+        """Return whether the bytes after the last intact block are all zeros (unused padding)."""
         return self._data.count(0, self.tail) == len(self._data) - self.tail
 
     def _header_is_valid(self, offset: i64) -> bool:
@@ -104,7 +104,8 @@ class BlockReader:
             return False
         if not _header_crc_matches(data, offset, self._file_crc):
             return False
-        # Sequence numbers only increase, so a block with an older one does not belong here.
+        # Sequence numbers only increase, so reject a block that is not newer than the previous
+        # block.
         return read_i32_be(data, offset + 4) >= 0 and read_i64_be(data, offset + 8) > self.sequence
 
     def _records_are_intact(self, offset: i64, end: i64) -> bool:

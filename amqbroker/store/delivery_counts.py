@@ -21,42 +21,45 @@ from amqbroker.store.backlog import Backlog
 
 @final
 class DeliveryCounts:
-    """The delivery counts of one queue. `in_segments` holds those of messages in segments."""
+    """The delivery counts of one queue's requeued messages.
 
-    __slots__ = ("_pending", "in_segments")
+    `in_segments` maps the index of each requeued message that is stored in a segment to its count.
+    """
+
+    __slots__ = ("_pending_counts", "in_segments")
 
     def __init__(self, in_segments: dict[int, int]) -> None:
-        self._pending: dict[int, int] = {}
+        self._pending_counts: dict[int, int] = {}
         self.in_segments = in_segments
 
     def record(self, entry: Entry) -> bool:
         """Record the new count of a requeued entry. Return True if no other count was pending."""
-        is_first = not self._pending
-        self._pending[entry.index] = entry.deliveries
+        is_first = not self._pending_counts
+        self._pending_counts[entry.index] = entry.deliveries
         if entry.file == IN_SEGMENT:
             self.in_segments[entry.index] = entry.deliveries
         return is_first
 
     def take(self) -> list[tuple[int, int]]:
         """Remove and return the pending (index, count) pairs, for the next batch."""
-        pending = list(self._pending.items())
-        self._pending = {}
+        pending = list(self._pending_counts.items())
+        self._pending_counts = {}
         return pending
 
     def put_back(self, counts: list[tuple[int, int]]) -> bool:
-        """Restore the counts of a refused batch. Return True if no other count was pending."""
-        is_first = not self._pending
+        """Make the counts of a failed batch pending again. Return True if none were pending."""
+        is_first = not self._pending_counts
         for index, count in counts:
-            self._pending.setdefault(index, count)
+            self._pending_counts.setdefault(index, count)
         return is_first
 
     def for_snapshot(self, backlog: Backlog) -> list[tuple[int, int]]:
-        """Return the counts for a snapshot, dropping those of messages that left the backlog."""
+        """Return the (index, count) pairs for a snapshot, omitting messages not in `backlog`."""
         self.in_segments = {
             index: count for index, count in self.in_segments.items() if backlog.has(index)
         }
         return list(self.in_segments.items())
 
     def current_count(self, index: i64, written: i64) -> i64:
-        """Return the current count of a message whose segment record has the count `written`."""
+        """Return a message's delivery count. `written` is the count stored in its segment file."""
         return max(written, self.in_segments.get(index, 0))

@@ -59,7 +59,7 @@ from amqbroker.store.segment import describe_truncation
 from amqbroker.store.segment_outbox import SegmentWrite
 from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
 
-# Locked while a node is running, and contains its process id.
+# Name of the lock file. A running node holds the lock and writes its process id to the file.
 LOCK_NAME: Final = "lock"
 DAMAGED_SUFFIX: Final = ".damaged"
 
@@ -82,29 +82,29 @@ class JournalFiles:
         `first_header`.
         """
         self._disk = disk
-        self._numbers = numbers
-        # Files in which recovery found damage. They are kept for inspection instead of deleted.
-        self._damaged = damaged
+        self._file_numbers = numbers
+        # Names of damaged journal files. These files are renamed for inspection, not deleted.
+        self._damaged_names = damaged
         self._appender = None if file is None else JournalAppender(file)
         self._first_header = first_header
-        self._number = numbers[-1]
-        self._name = journal_name(self._number)
-        # Every startup creates a new file, so its number identifies this incarnation of the node.
+        self._file_number = numbers[-1]
+        self._file_name = journal_name(self._file_number)
+        # Every startup creates a journal file, so this number identifies the node's incarnation.
         self.first_file_number = numbers[-1]
-        self._size = FILE_HEADER_BYTES
+        self._file_size = FILE_HEADER_BYTES
         self._synced_size = FILE_HEADER_BYTES
         self._failure = ""
         # Whether a deletion is not yet synced, so that a crash could undo it.
         self._has_unsynced_delete = False
         # Undo log of the current batch, as (file name, previous size). Size 0 means that the batch
         # created the file.
-        self._undo: list[tuple[str, int]] = []
-        # Number of the last journal file that the mark references, and the open mark file.
+        self._undo_log: list[tuple[str, int]] = []
+        # Number of the newest journal file listed in the mark file (`journal.last`).
         self._marked_file_number = 0
         self._mark_file: DiskFile | None = None
-        # The last synced batch, if the mark does not include it yet.
-        self._unmarked: Batch | None = None
-        # Reserve files, in the order in which they are released.
+        # The last synced batch, or None if the mark file (`journal.last`) already records it.
+        self._unmarked_batch: Batch | None = None
+        # Files that reserve disk space, in the order in which they are deleted on a full disk.
         self._reserves: list[Reserve] = []
 
     def create_reserves(self) -> None:
@@ -134,24 +134,24 @@ class JournalFiles:
         except DiskError as error:
             self._fail(error)
             raise
-        self._undo.clear()
+        self._undo_log.clear()
         if batch.sync:
-            self._unmarked = batch
-            if update_mark or batch.is_last or self._marked_file_number != self._number:
+            self._unmarked_batch = batch
+            if update_mark or batch.is_last or self._marked_file_number != self._file_number:
                 self.mark()
         for reserve in self._reserves:
             reserve.refill()
 
     def mark(self) -> None:
-        """Update the mark to reference the last synced block."""
-        batch, self._unmarked = self._unmarked, None
+        """Record the last synced block in the mark file (`journal.last`)."""
+        batch, self._unmarked_batch = self._unmarked_batch, None
         if batch is not None:
-            # The mark only helps to detect damage, so ignore errors. The next batch tries again.
+            # Ignore errors: the mark file only helps to detect damage, and the next batch retries.
             with suppress(DiskError):
                 self._update_mark(batch)
 
     def close(self) -> None:
-        """Update the mark and close the open files."""
+        """Update the mark file (`journal.last`) and close all open files."""
         self.mark()
         if self._mark_file is not None:
             with suppress(DiskError):
@@ -160,7 +160,7 @@ class JournalFiles:
             self._appender.close()
 
     def truncate_padding(self) -> None:
-        """Truncate the journal's padding, so that its existing bytes no longer change."""
+        """Remove the journal file's trailing zero padding, so that later writes only append."""
         if self._appender is not None:
             self._appender.truncate_padding()
 
@@ -178,10 +178,10 @@ class JournalFiles:
                 appender.close()
             # Do not sync, because another failed sync can make btrfs read-only.
             with suppress(DiskError):
-                self._disk.shorten(self._name, self._synced_size)
+                self._disk.shorten(self._file_name, self._synced_size)
 
     def _write_with_reserve(self, batch: Batch) -> None:
-        """Write a batch. A relief batch that deletes files may use the last reserve."""
+        """Write a batch. If it frees space on a full disk, it may use up the last reserve file."""
         try:
             self._write_or_undo(batch)
         except DiskFullError:
@@ -191,11 +191,11 @@ class JournalFiles:
             self._write_or_undo(batch)
 
     def _write_or_undo(self, batch: Batch) -> None:
-        number, size = self._number, self._size
+        number, size = self._file_number, self._file_size
         try:
             if self._appender is None:
                 self._appender = JournalAppender(
-                    _create_journal_file(self._disk, self._number, self._first_header)
+                    _create_journal_file(self._disk, self._file_number, self._first_header)
                 )
             self._write(batch)
         except DiskFullError:
@@ -210,10 +210,10 @@ class JournalFiles:
         self._write_segments(batch.segments)
         if batch.starts_file:
             self._start_file(batch.file_number)
-        assert batch.file_number == self._number, (batch.file_number, self._number)
-        self._size += self._current_file().write(batch)
+        assert batch.file_number == self._file_number, (batch.file_number, self._file_number)
+        self._file_size += self._current_file().write(batch)
         if batch.sync or batch.deletable:
-            self._synced_size = self._size
+            self._synced_size = self._file_size
         if batch.starts_file:
             self._sync_directory()
         if batch.snapshot is not None:
@@ -222,10 +222,9 @@ class JournalFiles:
             try:
                 self._delete_journal_files(batch)
             except DiskFullError as error:
-                # The snapshot already covers the batch, so it can no longer be undone.
+                # The snapshot already includes this batch, so it is too late to undo the batch.
                 raise DiskError(str(error)) from error
-        # Failures are harmless here: these files are unreferenced, and the next startup removes
-        # them.
+        # Ignore errors below: the files are unreferenced, and the next startup removes them.
         for name in batch.quarantined:
             with suppress(DiskError):
                 disk.rename(name, name + DAMAGED_SUFFIX)
@@ -243,27 +242,27 @@ class JournalFiles:
         previous = self._current_file()
         previous.truncate_padding()
         previous.sync()
-        self._synced_size = self._size
+        self._synced_size = self._file_size
         file = self._disk.create(journal_name(number))
-        self._undo.append((journal_name(number), 0))
-        self._numbers.append(number)
+        self._undo_log.append((journal_name(number), 0))
+        self._file_numbers.append(number)
         self._appender = JournalAppender(file)
-        self._number = number
-        self._name = journal_name(number)
-        self._size = 0
+        self._file_number = number
+        self._file_name = journal_name(number)
+        self._file_size = 0
         self._synced_size = 0
         previous.close()
 
     def _delete_journal_files(self, batch: Batch) -> None:
-        """Update the mark, then delete obsolete journal files. Damaged ones are renamed instead."""
+        """Update the mark file, then delete obsolete journal files or rename them if damaged."""
         disk = self._disk
         count = len(batch.deletable)
-        assert batch.deletable == self._numbers[:count], (batch.deletable, self._numbers)
-        del self._numbers[:count]
+        assert batch.deletable == self._file_numbers[:count], (batch.deletable, self._file_numbers)
+        del self._file_numbers[:count]
         try:
             self._replace_mark(batch)
         except DiskError:
-            # Remove the stale mark, or recovery would report the deleted files as missing.
+            # Remove the stale mark file, or recovery would report the deleted files as missing.
             self._marked_file_number = 0
             if MARK_NAME in disk.list_names():
                 disk.delete(MARK_NAME)
@@ -272,7 +271,7 @@ class JournalFiles:
             if self._has_unsynced_delete:
                 self._sync_directory()
             name = journal_name(number)
-            if name in self._damaged:
+            if name in self._damaged_names:
                 disk.rename(name, name + DAMAGED_SUFFIX)
             else:
                 disk.delete(name)
@@ -285,7 +284,7 @@ class JournalFiles:
         for write in writes:
             is_new = write.offset == 0
             file = disk.create(write.name) if is_new else disk.open_append(write.name)
-            self._undo.append((write.name, write.offset))
+            self._undo_log.append((write.name, write.offset))
             try:
                 file.write(write.chunks)
                 if write.sync:
@@ -299,39 +298,39 @@ class JournalFiles:
     def _write_snapshot(self, snapshot: bytes) -> None:
         disk = self._disk
         file = disk.create(SNAPSHOT_NEW_NAME)
-        self._undo.append((SNAPSHOT_NEW_NAME, 0))
+        self._undo_log.append((SNAPSHOT_NEW_NAME, 0))
         try:
             file.write([snapshot])
             file.sync()
         finally:
             file.close()
         disk.rename(SNAPSHOT_NEW_NAME, SNAPSHOT_NAME)
-        self._undo.pop()
+        self._undo_log.pop()
         self._sync_directory()
 
     def _update_mark(self, batch: Batch) -> None:
-        """Update the mark to reference the batch's last block.
+        """Record the batch's last block in the mark file (`journal.last`).
 
-        This is usually an unsynced overwrite. The kernel still writes it if the process is killed,
-        and after a power failure an older mark is still correct.
+        The file is usually overwritten without a sync. The kernel still writes the data if the
+        process is killed, and after a power failure the previous contents are still valid.
         """
-        if batch.is_last or self._marked_file_number != self._number:
+        if batch.is_last or self._marked_file_number != self._file_number:
             self._replace_mark(batch)
         elif self._mark_file is not None:
             self._mark_file.write([self._make_mark(batch).encode()])
 
     def _replace_mark(self, batch: Batch) -> None:
-        """Durably replace the mark, the only evidence of which files are first and last."""
+        """Durably replace the mark file, which names the oldest and the newest journal file."""
         if self._mark_file is not None:
             self._mark_file.close()
             self._mark_file = None
         _write_mark(self._disk, self._make_mark(batch))
-        self._marked_file_number = self._number
+        self._marked_file_number = self._file_number
         self._mark_file = self._disk.open_overwrite(MARK_NAME)
 
     def _make_mark(self, batch: Batch) -> Mark:
-        oldest = self._numbers[0]
-        if oldest == self._number and self._size <= FILE_HEADER_BYTES:
+        oldest = self._file_numbers[0]
+        if oldest == self._file_number and self._file_size <= FILE_HEADER_BYTES:
             oldest = 0  # the file is still empty, so the next startup may delete it
         return Mark(batch.file_number, batch.sequence, oldest)
 
@@ -344,35 +343,35 @@ class JournalFiles:
     def _undo_batch(self, number: int, size: int) -> None:
         """Undo a partly written batch, restoring journal file `number` to `size` bytes."""
         disk = self._disk
-        undo = self._undo[::-1]
-        self._undo = []
+        undo = self._undo_log[::-1]
+        self._undo_log = []
         if self._reserves:
             self._reserves[0].release()
         if self._appender is None:
             return
         self._appender.close()
-        if number == self._number:
+        if number == self._file_number:
             self._synced_size = min(self._synced_size, size)
-            disk.truncate(self._name, size)
+            disk.truncate(self._file_name, size)
         for name, previous_size in undo:
             if previous_size == 0:
-                # Truncate first, because a crash may undo the deletion. A resurrected journal file
-                # would reference segment data that has been truncated.
+                # Truncate before deleting, because a crash may undo the deletion. The restored
+                # journal file would then reference segment data that no longer exists.
                 disk.truncate(name, 0)
                 disk.delete(name)
             else:
                 disk.truncate(name, previous_size)
         self._appender = JournalAppender(disk.open_append(journal_name(number)))
-        if number != self._number:
-            self._numbers.pop()
-            self._number = number
-            self._name = journal_name(number)
-        self._size = size
+        if number != self._file_number:
+            self._file_numbers.pop()
+            self._file_number = number
+            self._file_name = journal_name(number)
+        self._file_size = size
         self._synced_size = size
 
 
 def _write_mark(disk: Disk, mark: Mark) -> None:
-    """Atomically replace the mark. The files and the block that it references must be synced."""
+    """Atomically replace the mark file. The journal data that `mark` names must be synced."""
     if MARK_NEW_NAME in disk.list_names():
         disk.delete(MARK_NEW_NAME)
     file = disk.create(MARK_NEW_NAME)
@@ -421,8 +420,8 @@ def _open_directory(
     names = disk.list_names()
     existing = _journal_numbers(names)
     if is_full and existing:
-        # There may be no space to rewrite the file's tail, so bypass the page cache and read the
-        # data that is really on disk.
+        # The disk may be too full to rewrite the file's unsynced end. Drop the page cache instead,
+        # so that recovery reads only data that is really on disk.
         disk.drop_cache(journal_name(existing[-1]))
     recovered = read_directory(disk)
     number = max([recovered.marked_number, *existing]) + 1
@@ -446,9 +445,9 @@ def _open_directory(
     else:
         try:
             _write_mark(disk, Mark(number, recovered.sequence, numbers[0] if numbers else 0))
-            # Delete empty files only after the mark is replaced, because the old mark may reference
-            # one of them.
-            _remove_empty(disk, recovered)
+            # Delete empty journal files only now, because the old mark file may have listed one of
+            # them.
+            _remove_empty_journal_files(disk, recovered)
         except DiskError as error:
             if not isinstance(error, DiskFullError):
                 file.close()
@@ -479,15 +478,15 @@ def _create_journal_file(disk: Disk, number: int, header: bytes) -> DiskFile:
 
 
 def _truncate_torn_tail(disk: Disk, recovered: Recovered) -> None:
-    """Truncate the last journal file after its last intact block. A crash can tear no other."""
+    """Cut off the incomplete write, if any, that a crash left in the last journal file."""
     torn = recovered.torn_tail
     if torn is None:
         return
     if recovered.has_missing_blocks():
         _save_damaged_copy(disk, torn.file)
     if torn.offset == 0 and recovered.files[-1].size > FILE_HEADER_BYTES:
-        # A crash can tear a header only along with the file's first batch. More than that may be
-        # lost here, so keep the file for inspection.
+        # The header is damaged, but data follows it. The file may hold more than one interrupted
+        # batch, so keep the file for inspection.
         disk.rename(torn.file, torn.file + DAMAGED_SUFFIX)
         disk.sync_directory()
     else:
@@ -495,7 +494,7 @@ def _truncate_torn_tail(disk: Disk, recovered: Recovered) -> None:
 
 
 def _save_damaged_copy(disk: Disk, name: str) -> None:
-    """Copy a file with damage in its synced part, for later inspection."""
+    """Save a copy of a journal file whose synced data is damaged, for later inspection."""
     copy_name = name + DAMAGED_SUFFIX
     if copy_name in disk.list_names():
         disk.delete(copy_name)
@@ -522,10 +521,10 @@ def _make_last_file_durable(disk: Disk, recovered: Recovered) -> None:
 
 
 def _check_segments(disk: Disk, recovered: Recovered) -> None:
-    """Remove unreferenced segments, and report those that are missing or too short.
+    """Remove unreferenced segments, and report referenced segments that are missing or short.
 
     Unreferenced segments hold transient messages or a write interrupted by a crash. If the journal
-    is damaged, a lost record may have referenced them, so they are renamed instead.
+    is damaged, a lost record may have referenced them, so they are renamed instead of removed.
     """
     problems = recovered.problems
     is_damaged = bool(problems)
@@ -552,7 +551,7 @@ def _check_segments(disk: Disk, recovered: Recovered) -> None:
         problems.append(Problem(segment.name, 0, description))
 
 
-def _remove_empty(disk: Disk, recovered: Recovered) -> None:
+def _remove_empty_journal_files(disk: Disk, recovered: Recovered) -> None:
     """Remove the empty journal files of earlier runs. Unreadable files are kept and reported."""
     names = disk.list_names()
     torn = recovered.torn_tail

@@ -10,12 +10,12 @@ from __future__ import annotations
 
 from typing import Final, Protocol
 
-# The control socket of a running node. A killed node leaves it behind.
+# Name of the node's control socket file. The file remains if the node is killed.
 SOCKET_NAME: Final = "control.sock"
 
 
 class DiskFile(Protocol):
-    """A file that is open for writing. Writes append, except after `open_overwrite`."""
+    """A file that is open for writing. Writes append unless `open_overwrite` opened the file."""
 
     def write(self, chunks: list[bytes]) -> None:
         """Write all chunks.
@@ -44,12 +44,10 @@ class Disk(Protocol):
     """File operations within one data directory."""
 
     def list_names(self, directory: str = "") -> list[str]:
-        """Return the sorted names in a directory. A missing subdirectory counts as empty."""
+        """Return the sorted names in a directory, or [] if the subdirectory does not exist."""
 
     def sizes(self, directory: str) -> dict[str, int]:
-        """Return the file sizes in a subdirectory, sorted by name. A missing one counts as
-        empty.
-        """
+        """Return the size of each file in a subdirectory, or {} if the subdirectory is missing."""
 
     def read(self, name: str) -> bytes:
         """Return the contents of a file."""
@@ -61,7 +59,7 @@ class Disk(Protocol):
         """Read `length` bytes at `offset`, or fewer at the end of the file."""
 
     def create(self, name: str) -> DiskFile:
-        """Create a file that must not exist yet. It is durable only after a directory sync."""
+        """Create a new file. The file survives a crash only after its directory is synced."""
 
     def open_append(self, name: str) -> DiskFile:
         """Open an existing file for appending."""
@@ -82,10 +80,10 @@ class Disk(Protocol):
         """Truncate a file on a best-effort basis, without syncing it."""
 
     def rename(self, old: str, new: str) -> None:
-        """Rename a file, replacing `new`. This is durable only after a directory sync."""
+        """Rename a file, replacing `new`. The rename is durable only after a directory sync."""
 
     def delete(self, name: str) -> None:
-        """Delete a file. This is durable only after a directory sync."""
+        """Delete a file. The deletion is durable only after a directory sync."""
 
     def sync_directory(self, directory: str = "") -> None:
         """Block until all creations, renames and deletions in a directory are durable."""

@@ -11,7 +11,7 @@ from amqbroker.store.records import REDELIVERED_RANGES, BlockWriter
 
 
 def encode_definitions(writer: BlockWriter, definitions: list[tuple[bytes, bytes | None]]) -> None:
-    """Encode the definitions twice, in separate blocks, so one damaged block loses no queue."""
+    """Encode the definitions twice, in separate blocks, so that one copy can survive damage."""
     for _ in range(2):
         writer.end_block()
         for key, value in definitions:

@@ -17,7 +17,7 @@ from amqbroker.store.ranges import Ranges
 
 # Size of an (index, offset) pair in the buffer.
 PAIR_BYTES: Final = 16
-# Larger than any message index, and so suitable for terminating a list of ranges.
+# A value larger than any message index, used to terminate a list of ranges.
 SENTINEL_INDEX: Final = (1 << 63) - 1
 
 Value = TypeVar("Value")
@@ -41,43 +41,43 @@ def remove_range(table: dict[int, Value], first: i64, last: i64) -> dict[int, Va
 class FileIndex:
     """A mapping from message index to record offset, for one queue.
 
-    An index enters `_in_order` only if it exceeds `_largest`, the largest index added or dropped so
-    far. Any match in `_dropped` must therefore have been dropped after it was added. All other
-    indexes go into `_out_of_order`.
+    An index that exceeds every index added or dropped so far is appended to a compact buffer. If a
+    dropped range contains such an index, the drop must have come later, so drops can be applied to
+    the buffer at the end. All other indexes are kept in a dictionary.
     """
 
-    __slots__ = ("_dropped", "_in_order", "_largest", "_out_of_order")
+    __slots__ = ("_dropped_ranges", "_in_order_pairs", "_largest_index", "_out_of_order_offsets")
 
     def __init__(self) -> None:
-        self._in_order = BytesWriter()
-        self._dropped = Ranges()
-        self._largest: i64 = -1
-        self._out_of_order: dict[int, int] = {}
+        self._in_order_pairs = BytesWriter()
+        self._dropped_ranges = Ranges()
+        self._largest_index: i64 = -1
+        self._out_of_order_offsets: dict[int, int] = {}
 
     def add(self, index: i64, offset: i64) -> None:
         """Record the offset of a message."""
-        if index > self._largest:
-            self._largest = index
-            write_i64_le(self._in_order, index)
-            write_i64_le(self._in_order, offset)
+        if index > self._largest_index:
+            self._largest_index = index
+            write_i64_le(self._in_order_pairs, index)
+            write_i64_le(self._in_order_pairs, offset)
         else:
-            self._out_of_order[index] = offset
+            self._out_of_order_offsets[index] = offset
 
     def drop(self, first: i64, last: i64) -> None:
         """Remove any messages with indexes from `first` to `last`."""
-        self._dropped.add(first, last)
-        self._largest = max(self._largest, last)
-        self._out_of_order = remove_range(self._out_of_order, first, last)
+        self._dropped_ranges.add(first, last)
+        self._largest_index = max(self._largest_index, last)
+        self._out_of_order_offsets = remove_range(self._out_of_order_offsets, first, last)
 
     def offsets(self) -> list[int]:
-        """Return the offsets of the remaining records. For a repeated index, the last one wins."""
+        """Return the record offsets of the messages that were not dropped."""
         found: list[int] = []
-        dropped = self._dropped.items()
+        dropped = self._dropped_ranges.items()
         dropped.append((SENTINEL_INDEX, SENTINEL_INDEX))
         position = 0
         first: i64 = dropped[0][0]
         last: i64 = dropped[0][1]
-        data = self._in_order.getvalue()
+        data = self._in_order_pairs.getvalue()
         for at in range(0, len(data), PAIR_BYTES):
             index = read_i64_le(data, at)
             while index > last:
@@ -86,5 +86,5 @@ class FileIndex:
                 last = dropped[position][1]
             if index < first:
                 found.append(read_i64_le(data, at + 8))
-        found += self._out_of_order.values()
+        found += self._out_of_order_offsets.values()
         return found

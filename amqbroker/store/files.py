@@ -33,12 +33,12 @@ from amqbroker.store.writer import JournalWriter
 
 # Amount of read-ahead to request from the kernel after a blocking read.
 READ_AHEAD_BYTES: Final = 2 * 1024 * 1024
-# Largest read from the page cache that is faster than waking a thread.
+# Up to this size, reading from the page cache on the event loop is faster than using a thread.
 READ_CACHED_BYTES_MAX: Final = 256 * 1024
 REWRITE_CHUNK_BYTES: Final = 1024 * 1024
 
-# A burst of connections can exhaust the file descriptors until the excess is refused, so opening a
-# file is retried.
+# Errors after which opening a file is retried. A burst of connections can briefly use up all file
+# descriptors.
 NO_DESCRIPTOR_ERRNOS: Final = (errno.EMFILE, errno.ENFILE)
 OPEN_ATTEMPTS: Final = 50
 OPEN_RETRY_S: Final = 0.1
@@ -86,7 +86,7 @@ class CachedReads:
         Return None if the range is too long, is not cached, or cannot be read. The caller then uses
         `RealDisk.read_at`, which reports any error.
         """
-        # Linux supports this flag, but Python may have been built with a C library that lacks it.
+        # Linux supports RWF_NOWAIT, but Python may be built with a C library that lacks the flag.
         nowait: int | None = getattr(os, "RWF_NOWAIT", None)
         if length > READ_CACHED_BYTES_MAX or nowait is None:
             return None
@@ -286,7 +286,7 @@ class DirectoryLock:
                 # Unlock explicitly, because a forked child may still have the file open.
                 with suppress(OSError):
                     fcntl.flock(descriptor, fcntl.LOCK_UN)
-                # Nothing important was written, so ignore errors.
+                # Ignore errors on close, because the lock file holds no important data.
                 with suppress(OSError):
                     os.close(descriptor)
         self._descriptor = -1
@@ -308,7 +308,7 @@ def _lock_directory(descriptor: int, kind: int) -> bool:
 
 
 def lock_holder(directory: Path) -> str:
-    """Return the id of the process that has locked a data directory, without modifying it.
+    """Return the id of the process that holds a data directory's lock. No file is modified.
 
     Return "unknown" if the id cannot be read, and an empty string if the directory is not locked.
     """
@@ -372,10 +372,11 @@ class DataDirectory:
         return free
 
     async def backup(self, destination: Path, growing: Callable[[], GrowingFiles]) -> Backup:
-        """Write a consistent copy to a new directory, and return the backup with its statistics.
+        """Back up the data directory to `destination`, and return the finished `Backup`.
 
-        The copy contains everything that was durable before this call. `growing` is called between
-        two batches. On a DiskError or cancellation, the partial copy is removed.
+        The copy contains everything that was durable before this call. `growing` is called while no
+        batch is being written, and lists the segment files that may still grow. On a DiskError or
+        cancellation, the partial copy is removed.
         """
         if self._backup_is_running:
             raise DiskError("another backup is under way")
@@ -384,7 +385,7 @@ class DataDirectory:
         try:
             await to_thread.run_sync(backup.begin)
             try:
-                await self._copy_pinned(backup, growing)
+                await self._copy_with_deletions_deferred(backup, growing)
                 await to_thread.run_sync(backup.finish)
             except BaseException:
                 with anyio.CancelScope(shield=True):
@@ -394,7 +395,9 @@ class DataDirectory:
             self._backup_is_running = False
         return backup
 
-    async def _copy_pinned(self, backup: Backup, growing: Callable[[], GrowingFiles]) -> None:
+    async def _copy_with_deletions_deferred(
+        self, backup: Backup, growing: Callable[[], GrowingFiles]
+    ) -> None:
         between_batches = self.writer.between_batches
         try:
             async with between_batches():
@@ -422,8 +425,8 @@ class DataDirectory:
 def open_data_directory(path: Path, file_bytes_max: int = JOURNAL_FILE_BYTES) -> DataDirectory:
     """Create the data directory if necessary, lock it, and recover its contents.
 
-    Raise DiskError if it is locked by another process, is not writable, has an unsupported format,
-    or has damage that starting would make worse.
+    Raise DiskError if the directory is locked by another process, is not writable or has an
+    unsupported format, or if it is so damaged that starting would lose more data.
     """
     with OsErrors(path, "create"):
         try:

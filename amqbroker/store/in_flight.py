@@ -28,7 +28,7 @@ class JournalFile:
 
 @final
 class RewrittenEntry:
-    """An entry that compaction rewrote, and the number of the file it came from."""
+    """An entry that compaction rewrote, and the number of its previous journal file."""
 
     def __init__(self, entry: Entry, file: i64) -> None:
         self.entry = entry
@@ -51,8 +51,9 @@ class InFlightBatch:
         self.sequence: i64 = sequence
         self.first_uncovered_file: i64 = first_uncovered_file
         self.file_bytes: i64 = file_bytes
-        # Size of the pending data in this batch, and the portion of it that goes to segments.
+        # This batch's share of the journal's pending bytes.
         self.pending_bytes: i64 = 0
+        # The portion of `pending_bytes` that is written to segments.
         self.moved_bytes: i64 = 0
         self.is_last = False
         self.is_atomic = False

@@ -59,7 +59,7 @@ from amqbroker.store.segments import (
     segment_header,
 )
 
-# The smallest unit that disks write. This many trailing zeros indicate a write whose data never
+# Size of a disk sector. A file that ends in this many zeros indicates a write whose data never
 # reached the disk.
 SECTOR_BYTES: Final = 512
 UNKNOWN: Final = -1
@@ -73,23 +73,24 @@ class FileReport:
 
     def __init__(self, name: str, number: int, size: int) -> None:
         self.name = name
-        # The number in the file header. For a snapshot, this is the last block that it covers.
+        # The number in the file header. In a snapshot, it is the sequence number of the last
+        # journal block covered.
         self.number = number
         self.size = size
         self.blocks = 0
         self.first_sequence = 0
         self.last_sequence = 0
         self.records = 0
-        # Number of message records. A message has one for each queue that it is in.
+        # Number of message records. A message routed to several queues has one record per queue.
         self.messages = 0
 
 
 @final
 class SegmentReport:
-    """Statistics of one segment. `live` is its number of unsettled durable messages.
+    """Statistics of one segment file. `live` is the number of unsettled durable messages.
 
-    If the journal references the segment, indexes `first` to `last` and the first `valid_bytes`
-    bytes are valid.
+    If the journal references the segment, `first` and `last` give its index range, and
+    `valid_bytes` its valid length.
     """
 
     def __init__(self, name: str, size: int) -> None:
@@ -218,7 +219,7 @@ class _Inspection:
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self._recovery = Recovery()
-        # Sequence number of the last intact block so far.
+        # Sequence number of the last intact journal block read so far.
         self._sequence = UNKNOWN
         self._snapshot_sequence = 0
         self.report = DirectoryReport()
@@ -236,14 +237,14 @@ class _Inspection:
             self._check_journal_file(number, number == numbers[-1])
         for name in names:
             if name == SNAPSHOT_NEW_NAME:
-                self._note(name, 0, "incomplete snapshot: the next start removes it")
+                self._add_note(name, 0, "incomplete snapshot: the next start removes it")
                 self._check_snapshot(name)
             elif name == MARK_NEW_NAME:
-                self._note(name, 0, "incomplete end-of-journal mark: the next start removes it")
+                self._add_note(name, 0, "incomplete end-of-journal mark: the next start removes it")
             elif name == LOCK_NAME:
                 self._check_lock_file()
             elif name.endswith(DAMAGED_SUFFIX):
-                self._note(name, 0, "damaged file, kept for inspection")
+                self._add_note(name, 0, "damaged file, kept for inspection")
             elif name not in KNOWN_NAMES and name not in known:
                 self.report.unknown_files.append(name)
         if not self.report.refusal:
@@ -254,7 +255,7 @@ class _Inspection:
             self._count_queues(recovered)
         self._check_segments(bool(self.report.problems or self.report.refusal))
 
-    # The snapshot and the journal.
+    # Checks of the snapshot and the journal files.
 
     def _check_snapshot(self, name: str) -> None:
         data = self._read(name)
@@ -302,7 +303,7 @@ class _Inspection:
         file = FileReport(name, number, len(data))
         self.report.files.append(file)
         if not data:
-            self._note(name, 0, "empty: a startup was interrupted")
+            self._add_note(name, 0, "empty: a startup was interrupted")
             return
         problems = self.report.problems
         header = self._read_header(name, data, JOURNAL_MAGIC, problems)
@@ -374,7 +375,7 @@ class _Inspection:
         file.messages = counter.messages
 
     def _check_sequence(self, file: FileReport, sequence: int, offset: i64) -> None:
-        """Check that block sequence numbers have no gaps. They may overlap with the snapshot."""
+        """Report a gap or a repetition in the sequence numbers of journal blocks."""
         description = ""
         if self._sequence == UNKNOWN:
             if UNKNOWN < self._snapshot_sequence < sequence - 1:
@@ -395,12 +396,12 @@ class _Inspection:
     def _check_tail(
         self, name: str, offset: i64, description: str, data: bytes, is_last: bool
     ) -> None:
-        """Classify the bytes after the last intact block. A crash can tear only the last file."""
+        """Report the bytes after a file's last intact block as a crash leftover or as damage."""
         if not is_last:
             self.report.problems.append(Problem(name, offset, description))
             return
         if data.count(0, offset) == len(data) - offset:
-            self._note(name, offset, f"unused padding: {len(data) - offset} bytes")
+            self._add_note(name, offset, f"unused padding: {len(data) - offset} bytes")
             return
         is_truncated = len(data) - offset < BLOCK_HEADER_BYTES or description == INCOMPLETE_BLOCK
         description = f"{description}; the next start cuts off the last {len(data) - offset} bytes"
@@ -408,11 +409,11 @@ class _Inspection:
             is_truncated = len(data) < FILE_HEADER_BYTES
         end = data[max(offset, len(data) - SECTOR_BYTES) :]
         if is_truncated or not end.strip(b"\0"):
-            self._note(name, offset, f"torn by a crash: {description}")
+            self._add_note(name, offset, f"torn by a crash: {description}")
         else:
             self.report.problems.append(Problem(name, offset, description))
 
-    # Segments.
+    # Checks of segment files.
 
     def _check_segments(self, journal_is_damaged: bool) -> None:
         referenced: dict[str, Segment] = {}
@@ -433,11 +434,11 @@ class _Inspection:
             elif name.endswith(SEGMENT_SUFFIX):
                 self._check_unreferenced_segment(name, journal_is_damaged)
             elif name.endswith(DAMAGED_SUFFIX):
-                self._note(name, 0, "damaged file, kept for inspection")
+                self._add_note(name, 0, "damaged file, kept for inspection")
             else:
                 self.report.unknown_files.append(name)
         for name, segment in referenced.items():
-            self._problem(name, 0, f"missing, with {segment.live()} messages")
+            self._add_problem(name, 0, f"missing, with {segment.live()} messages")
 
     def _check_referenced_segment(self, segment: Segment) -> None:
         """Check a segment that the journal references."""
@@ -457,10 +458,10 @@ class _Inspection:
         header = segment_header(segment.queue_id, segment.seed)
         for offset in range(FILE_HEADER_BYTES):
             if data[offset : offset + 1] != header[offset : offset + 1]:
-                self._problem(name, offset, "the file header is damaged")
+                self._add_problem(name, offset, "the file header is damaged")
                 break
         if len(data) < segment.size:
-            self._problem(name, len(data), describe_truncation(segment))
+            self._add_problem(name, len(data), describe_truncation(segment))
         reader = SegmentReader(
             data[FILE_HEADER_BYTES:], FILE_HEADER_BYTES, len(data), segment.crc, False
         )
@@ -468,15 +469,18 @@ class _Inspection:
         for offset, description in self._check_segment_blocks(reader, segment, report):
             if offset < segment.size:
                 damaged = True
-                self._problem(name, offset, description)
+                self._add_problem(name, offset, description)
             else:
-                self._note(name, offset, f"{description}, beyond the valid part")
+                self._add_note(name, offset, f"{description}, beyond the valid part")
         if report.readable != report.live and not damaged and len(data) >= segment.size:
             description = f"expected {report.live} messages, but {report.readable} can be read"
-            self._problem(name, FILE_HEADER_BYTES, description)
+            self._add_problem(name, FILE_HEADER_BYTES, description)
 
     def _check_unreferenced_segment(self, name: str, journal_is_damaged: bool) -> None:
-        """Check an unreferenced segment. If the journal is intact, it holds no confirmed data."""
+        """Check a segment that the journal does not reference.
+
+        Damage in such a segment is harmless unless the journal is damaged too.
+        """
         data = self._read(name)
         if data is None:
             return
@@ -488,7 +492,7 @@ class _Inspection:
             if journal_is_damaged
             else "the next start removes it"
         )
-        self._note(name, 0, f"the journal does not reference it: {description}")
+        self._add_note(name, 0, f"the journal does not reference it: {description}")
         header = self._read_header(name, data, SEGMENT_MAGIC, findings)
         if header is None:
             findings.append(Problem(name, 0, "the file header is damaged or incomplete"))
@@ -534,7 +538,7 @@ class _Inspection:
     def _check_lock_file(self) -> None:
         data = self._read(LOCK_NAME)
         if data is not None and not (data.strip().isdigit() or not data):
-            self._note(LOCK_NAME, 0, "does not hold a process id; nothing depends on it")
+            self._add_note(LOCK_NAME, 0, "does not hold a process id; nothing depends on it")
 
     def _count_queues(self, recovered: Recovered) -> None:
         for queue_id in sorted(recovered.next_index):
@@ -549,13 +553,13 @@ class _Inspection:
         try:
             return self._disk.read(name)
         except DiskError as error:
-            self._problem(name, 0, str(error))
+            self._add_problem(name, 0, str(error))
             return None
 
-    def _problem(self, name: str, offset: int, description: str) -> None:
+    def _add_problem(self, name: str, offset: int, description: str) -> None:
         self.report.problems.append(Problem(name, offset, description))
 
-    def _note(self, name: str, offset: int, description: str) -> None:
+    def _add_note(self, name: str, offset: int, description: str) -> None:
         self.report.notes.append(Problem(name, offset, description))
 
 
@@ -613,7 +617,7 @@ def stored_messages(disk: Disk, recovered: Recovered, queue_id: int) -> Iterator
 
 
 def _read_valid_part(disk: Disk, segment: Segment, problems: list[Problem]) -> bytes:
-    """Read the valid part of a segment, without its header, as far as the file contains it."""
+    """Return a segment's valid bytes after the file header, or fewer if the file is truncated."""
     try:
         data = disk.read(segment.name)
     except DiskError as error:

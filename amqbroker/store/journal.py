@@ -58,22 +58,23 @@ from amqbroker.store.segment_outbox import SegmentOutbox
 from amqbroker.store.segments import segment_name
 from amqbroker.store.snapshot import encode_snapshot
 
-# Small enough to read a file into memory at once, and large enough that most messages are settled
-# before their file is full.
+# Size at which a new journal file is started. A file of this size can be read into memory at once,
+# and most messages are settled before the file is full.
 JOURNAL_FILE_BYTES: Final = 64 * 1024 * 1024
-# No client waits for settled ranges to be written. Delaying them breaks no guarantee and avoids one
-# write per acknowledgement.
+# Delay before acknowledgements are written to the journal. No client waits for these writes, so
+# they can be batched safely.
 SETTLE_DELAY_S: Final = 0.05
-# This many pending ranges trigger a write without delay. Each uses about 100 bytes of memory.
+# Number of pending settled ranges that triggers an immediate write. A pending range uses about 100
+# bytes of memory.
 PENDING_RANGES_MAX: Final = 10_000
-# The position of a relief batch, which only frees disk space.
+# Placeholder position for a relief batch, which is a batch that only frees space on a full disk.
 RELIEF_POSITION: Final = -1
 
 # Write modes, which determine the contents of the next batch.
 WRITE_ALL: Final = 0  # normal operation: write everything pending
 RETRY_ALL: Final = 1  # the disk was full but may have space now: try to write everything
 RELIEF_ONLY: Final = 2  # the disk is full: write only records that free space
-WRITE_NOTHING: Final = 3  # even a relief batch was refused: write nothing until `retry`
+WRITE_NOTHING: Final = 3  # the disk is too full even to free space: wait for `retry`
 
 
 class Journal:
@@ -87,7 +88,7 @@ class Journal:
         file_bytes_max: i64 = JOURNAL_FILE_BYTES,
         settle_delay_s: float = SETTLE_DELAY_S,
     ) -> None:
-        """Resume from `recovered`. File `file_number` must hold just a header with `seed`."""
+        """Resume from `recovered`, appending to the new, header-only file `file_number`."""
         recovered = recovered or Recovered()
         self.position: i64 = 1
         self.synced_position: i64 = 0
@@ -101,31 +102,31 @@ class Journal:
         self.settle_delay_s = settle_delay_s
         # Entries waiting for the next batch.
         self.appended: list[Entry] = []
-        # Pending entries that moved to segments: their count in `appended`, and their total size.
+        # Number of entries in `appended` that have since moved to segments.
         self._moved_entries: i64 = 0
-        self.moved_bytes: i64 = 0
+        self.moved_bytes: i64 = 0  # size of the pending entries that moved to segments
         self._pending_definitions: list[tuple[bytes, bytes | None]] = []
-        # Position of the latest change to each definition, oldest first, until it is committed.
+        # Journal position of the latest uncommitted change to each definition, oldest first.
         self.change_positions: dict[bytes, int] = {}
-        self.delays_definitions = False  # if set, definitions are delayed like settled ranges
+        self.delays_definitions = False  # whether definition writes may be delayed
         self._definitions_are_due = False
-        # The controller collects definition changes for replication: (key, value, is transient).
+        # True on the controller, which collects definition changes to send to other nodes.
         self.replicates_definitions = False
         self.definitions_to_replicate: list[tuple[bytes, bytes | None, bool]] = []
-        self.awaits_turn = False  # other nodes must receive this turn's output before it commits
-        # In a cluster, the publish numbers waiting for the next batch.
+        self.awaits_turn = False  # if set, commits wait until the turn's output is replicated
+        # Publish sequence numbers to write with the next batch (cluster nodes only).
         self.numbers = PendingNumbers()
         self.dirty_logs: list[QueueLog] = []
         self.pending_ranges: i64 = 0  # number of unwritten settled ranges in all logs
         self.logs_with_new_counts: list[QueueLog] = []  # logs with new delivery counts
-        self.is_replacing = False  # while set, settled entries become REPLACED
+        self.is_replacing = False  # if set, settled entries get the state REPLACED
         self.replaced: list[Entry] = []  # REPLACED entries that no batch has recorded yet
         self._hold_count: i64 = 0  # number of transactions being applied
         self._is_atomic = False  # whether the next batch must be atomic
-        self._settle_deadline = -1.0  # -1 until `due` first sees the pending ranges
+        self._settle_deadline = -1.0  # -1 until `due` starts the delay timer
         self._settles_are_due = False
         self._is_stopping = False
-        self._redelivered: list[Entry] = []
+        self._redelivered_entries: list[Entry] = []
         self._rewrites: list[Entry] = []
         self.compaction_policy = CompactionPolicy()
         self.segments = SegmentOutbox(seed)
@@ -133,11 +134,11 @@ class Journal:
         self._in_flight_position: i64 = 0
         self._in_flight_batch: InFlightBatch | None = None
         self._mode: i64 = WRITE_ALL
-        self._must_create_file = False  # a refused batch failed to create the current file
-        # Postponed settled ranges: those waiting for a segment write, and those ready to retry.
+        self._must_create_file = False  # set if a full disk prevented the file's creation
+        # Settled ranges that cannot be written until a pending segment write succeeds.
         self._deferred_ranges: list[tuple[i64, list[tuple[int, int]]]] = []
-        self._ready_ranges: list[tuple[i64, list[tuple[int, int]]]] = []
-        # The state that the files on disk represent.
+        self._ranges_to_retry: list[tuple[i64, list[tuple[int, int]]]] = []
+        # The current durable definitions, by key.
         self.definitions: dict[bytes, bytes] = dict(recovered.definitions)
         self.logs: dict[int, QueueLog] = {}
         self.queue_states: dict[int, QueueState] = {}
@@ -166,7 +167,7 @@ class Journal:
         return log
 
     def drop_unclaimed(self) -> int:
-        """Discard the recovered messages of queues that were not opened, and return their number.
+        """Discard the recovered messages of queues that were not opened. Return the message count.
 
         Call this at startup, after opening all queues.
         """
@@ -184,7 +185,8 @@ class Journal:
     def record_moved(self, count: i64) -> None:
         """Record that `count` pending entries moved to segments.
 
-        They are removed from `appended` once they make up half of it, which amortizes the cost.
+        Moved entries are purged from `appended` only when they fill half of the list, which
+        amortizes the cost.
         """
         self._moved_entries += count
         if self._moved_entries * 2 >= len(self.appended):
@@ -195,7 +197,7 @@ class Journal:
         """Discard the pending entries of a journal that will not be written again."""
         self.appended = []
         self.replaced = []
-        self._redelivered = []
+        self._redelivered_entries = []
         self._rewrites = []
         self._in_flight_batch = None
 
@@ -208,12 +210,12 @@ class Journal:
         return self._define(key, None, durable)
 
     def note_changed(self, key: bytes) -> None:
-        """Make requests that use this definition wait until the current position is committed."""
+        """Record that definition `key` changed, so that requests using it wait for the commit."""
         self.change_positions.pop(key, None)
         self.change_positions[key] = int(self.position)
 
     def forget_committed_changes(self, committed: i64) -> None:
-        """Stop tracking the definition changes that are committed, up to position `committed`."""
+        """Stop tracking definition changes at journal positions up to `committed`."""
         while self.change_positions:
             key = next(iter(self.change_positions))
             if self.change_positions[key] > committed:
@@ -229,7 +231,7 @@ class Journal:
         return self._hold_count > 0
 
     def end_hold(self, *, is_atomic: bool) -> None:
-        """End a `hold`. If `is_atomic` is set, the next batch is atomic."""
+        """Undo one call to `hold`. If `is_atomic` is set, make the next batch atomic."""
         self._hold_count -= 1
         self._is_atomic = self._is_atomic or is_atomic
 
@@ -238,7 +240,10 @@ class Journal:
         self._is_atomic = True
 
     def replaced_in(self, queue_id: i64) -> list[tuple[int, int]]:
-        """Return a queue's REPLACED ranges in segments whose settlement is not yet on disk."""
+        """Return the index ranges of a queue's superseded messages that are stored in segments.
+
+        Only messages whose settlement is not yet durable are included.
+        """
         replaced = [] if self._in_flight_batch is None else self._in_flight_batch.replaced
         entries = replacing.in_segments(replaced + self.replaced)
         return replacing.ranges_of(entries).get(queue_id, [])
@@ -250,7 +255,7 @@ class Journal:
         after the restart.
         """
         self._is_stopping = True
-        self._redelivered = redelivered
+        self._redelivered_entries = redelivered
         self.retry(tries_all=True)
         return self.position
 
@@ -270,7 +275,7 @@ class Journal:
             return False
         if self._mode == RELIEF_ONLY:
             return (
-                bool(self._pending_definitions or self._ready_ranges)
+                bool(self._pending_definitions or self._ranges_to_retry)
                 or self._settles_are_due
                 or self.segments.can_unlink()
             )
@@ -292,7 +297,7 @@ class Journal:
         return self._mode != WRITE_ALL
 
     def excess_file(self, resident_bytes: i64) -> int:
-        """Return the number of a file to compact because there are too many files, or 0."""
+        """Return the number of the oldest file if the journal has too many files, otherwise 0."""
         if self._rewrites or self.is_disk_full():
             return 0
         return self.compaction_policy.select_excess(
@@ -300,17 +305,17 @@ class Journal:
         )
 
     def sparse_file(self) -> int:
-        """Return the number of a file with few live entries, to compact if they are small, or 0."""
+        """Return the number of the oldest file if it has few live entries, otherwise 0."""
         if self._rewrites or self.is_disk_full():
             return 0
         return self.compaction_policy.select_sparse(self._files, self.file_bytes_max)
 
     def rewrite(self, entries: list[Entry]) -> None:
-        """Schedule entries to be rewritten to the current file, which frees their old one."""
+        """Schedule entries for copying to the current file, so their old file can be deleted."""
         self._rewrites = entries
 
     def deadline(self) -> float | None:
-        """Return the time at which delayed records become due, as computed by the last `due`."""
+        """Return the time at which delayed records must be written, or None. Call `due` first."""
         has_delayed = bool(self.pending_ranges or self._pending_definitions)
         if not self.is_idle() or not has_delayed or self._settle_deadline < 0:
             return None
@@ -333,9 +338,9 @@ class Journal:
             return None
         is_relief = self._mode >= RELIEF_ONLY
         if self.is_disk_full():
-            # These segment writes were cancelled, so record their messages as settled instead.
+            # Cancel writes to obsolete segments, and record their messages as settled instead.
             for record in self.segments.prune():
-                self._ready_ranges.append((record.queue_id, [(record.added_from, record.last)]))
+                self._ranges_to_retry.append((record.queue_id, [(record.added_from, record.last)]))
         starts_file = self._must_create_file or self._file_bytes >= self.file_bytes_max
         number = self._file.number
         header = b""
@@ -375,7 +380,7 @@ class Journal:
             self._file_bytes = FILE_HEADER_BYTES
         self._file_bytes += writer.chunk_bytes
         if not is_relief:
-            self._count_appended()
+            self._count_appended_as_live()
         rewriting.update_live_counts(in_flight, self.logs)
         return self._make_batch(in_flight, chunks, sync, starts_file, had_pending)
 
@@ -388,12 +393,12 @@ class Journal:
         is_awaited: bool,
     ) -> Batch:
         outbox = self.segments
-        # While segment writes wait for space, old journal files may hold the only copy of their
-        # entries. And if a new file could not be created, its predecessor is still the last file on
-        # disk.
+        # Delete no journal file while segment writes wait for space, because it may hold the only
+        # copy of those messages. Also delete none if the new journal file could not be created,
+        # because the previous file is then still the last one on disk.
         keeps_files = self._must_create_file or (in_flight.is_relief and outbox.has_unwritten())
         number = self._file.number - (1 if self._must_create_file else 0)
-        deletable = [] if keeps_files else self._take_deletable(in_flight)
+        deletable = [] if keeps_files else self._take_deletable_files(in_flight)
         snapshot: bytes | None = None
         if deletable and deletable[-1] >= self._first_uncovered_file:
             snapshot = encode_snapshot(self, self._writer.sequence, in_flight.replaced)
@@ -422,7 +427,7 @@ class Journal:
         return batch
 
     def synced(self, position: i64) -> None:
-        """Record that the batch in flight was written, and synced if it required that."""
+        """Record that the batch in flight was written successfully, including any required sync."""
         assert position == self._in_flight_position, (
             f"batch {position} synced, {self._in_flight_position} taken"
         )
@@ -443,7 +448,7 @@ class Journal:
         self._skip_idle_positions()
 
     def await_turn(self) -> None:
-        """Delay the commit of this turn's changes until the turn ends, even if none is written."""
+        """Delay commits until the current turn ends, even if the turn writes nothing to disk."""
         self.awaits_turn = True
 
     def advance_position(self) -> None:
@@ -453,7 +458,7 @@ class Journal:
         self._skip_idle_positions()
 
     def barrier_position(self) -> i64:
-        """Return the position at which all changes so far are durable and replicated."""
+        """Return the position to wait for until all earlier changes are durable and replicated."""
         is_due = self._definitions_are_due or self.awaits_turn or self.is_disk_full()
         if self.appended or is_due or self.definitions_to_replicate or self.moved_bytes:
             return self.position
@@ -465,7 +470,7 @@ class Journal:
             self.synced_position = self.position - 1
 
     def on_disk_full(self, reason: str) -> None:
-        """Roll back the batch in flight, which the full disk refused and which left no trace.
+        """Roll back the batch in flight after its write failed on a full disk and was undone.
 
         During shutdown the journal fails instead of waiting for space.
         """
@@ -492,12 +497,12 @@ class Journal:
             self._file_bytes = FILE_HEADER_BYTES
 
     def retry(self, *, tries_all: bool) -> None:
-        """Retry writing to a full disk: everything if `tries_all`, otherwise a relief batch."""
+        """Retry on a full disk: all data if `tries_all`, else only records that free space."""
         if self.is_disk_full():
             self._mode = RETRY_ALL if tries_all else RELIEF_ONLY
 
     def encoded_bytes(self) -> i64:
-        """Estimate the memory used by the encoded copy of the batch in flight, without segments."""
+        """Estimate the memory used by the encoded journal records of the batch in flight."""
         in_flight = self._in_flight_batch
         return 0 if in_flight is None else in_flight.pending_bytes - in_flight.moved_bytes
 
@@ -571,7 +576,7 @@ class Journal:
         self._encode_segments(in_flight)
         sync = not self._writer.is_empty() or self._is_stopping or in_flight.is_atomic
         if sync or not had_pending or self._settles_are_due:
-            self._ready_ranges = self._deferred_ranges + self._ready_ranges
+            self._ranges_to_retry = self._deferred_ranges + self._ranges_to_retry
             self._deferred_ranges = []
             replacing.encode(self._writer, self.replaced, self.logs)
             in_flight.replaced = self.replaced
@@ -580,9 +585,9 @@ class Journal:
             self._encode_segments(in_flight)
         if self._is_stopping:
             in_flight.is_last = True
-            encoding.encode_stop(self._writer, self._redelivered, self.logs.values())
+            encoding.encode_stop(self._writer, self._redelivered_entries, self.logs.values())
             self._is_stopping = False
-            self._redelivered = []
+            self._redelivered_entries = []
         return sync
 
     def _encode_relief(self, number: i64, had_pending: bool, in_flight: InFlightBatch) -> bool:
@@ -592,7 +597,7 @@ class Journal:
         outbox = self.segments
         unwritten = outbox.unwritten_segments()
         kept: list[SegmentRecord] = []
-        # For each queue, the first index whose settlement must not be recorded yet.
+        # By queue id, the lowest index whose settlement must wait for a segment write.
         limits: dict[int, int] = {}
         for record in outbox.records:
             if segment_name(record.queue_id, record.number) in unwritten:
@@ -648,14 +653,14 @@ class Journal:
             writer.ranges(DELIVERIES, log.queue_id, counts)
             in_flight.counts.append((log, counts))
         self.logs_with_new_counts = []
-        queue_ranges = self._ready_ranges
-        self._ready_ranges = []
+        queue_ranges = self._ranges_to_retry
+        self._ranges_to_retry = []
         for log in self.dirty_logs:
             ranges = log.take_ranges()
             if ranges:
                 queue_ranges.append((log.queue_id, ranges))
         for queue_id, ranges in queue_ranges:
-            # The queue was deleted in the meantime, so its ranges are obsolete.
+            # Skip the ranges of a queue that has been deleted since they were settled.
             if queue_id not in self.logs:
                 continue
             limit = limits.get(queue_id)
@@ -670,7 +675,7 @@ class Journal:
         self._settle_deadline = -1.0
         self._settles_are_due = False
 
-    def _count_appended(self) -> None:
+    def _count_appended_as_live(self) -> None:
         still_dirty: list[QueueLog] = []
         for log in self.dirty_logs:
             self._file.live += log.take_appended(self._file.number)
@@ -680,10 +685,10 @@ class Journal:
         self.dirty_logs = still_dirty
 
     def _roll_back(self, in_flight: InFlightBatch) -> None:
-        """Make the records of a refused batch pending again, ahead of any newer ones."""
+        """Make the records of a failed batch pending again, ahead of any newer records."""
         number = self._file.number
         self._pending_definitions = in_flight.definitions + self._pending_definitions
-        self._ready_ranges = in_flight.ranges + self._ready_ranges
+        self._ranges_to_retry = in_flight.ranges + self._ranges_to_retry
         for log, counts in in_flight.counts:
             if log.queue_id in self.logs and log.counts.put_back(counts):
                 self.logs_with_new_counts.append(log)
@@ -702,7 +707,7 @@ class Journal:
             self.numbers.put_back(in_flight.numbers)
         self.segments.records = in_flight.segment_records + self.segments.records
 
-    def _take_deletable(self, in_flight: InFlightBatch) -> list[int]:
+    def _take_deletable_files(self, in_flight: InFlightBatch) -> list[int]:
         deletable: list[int] = []
         while self._files[0] is not self._file and self._files[0].live == 0:
             file = self._files.pop(0)

@@ -18,7 +18,7 @@ from mypy_extensions import i64
 from amqbroker.store.batch import SMALL_BYTES, Batch
 from amqbroker.store.disk import DiskFile
 
-# Number of consecutive small batches to see before adding padding.
+# Number of consecutive small batches after which zero padding is appended to the journal file.
 BATCHES_BEFORE_PADDING: Final = 2
 PADDING_BYTES: Final = 64 * 1024
 
@@ -30,27 +30,27 @@ class JournalAppender:
     def __init__(self, file: DiskFile) -> None:
         self._file = file
         # Number of zero bytes after the last block.
-        self._padding: i64 = 0
+        self._padding_bytes: i64 = 0
         # Sequence number of the last block written.
         self._sequence: i64 = -1
-        self._small_batches: i64 = 0
+        self._small_batch_count: i64 = 0
 
     def write(self, batch: Batch) -> i64:
         """Write the batch's blocks, sync them if required, and return their size in bytes."""
         size = sum(map(len, batch.chunks))
         if size > 0:
             if not self._is_small(batch, size):
-                self._small_batches = 0
+                self._small_batch_count = 0
                 self.truncate_padding()
                 self._file.write(batch.chunks)
-            elif size <= self._padding:
+            elif size <= self._padding_bytes:
                 self._file.write(batch.chunks)
-                self._padding -= size
-            elif self._small_batches < BATCHES_BEFORE_PADDING:
-                self._small_batches += 1
+                self._padding_bytes -= size
+            elif self._small_batch_count < BATCHES_BEFORE_PADDING:
+                self._small_batch_count += 1
                 self._file.write(batch.chunks)
             else:
-                self._padding = self._file.write_with_padding(batch.chunks, PADDING_BYTES)
+                self._padding_bytes = self._file.write_with_padding(batch.chunks, PADDING_BYTES)
             self._sequence = batch.sequence
         if batch.sync or batch.deletable:
             self._file.sync()
@@ -62,14 +62,14 @@ class JournalAppender:
 
     def truncate_padding(self) -> None:
         """Truncate the padding, so that the file ends with its last block."""
-        if self._padding > 0:
-            self._padding = 0
+        if self._padding_bytes > 0:
+            self._padding_bytes = 0
             self._file.truncate_padding()
 
     def close(self) -> None:
         self._file.close()
 
     def _is_small(self, batch: Batch, size: i64) -> bool:
-        """Return whether the batch is a single small synced block, and not the final batch."""
+        """Return whether the batch is one small synced block, and not the shutdown batch."""
         is_one_block = batch.sequence == self._sequence + 1
         return size <= SMALL_BYTES and is_one_block and batch.sync and not batch.is_last

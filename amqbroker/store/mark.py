@@ -25,10 +25,10 @@ SEQUENCE_OFFSET: Final = FILE_HEADER_BYTES - 4 - SEED_BYTES
 
 @final
 class Mark:
-    """A record that journal file `number` and all blocks up to `sequence` were synced.
+    """The contents of `journal.last`, which states how much of the journal is known to be synced.
 
-    `oldest` is the first journal file that must exist until a newer mark is written, or 0 if
-    unknown.
+    `number` is the newest journal file, and `sequence` the last synced block. `oldest` is the
+    oldest journal file that must exist, or 0 if unknown.
     """
 
     def __init__(self, number: i64, sequence: i64, oldest: i64) -> None:
@@ -45,9 +45,9 @@ class Mark:
 
 
 def read_mark(data: bytes) -> Mark | None:
-    """Decode a mark, or return None if it is damaged.
+    """Decode the contents of `journal.last`, or return None if they are damaged.
 
-    Raise DiskError if its format version is unsupported.
+    Raise DiskError if the format version is unsupported.
     """
     last = read_file_header(MARK_NAME, data, MARK_MAGIC)
     if last is None:

@@ -1,4 +1,4 @@
-"""The interface through which replication follows the changes to a line's log."""
+"""The interface through which replication is notified of changes to a `QueueLog`."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ from amqbroker.errors import DiskError, DiskFullError
 
 # Maximum number of buffers per writev call (IOV_MAX) on all supported systems.
 CHUNKS_PER_WRITE_MAX: Final = 1024
-# A write that fails with one of these errors can be retried. A failed sync never can.
+# Out-of-space errors. A write that fails with one of them can be retried, unlike a failed sync.
 NO_SPACE_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT)
 # Interval between checks that the open file has not been deleted. A check takes 3 µs, which is
 # noticeable with many small batches.
@@ -27,7 +27,7 @@ NOT_SUPPORTED: Final = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
 
 
 def sync_all(descriptor: int) -> None:
-    """Make a file or directory durable. On macOS, fsync leaves the data in the drive's cache."""
+    """Make a file or directory durable, using F_FULLFSYNC on macOS, where fsync is not enough."""
     full_sync: int | None = getattr(fcntl, "F_FULLFSYNC", None)
     if full_sync is not None:
         try:
@@ -49,8 +49,8 @@ def sync_data(descriptor: int) -> None:
 class OsErrors:
     """A context manager that converts OSError into a DiskError naming the file.
 
-    It is a class because every batch enters it several times, and a generator-based context manager
-    would take as long as the write itself.
+    `contextlib.contextmanager` is avoided because its overhead would be as large as the cost of a
+    small write.
     """
 
     __slots__ = ("_action", "_is_write", "_path")
@@ -84,7 +84,7 @@ class OpenFile:
         self._descriptor = descriptor
         self._path = path
         self._overwrites = overwrites
-        self._next_link_check = time.monotonic() + LINK_CHECK_INTERVAL_S
+        self._next_link_check_at = time.monotonic() + LINK_CHECK_INTERVAL_S
 
     def write(self, chunks: list[bytes]) -> None:
         with OsErrors(self._path, "write to", is_write=True):
@@ -122,9 +122,9 @@ class OpenFile:
         with OsErrors(self._path, "sync"):
             sync_data(self._descriptor)
             now = time.monotonic()
-            if now < self._next_link_check:
+            if now < self._next_link_check_at:
                 return
-            self._next_link_check = now + LINK_CHECK_INTERVAL_S
+            self._next_link_check_at = now + LINK_CHECK_INTERVAL_S
             if os.fstat(self._descriptor).st_nlink > 0:
                 return
         # Some file systems do not maintain link counts, so check the path as well.

@@ -20,26 +20,30 @@ Numbers = dict[int, dict[int, int]]
 
 @final
 class PendingNumbers:
-    """Changes of publish numbers that are not yet on disk."""
+    """Changes to publish sequence numbers that are not yet written to the journal."""
 
     def __init__(self) -> None:
         self.latest: Numbers = {}
-        # A zero for each number that was lowered. Unlike `latest`, these depend on no message.
+        # Zeros to write for the numbers that were lowered. A zero can be written before any
+        # message.
         self._resets: Numbers = {}
 
     def advance(self, queue_id: int, source: int, number: int) -> None:
-        """Record the number of a message that was appended to the journal."""
+        """Record the publish number of a message from `source` that was appended to the journal."""
         self.latest.setdefault(queue_id, {})[source] = number
 
     def replace(self, queue_id: int, old: dict[int, int], new: dict[int, int]) -> None:
-        """Replace all numbers of a queue. Sources that `new` lacks get 0."""
+        """Replace a queue's publish numbers `old` with `new`. Sources missing from `new` get 0."""
         self.latest[queue_id] = {**self.latest.get(queue_id, {}), **dict.fromkeys(old, 0), **new}
         for source, number in old.items():
             if new.get(source, 0) < number:
                 self._resets.setdefault(queue_id, {})[source] = 0
 
     def encode_all(self, writer: BlockWriter) -> PendingNumbers:
-        """Encode every change, after the batch's messages. Return the changes for `put_back`."""
+        """Encode all pending changes, and return them for a possible rollback.
+
+        Call this after encoding the batch's messages.
+        """
         changes = PendingNumbers()
         changes.latest, self.latest = self.latest, {}
         changes._resets, self._resets = self._resets, {}
@@ -47,7 +51,7 @@ class PendingNumbers:
         return changes
 
     def encode_resets(self, writer: BlockWriter) -> PendingNumbers:
-        """Encode only the resets, for a batch without messages. Return them for `put_back`."""
+        """Encode only the numbers that were reset to 0, and return them for a possible rollback."""
         changes = PendingNumbers()
         changes._resets, self._resets = self._resets, {}
         _encode(writer, changes._resets)

@@ -22,20 +22,23 @@ from amqbroker.store.reserve import RESERVE_NAMES
 
 @final
 class PinnedDisk:
-    """A `Disk` that forwards to another one and can defer deletions and renames."""
+    """A `Disk` wrapper that can defer deletions and renames."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self._is_held = False
         # Deferred operations as (name, new name). An empty new name means deletion.
-        self._deferred: list[tuple[str, str]] = []
+        self._deferred_operations: list[tuple[str, str]] = []
 
     def hold(self) -> None:
         """Start deferring deletions and renames."""
         self._is_held = True
 
     def release(self) -> None:
-        """Run the deferred operations. After a DiskError, the next `delete` retries the rest."""
+        """Stop deferring, and run the deferred deletions and renames.
+
+        After a DiskError, the next call to `delete` retries the remaining operations.
+        """
         self._is_held = False
         self._run_deferred()
 
@@ -56,8 +59,8 @@ class PinnedDisk:
 
     def create(self, name: str) -> DiskFile:
         """Create a file, first carrying out any deferred deletion of the same name."""
-        if (name, "") in self._deferred:
-            self._deferred.remove((name, ""))
+        if (name, "") in self._deferred_operations:
+            self._deferred_operations.remove((name, ""))
             self._disk.delete(name)
         return self._disk.create(name)
 
@@ -77,22 +80,22 @@ class PinnedDisk:
         self._disk.drop_cache(name)
 
     def shorten(self, name: str, size: int) -> None:
-        """Truncate a file, except during a hold, when a backup may be copying it."""
+        """Truncate a file, unless a running backup may be copying the file."""
         if not self._is_held:
             self._disk.shorten(name, size)
 
     def rename(self, old: str, new: str) -> None:
-        """Rename a file. A hold defers this, except for the snapshot and the mark."""
+        """Rename a file. During a backup, defer all renames except to the snapshot or mark file."""
         if self._is_held and new not in (SNAPSHOT_NAME, MARK_NAME):
-            self._deferred.append((old, new))
+            self._deferred_operations.append((old, new))
         else:
             self._disk.rename(old, new)
 
     def delete(self, name: str) -> None:
-        """Delete a file. A hold defers this, except for a reserve, whose space is needed now."""
+        """Delete a file. During a backup, defer the deletion unless the file is a space reserve."""
         if name not in RESERVE_NAMES:
             if self._is_held:
-                self._deferred.append((name, ""))
+                self._deferred_operations.append((name, ""))
                 return
             self._run_deferred()
         self._disk.delete(name)
@@ -104,15 +107,15 @@ class PinnedDisk:
         return self._disk.free_bytes()
 
     def _run_deferred(self) -> None:
-        while self._deferred:
-            name, new_name = self._deferred[0]
+        while self._deferred_operations:
+            name, new_name = self._deferred_operations[0]
             directory, _, short_name = name.rpartition("/")
             if short_name not in self._disk.list_names(directory):
-                pass  # its batch was refused, so the file was never created or is already gone
+                pass  # a rolled-back batch never created the file, or has already removed it
             elif new_name:
                 self._disk.rename(name, new_name)
             else:
                 self._disk.delete(name)
-            del self._deferred[0]
-            # Sync after each operation, so that a crash cannot reorder them.
+            del self._deferred_operations[0]
+            # Sync after each operation, so that a crash cannot reorder the operations.
             self._disk.sync_directory(directory)

@@ -28,23 +28,23 @@ if TYPE_CHECKING:
     from amqbroker.store.observer import LogObserver
     from amqbroker.store.segment import Segment
 
-# Bytes added to the pending size for each entry, on top of its header and body.
+# Estimated size of an entry's journal record, excluding the message header and body.
 ENTRY_OVERHEAD_BYTES: Final = 64
 
-UNSET: Final = -2  # no index or file; -2 so that adding 1 does not give a valid index
+UNSET: Final = -2  # means no index or file; not -1, because -1 + 1 is a valid index
 
 
 class QueueLog:
-    """The journal state of one line."""
+    """The journal state of one line (a queue's subqueue for one priority)."""
 
     __slots__ = (
-        "_appended",
-        "_file",
-        "_file_settled",
-        "_first",
         "_is_closed",
-        "_last",
-        "_ranges",
+        "_open_range_first",
+        "_open_range_last",
+        "_pending_entry_count",
+        "_settled_file",
+        "_settled_in_file_count",
+        "_settled_ranges",
         "backlog",
         "counts",
         "is_dirty",
@@ -64,16 +64,15 @@ class QueueLog:
         self.counts = DeliveryCounts({})
         self.journal = journal
         self.live = live  # number of live entries, by journal file
-        self._appended: i64 = 0  # number of entries waiting for the next batch
-        # Settled indexes waiting for the next batch: `_ranges`, plus the open range from `_first`
-        # to `_last`.
-        self._ranges: list[tuple[int, int]] = []
-        self._first: i64 = UNSET
-        self._last: i64 = UNSET
-        # Number of entries settled in journal file `_file` but not yet subtracted from its live
-        # count.
-        self._file: i64 = UNSET
-        self._file_settled: i64 = 0
+        self._pending_entry_count: i64 = 0  # number of entries waiting for the next batch
+        # Completed ranges of settled indexes that are waiting for the next batch.
+        self._settled_ranges: list[tuple[int, int]] = []
+        # Start of the settled range that is still being extended.
+        self._open_range_first: i64 = UNSET
+        self._open_range_last: i64 = UNSET
+        # The journal file of the most recently settled entries. Its live count is updated lazily.
+        self._settled_file: i64 = UNSET
+        self._settled_in_file_count: i64 = 0
         self.is_dirty = False
         self._is_closed = False
         # Set only if the queue is replicated to other nodes.
@@ -90,7 +89,7 @@ class QueueLog:
         journal.appended.append(entry)
         journal.pending_bytes += len(message.header) + len(message.body) + ENTRY_OVERHEAD_BYTES
         self.next_index = entry.index + 1
-        self._appended += 1
+        self._pending_entry_count += 1
         if not self.is_dirty:
             self._make_dirty()
         if self.observer is not None:
@@ -104,25 +103,25 @@ class QueueLog:
         """
         state = entry.state
         if state == WRITTEN and self.journal.is_replacing:
-            self._replace(entry)
+            self._mark_replaced(entry)
         elif state == WRITTEN:
             entry.state = SETTLED
-            # The batch in flight may still reference the entry, so release the message now.
+            # Free the message now, because the batch in flight may keep the entry object alive.
             entry.message = RELEASED_MESSAGE
-            if entry.index == self._last + 1:
-                self._last += 1
+            if entry.index == self._open_range_last + 1:
+                self._open_range_last += 1
             else:
                 self._begin_range(entry.index)
-            if entry.file != self._file:
+            if entry.file != self._settled_file:
                 self._begin_file(entry.file)
-            self._file_settled += 1
+            self._settled_in_file_count += 1
         elif state == PENDING:
             entry.state = SETTLED
-            self._appended -= 1
+            self._pending_entry_count -= 1
         if self.observer is not None:
             self.observer.settled(entry.index, entry.index)
 
-    def _replace(self, entry: Entry) -> None:
+    def _mark_replaced(self, entry: Entry) -> None:
         journal = self.journal
         entry.state = REPLACED
         if not self._is_closed and not journal.broken:
@@ -141,12 +140,12 @@ class QueueLog:
             journal.pending_ranges += 1
 
     def settle_ranges(self, ranges: list[tuple[int, int]]) -> None:
-        """Settle ranges of messages that are all in segments."""
+        """Record index ranges as settled. All messages in the ranges must be stored in segments."""
         if self._is_closed or self.journal.broken:
             return
         for first, last in ranges:
             self._begin_range(first)
-            self._last = last
+            self._open_range_last = last
             if self.observer is not None:
                 self.observer.settled(first, last)
 
@@ -165,9 +164,9 @@ class QueueLog:
                 self.observer.moved(entry)
             state = entry.state
             if state == WRITTEN:
-                if entry.file != self._file:
+                if entry.file != self._settled_file:
                     self._begin_file(entry.file)
-                self._file_settled += 1
+                self._settled_in_file_count += 1
                 entry.state = SETTLED
             elif state == PENDING:
                 message = entry.message
@@ -176,7 +175,7 @@ class QueueLog:
                 )
                 entry.state = SETTLED
                 moved += 1
-        self._appended -= moved
+        self._pending_entry_count -= moved
         if moved > 0:
             journal.record_moved(moved)
         self._flush_settled_count()
@@ -188,9 +187,9 @@ class QueueLog:
         for number, count in self.live.items():
             journal.files_by_number[number].live -= count
         self.live = {}
-        self._ranges = []
-        self._first = UNSET
-        self._last = UNSET
+        self._settled_ranges = []
+        self._open_range_first = UNSET
+        self._open_range_last = UNSET
         self._is_closed = True
         self.counts = DeliveryCounts({})
         self.backlog.close()
@@ -203,24 +202,24 @@ class QueueLog:
     def _begin_range(self, index: i64) -> None:
         if self._is_closed or self.journal.broken:
             return
-        if self._last != UNSET:
-            self._ranges.append((self._first, self._last))
-        self._first = index
-        self._last = index
+        if self._open_range_last != UNSET:
+            self._settled_ranges.append((self._open_range_first, self._open_range_last))
+        self._open_range_first = index
+        self._open_range_last = index
         self.journal.pending_ranges += 1
         if not self.is_dirty:
             self._make_dirty()
 
     def _begin_file(self, number: i64) -> None:
         self._flush_settled_count()
-        self._file = number
+        self._settled_file = number
 
     def _flush_settled_count(self) -> None:
-        """Subtract the accumulated settlements in `_file` from the live counts."""
-        if self._file_settled and not self._is_closed and self._file != IN_SEGMENT:
-            self.subtract_live(self._file, self._file_settled)
-        self._file = UNSET
-        self._file_settled = 0
+        """Subtract the recently settled entries from the live count of their journal file."""
+        if self._settled_in_file_count and not self._is_closed and self._settled_file != IN_SEGMENT:
+            self.subtract_live(self._settled_file, self._settled_in_file_count)
+        self._settled_file = UNSET
+        self._settled_in_file_count = 0
 
     def subtract_live(self, number: i64, count: i64) -> None:
         """Subtract `count` entries from the live count of journal file `number`."""
@@ -232,21 +231,25 @@ class QueueLog:
         self.journal.files_by_number[number].live -= count
 
     def apply_pending_settlements(self) -> None:
-        """Apply pending settlements to the backlog before a batch records them."""
+        """Mark messages as settled in the backlog now, without waiting for the next batch."""
         ranges = self.journal.replaced_in(self.queue_id)
-        if self._last != UNSET:
-            ranges = [*self._ranges, (int(self._first), int(self._last)), *ranges]
+        if self._open_range_last != UNSET:
+            ranges = [
+                *self._settled_ranges,
+                (int(self._open_range_first), int(self._open_range_last)),
+                *ranges,
+            ]
         if ranges:
             self.backlog.settle(merged(ranges))
 
     def take_ranges(self) -> list[tuple[int, int]]:
-        if self._last == UNSET:
+        if self._open_range_last == UNSET:
             return []
-        ranges = self._ranges
-        ranges.append((self._first, self._last))
-        self._ranges = []
-        self._first = UNSET
-        self._last = UNSET
+        ranges = self._settled_ranges
+        ranges.append((self._open_range_first, self._open_range_last))
+        self._settled_ranges = []
+        self._open_range_first = UNSET
+        self._open_range_last = UNSET
         self._flush_settled_count()
         if len(ranges) > 1:
             ranges = merged(ranges)
@@ -254,26 +257,26 @@ class QueueLog:
         return ranges
 
     def move(self, old: int, number: int) -> None:
-        """Move one live entry from journal file `old` to file `number`."""
+        """Transfer one entry from the live count of journal file `old` to that of file `number`."""
         self.subtract_live(old, 1)
         self.live[number] = self.live.get(number, 0) + 1
         self.journal.files_by_number[number].live += 1
 
     def has_ranges(self) -> bool:
         """Return whether settled ranges are waiting for a batch."""
-        return self._last != UNSET
+        return self._open_range_last != UNSET
 
     def put_back(self, number: i64) -> None:
-        """Make one entry pending again after its write to journal file `number` was refused."""
-        self._appended += 1
+        """Count one entry as pending again after its write to journal file `number` failed."""
+        self._pending_entry_count += 1
         self.subtract_live(number, 1)
         if not self.is_dirty:
             self._make_dirty()
 
     def take_appended(self, number: i64) -> i64:
-        """Count the pending entries as live in journal file `number`, and return how many."""
-        count = self._appended
-        self._appended = 0
+        """Add the pending entries to the live count of file `number`. Return how many."""
+        count = self._pending_entry_count
+        self._pending_entry_count = 0
         if count == 0 or self._is_closed:
             return 0
         self.live[number] = self.live.get(number, 0) + count

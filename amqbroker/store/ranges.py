@@ -109,7 +109,10 @@ class Ranges:
 
 
 def merged(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
-    """Sort a non-empty list in place, and return its overlapping or adjacent ranges merged."""
+    """Return the ranges with overlapping or adjacent ones merged.
+
+    The list must not be empty, and is sorted in place.
+    """
     ranges.sort()
     result: list[tuple[int, int]] = []
     first, last = ranges[0]
@@ -127,7 +130,7 @@ def merged(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
 def split(
     ranges: list[tuple[int, int]], at: int
 ) -> tuple[list[tuple[int, int]], list[tuple[int, int]]]:
-    """Split sorted ranges into the indexes below `at` and the rest."""
+    """Split sorted ranges into two lists: indexes below `at`, and indexes from `at` onward."""
     before: list[tuple[int, int]] = []
     rest: list[tuple[int, int]] = []
     for first, last in ranges:

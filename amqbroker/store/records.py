@@ -48,7 +48,7 @@ NEXT_QUEUE: Final = 9
 END: Final = 10
 SEGMENT: Final = 11
 DELIVERIES: Final = 12
-# Publish numbers, written only by cluster nodes.
+# Record type for publish sequence numbers, written only by cluster nodes.
 NUMBERS: Final = 13
 
 MESSAGE_FIXED_BYTES: Final = 37
@@ -64,8 +64,8 @@ NEXT_QUEUE_BYTES: Final = 9
 # Size at which a block is closed. It is small enough for copying and checksumming to stay in the
 # CPU cache, and large enough that the 24-byte header is negligible.
 BLOCK_BYTES: Final = 256 * 1024
-# Size at which an atomic block is closed. The 31-bit length field must leave space for one more
-# body.
+# Size at which an atomic block is closed. One more message body must still fit in the block's
+# 31-bit length field.
 ATOMIC_BLOCK_BYTES: Final = 1024 * 1024 * 1024
 # Bodies of at least this size are written as separate chunks, to avoid copying them.
 LARGE_BODY_BYTES: Final = 64 * 1024
@@ -188,31 +188,31 @@ class BlockWriter:
         self.sequence: i64 = sequence  # sequence number of the last closed block
         self.chunk_bytes: i64 = 0  # total size of the blocks closed since `begin`
         self._file_crc = 0
-        self._records = BytesWriter()  # data of the open block that follows `_parts`
+        self._records = BytesWriter()  # the open block's data after the chunks in `_parts`
         self._parts: list[bytes] = []  # finished chunks of the open block
         self._part_bytes: i64 = 0
-        self._blocks: list[bytes] = []
+        self._block_chunks: list[bytes] = []
 
     def begin(self, file_crc: int) -> None:
-        """Start a batch for the file whose header has this CRC."""
+        """Start encoding a batch. `file_crc` is the header CRC of the file to be written."""
         assert self.is_empty(), "the previous batch's records were not taken"
         self._file_crc = file_crc
         self._block_bytes = BLOCK_BYTES
         self.chunk_bytes = 0
 
     def make_atomic(self) -> None:
-        """Put all records until `take` into one block, so that they survive a crash atomically."""
+        """Put the batch's remaining records into one block, so they are written atomically."""
         self._block_bytes = ATOMIC_BLOCK_BYTES
 
     def is_empty(self) -> bool:
         """Return whether no record has been added since `begin`."""
-        return len(self._records) == 0 and not self._parts and not self._blocks
+        return len(self._records) == 0 and not self._parts and not self._block_chunks
 
     def take(self) -> list[bytes]:
         """Return the blocks encoded since `begin`, as chunks to write in order."""
         self.end_block()
-        blocks = self._blocks
-        self._blocks = []
+        blocks = self._block_chunks
+        self._block_chunks = []
         return blocks
 
     def end_block(self) -> None:
@@ -221,7 +221,7 @@ class BlockWriter:
             self._close_block()
 
     def message(self, entry: Entry) -> None:
-        """Add a MESSAGE record, which holds a message and its entry in one queue."""
+        """Add a MESSAGE record, which holds the message content and the entry's queue metadata."""
         if len(self._records) + self._part_bytes >= self._block_bytes:
             self._close_block()
         writer = self._records
@@ -345,15 +345,18 @@ class BlockWriter:
         write_i64_be(writer, self.sequence)
         write_i32_be(writer, as_i32(crc))
         write_i32_be(writer, as_i32(crc32(writer.getvalue(), self._file_crc)))
-        self._blocks.append(writer.getvalue())
-        self._blocks.extend(self._parts)
+        self._block_chunks.append(writer.getvalue())
+        self._block_chunks.extend(self._parts)
         self.chunk_bytes += BLOCK_HEADER_BYTES + self._part_bytes
         self._parts = []
         self._part_bytes = 0
 
 
 class RecordError(Exception):
-    """A malformed record in a block with valid CRCs, caused by a bug or by another program."""
+    """Raised for a malformed record in a block whose CRCs are valid.
+
+    The cause is a bug or another program, not disk damage.
+    """
 
     def __init__(self, offset: int, description: str) -> None:
         super().__init__(offset, description)
@@ -378,7 +381,7 @@ class RecordVisitor:
         """Handle an updated delivery count."""
 
     def on_publish_number(self, queue_id: i64, source: i64, number: i64) -> None:
-        """Handle the number of the last publish that a queue has stored from `source`."""
+        """Handle the sequence number of the last publish that a queue stored from `source`."""
 
     def on_define(self, key: bytes, value: bytes) -> None:
         """Handle a new or replaced definition."""
@@ -403,7 +406,7 @@ class RecordVisitor:
 
 
 def read_records(data: bytes, start: i64, end: i64, visitor: RecordVisitor) -> None:
-    """Pass each record of a block to the visitor. Raise RecordError if one is malformed."""
+    """Pass each record of a block to the visitor. Raise RecordError for a malformed record."""
     offset = start
     message_at: i64 = -1
     while offset < end:
@@ -441,8 +444,8 @@ def read_records(data: bytes, start: i64, end: i64, visitor: RecordVisitor) -> N
 def read_message(data: bytes, offset: i64, previous: Message | None = None) -> Message:
     """Decode the message of a valid MESSAGE record.
 
-    Consecutive messages usually have the same address and header. To save memory, the result shares
-    these objects with `previous` when they are equal.
+    To save memory, the result reuses the address and header objects of `previous` if they are equal
+    to its own.
     """
     address_at = offset + MESSAGE_FIXED_BYTES
     header_at = address_at + i64(read_i16_be(data, offset + 27))

@@ -19,12 +19,12 @@ from amqbroker.store.segment import Segment, bisect_segments
 class RecoveredSegments:
     """The segments referenced by the records replayed so far."""
 
-    __slots__ = ("_by_number", "_overlapped", "_sorted")
+    __slots__ = ("_by_number", "_overlapped_segments", "_sorted_segments")
 
     def __init__(self) -> None:
         self._by_number: dict[int, Segment] = {}
-        self._sorted: list[Segment] = []
-        self._overlapped: list[Segment] = []
+        self._sorted_segments: list[Segment] = []
+        self._overlapped_segments: list[Segment] = []
 
     def is_empty(self) -> bool:
         return not self._by_number
@@ -33,11 +33,11 @@ class RecoveredSegments:
         """Apply a SEGMENT record, which adds, changes or removes a segment."""
         segment = self._by_number.pop(record.number, None)
         if segment is not None:
-            position = bisect_segments(self._sorted, segment.first)
-            if position < len(self._sorted) and self._sorted[position] is segment:
-                del self._sorted[position]
+            position = bisect_segments(self._sorted_segments, segment.first)
+            if position < len(self._sorted_segments) and self._sorted_segments[position] is segment:
+                del self._sorted_segments[position]
             else:
-                self._overlapped.remove(segment)
+                self._overlapped_segments.remove(segment)
         if record.count == 0:
             return
         if segment is None:
@@ -51,10 +51,13 @@ class RecoveredSegments:
         segment.expires_until = record.expires_until
         segment.settled.remove_after(record.last)
         self._by_number[record.number] = segment
-        position = bisect_segments(self._sorted, segment.first)
-        while position < len(self._sorted) and self._sorted[position].first <= segment.last:
-            self._overlapped.append(self._sorted.pop(position))
-        self._sorted.insert(position, segment)
+        position = bisect_segments(self._sorted_segments, segment.first)
+        while (
+            position < len(self._sorted_segments)
+            and self._sorted_segments[position].first <= segment.last
+        ):
+            self._overlapped_segments.append(self._sorted_segments.pop(position))
+        self._sorted_segments.insert(position, segment)
 
     def settle(self, first: i64, last: i64) -> None:
         """Settle an index range in the segments that it overlaps."""
@@ -62,27 +65,35 @@ class RecoveredSegments:
             segment.settled.add(max(first, segment.first), min(last, segment.last))
 
     def has(self, index: i64) -> bool:
-        """Return whether a segment holds this message unsettled.
+        """Return whether a segment holds an unsettled copy of message `index`.
 
-        A settled copy does not count, because in a cluster the message may be appended again.
+        Settled copies are ignored, because in a cluster the same index may be appended again.
         """
-        if not self._overlapped and (not self._sorted or index > self._sorted[-1].last):
+        if not self._overlapped_segments and (
+            not self._sorted_segments or index > self._sorted_segments[-1].last
+        ):
             return False
         return any(not each.settled.contains(index) for each in self.overlapping(index, index))
 
     def overlapping(self, first: i64, last: i64) -> list[Segment]:
         """Return the segments that overlap an index range."""
-        found = [each for each in self._overlapped if each.first <= last and first <= each.last]
-        position = bisect_segments(self._sorted, first)
-        while position < len(self._sorted) and self._sorted[position].first <= last:
-            found.append(self._sorted[position])
+        found = [
+            each for each in self._overlapped_segments if each.first <= last and first <= each.last
+        ]
+        position = bisect_segments(self._sorted_segments, first)
+        while (
+            position < len(self._sorted_segments) and self._sorted_segments[position].first <= last
+        ):
+            found.append(self._sorted_segments[position])
             position += 1
         return found
 
     def live(self) -> list[Segment]:
-        """Return the segments with live messages, in index order. Others may have no file."""
-        return sorted([each for each in self._by_number.values() if each.live() > 0], key=_first_of)
+        """Return the segments that have unsettled messages, in index order."""
+        return sorted(
+            [each for each in self._by_number.values() if each.live() > 0], key=_first_index_of
+        )
 
 
-def _first_of(segment: Segment) -> int:
+def _first_index_of(segment: Segment) -> int:
     return segment.first

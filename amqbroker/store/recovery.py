@@ -70,8 +70,8 @@ class Problem:
 class RecoveredFile:
     """A journal file found during recovery.
 
-    `blocks` and `last_sequence` refer to its intact blocks. The mark proves that its first
-    `marked_size` bytes were synced.
+    `blocks` is the number of intact blocks, and `last_sequence` the sequence number of the last
+    intact block. According to `journal.last`, the first `marked_size` bytes were synced.
     """
 
     def __init__(self, number: int, size: int) -> None:
@@ -110,7 +110,7 @@ class Recovered:
         self.redelivered: dict[int, Ranges] = {}
         self.deliveries: dict[int, dict[int, int]] = {}
         self.next_segment: dict[int, int] = {}
-        # In a cluster, the last publish number by queue id and source.
+        # The last publish sequence number, by queue id and source (cluster nodes only).
         self.numbers: dict[int, dict[int, int]] = {}
         self.next_queue_id = 1
         self.files: list[RecoveredFile] = []
@@ -124,17 +124,17 @@ class Recovered:
         self.clean = False
         self.problems: list[Problem] = []
         self.torn_tail: Problem | None = None
-        # Whether the tail is only unused zero padding.
+        # Whether `torn_tail` consists only of unused zero padding.
         self.tail_is_padding = False
 
     def has_missing_blocks(self) -> bool:
-        """Return whether synced blocks are missing from the end, which a crash cannot explain."""
+        """Return whether blocks that were known to be synced are missing from the journal's end."""
         return self.marked_sequence > self.sequence
 
 
 @final
 class QueueState:
-    """The recovered state of one queue, kept until the journal opens its log."""
+    """The recovered state of one queue, kept until the queue's log is opened."""
 
     __slots__ = ("deliveries", "live", "next_index", "next_segment", "redelivered", "segments")
 
@@ -149,11 +149,11 @@ class QueueState:
 
 
 @final
-class _Queue:
-    """The state of one queue during replay.
+class _ReplayedQueue:
+    """The state of one queue during journal replay.
 
-    `entries` come from earlier files. `file_index` indexes the queue's messages in the current
-    file, and is None if there are none.
+    `entries` holds the live entries from the files already replayed. `file_index` locates the
+    queue's messages in the current file, and is None if that file has none.
     """
 
     __slots__ = (
@@ -185,7 +185,7 @@ class _Queue:
                 break
             last = entry.index
         if not self.segments.is_empty():
-            # The record that moved them to the segment may have been in a damaged block.
+            # Filter explicitly: the record that moved an entry to a segment may be damaged.
             return [entry for entry in entries if not self.segments.has(entry.index)]
         return entries
 
@@ -197,21 +197,21 @@ class _Queue:
 
 
 class Recovery(RecordVisitor):
-    """A replay of the snapshot and then the journal files. `finish` returns the result."""
+    """Replays the snapshot and then the journal files. `finish` returns the recovered state."""
 
     def __init__(self) -> None:
         self._result = Recovered()
-        self._queues: dict[int, _Queue] = {}
+        self._queues: dict[int, _ReplayedQueue] = {}
         # Cache of the last queue looked up, since consecutive records usually share a queue.
-        self._queue = _Queue()
-        self._queue_id: i64 = NO_QUEUE
-        self._file: i64 = 0
-        # The queues with messages in the current file, and a map from the offset of each SAME
-        # record to the offset of its MESSAGE.
-        self._queues_in_file: list[_Queue] = []
+        self._cached_queue = _ReplayedQueue()
+        self._cached_queue_id: i64 = NO_QUEUE
+        self._file_number: i64 = 0
+        # The queues that have messages in the current journal file.
+        self._queues_in_file: list[_ReplayedQueue] = []
+        # Maps the offset of each SAME record to the offset of the MESSAGE record it refers to.
         self._message_offsets: dict[int, int] = {}
         # Sequence number of the last journal block read.
-        self._last_block: i64 = NO_BLOCK
+        self._last_block_sequence: i64 = NO_BLOCK
         # Whether the current block is newer than the snapshot.
         self._is_after_snapshot = True
         self._snapshot_is_complete = False
@@ -237,15 +237,15 @@ class Recovery(RecordVisitor):
         self._result.sequence = header.number
 
     def add_mark(self, data: bytes) -> None:
-        """Load the mark, which lists the journal files and the block that must exist.
+        """Load the mark file (`journal.last`), which says which files and blocks must exist.
 
-        A damaged mark is reported and ignored. Raise DiskError if its format version is
+        A damaged mark file is reported and ignored. Raise DiskError if its format version is
         unsupported.
         """
         mark = read_mark(data)
         if mark is None:
             description = "damaged, so missing journal files cannot be detected"
-            self._report(MARK_NAME, 0, description)
+            self._report_problem(MARK_NAME, 0, description)
             return
         self._result.marked_number = mark.number
         self._result.marked_sequence = mark.sequence
@@ -256,7 +256,7 @@ class Recovery(RecordVisitor):
         name = journal_name(number)
         file = RecoveredFile(number, len(data))
         self._result.files.append(file)
-        # Even an empty file voids an earlier clean shutdown: the node may have run on a full disk.
+        # Any newer file, even an empty one, shows that the node ran again after a clean shutdown.
         self._result.clean = False
         if not data:
             return
@@ -275,14 +275,16 @@ class Recovery(RecordVisitor):
                     name, 0, "the file header is damaged or incomplete", len(data), is_last
                 )
                 return
-            self._report(name, 0, "the file header is damaged; the blocks after it are readable")
+            self._report_problem(
+                name, 0, "the file header is damaged; the blocks after it are readable"
+            )
             crc = guessed
-        self._file = number
+        self._file_number = number
         reader = BlockReader(data, crc)
         reported = 0
         while reader.next():
             while reported < len(reader.damage):
-                self._report(name, *reader.damage[reported])
+                self._report_problem(name, *reader.damage[reported])
                 reported += 1
             self._add_block(name, data, reader, file)
         self._decode_live_messages(data)
@@ -306,7 +308,7 @@ class Recovery(RecordVisitor):
                 result.live[queue_id] = live_by_file(entries)
         return result
 
-    def _finish_entries(self, queue: _Queue, entries: list[Entry]) -> None:
+    def _finish_entries(self, queue: _ReplayedQueue, entries: list[Entry]) -> None:
         is_clean = self._result.clean
         for entry in entries:
             entry.redelivered = not is_clean or queue.redelivered.contains(entry.index)
@@ -315,11 +317,10 @@ class Recovery(RecordVisitor):
                 entry.deliveries = max(entry.deliveries, queue.deliveries.get(entry.index, 0))
 
     def _check_for_missing_files(self) -> None:
-        """Report journal files or blocks that the snapshot or the mark proves to be missing.
+        """Report journal files or blocks that should exist but are missing.
 
-        Files are deleted oldest first, so the last file must always exist and must reach the blocks
-        that the snapshot and the mark reference. The mark also records the oldest file that was not
-        deleted.
+        The journal must extend to the last block that the snapshot covers. It must also include the
+        oldest file, the newest file and the last block recorded in `journal.last`.
         """
         result = self._result
         covered = result.snapshot_sequence
@@ -329,11 +330,11 @@ class Recovery(RecordVisitor):
         if covered and not last:
             name = SNAPSHOT_NAME
             description = f"it covers blocks up to {covered}, but there is no journal file"
-        elif NO_BLOCK < self._last_block < covered:
+        elif NO_BLOCK < self._last_block_sequence < covered:
             name = SNAPSHOT_NAME
             description = (
                 f"it covers blocks up to {covered}, but the journal files end with block"
-                f" {self._last_block}"
+                f" {self._last_block_sequence}"
             )
         elif result.marked_number > last:
             description = f"{journal_name(result.marked_number)} was the newest file and is missing"
@@ -352,9 +353,9 @@ class Recovery(RecordVisitor):
         if description:
             # Data is missing, so any STOPPED record found may not be from the last shutdown.
             result.clean = False
-            self._report(name, 0, f"{description}: data is lost")
+            self._report_problem(name, 0, f"{description}: data is lost")
 
-    def _finish_segments(self, queue_id: int, queue: _Queue) -> None:
+    def _finish_segments(self, queue_id: int, queue: _ReplayedQueue) -> None:
         segments = queue.segments.live()
         if not segments:
             return
@@ -369,7 +370,7 @@ class Recovery(RecordVisitor):
         }
 
     def on_message(self, queue_id: i64, index: i64, record_at: i64, message_at: i64) -> None:
-        """Index a message, unless it is already in a segment."""
+        """Record a message's offset in the current file, unless a segment stores the message."""
         queue = self._queue_of(queue_id)
         if index >= queue.next_index:
             queue.next_index = index + 1
@@ -398,7 +399,7 @@ class Recovery(RecordVisitor):
                     messages[message_at] = message
                 entry = read_entry(data, record_at, message)
                 entry.state = WRITTEN
-                entry.file = self._file
+                entry.file = self._file_number
                 queue.entries[entry.index] = entry
             queue.file_index = None
         self._queues_in_file = []
@@ -418,8 +419,8 @@ class Recovery(RecordVisitor):
         queue = self._queue_of(record.queue_id)
         if record.last >= queue.next_index:
             queue.next_index = record.last + 1
-        # Never reuse the number of a deleted segment, since the next startup may replay its records
-        # again.
+        # Never reuse the number of a deleted segment, because the next startup may replay the old
+        # segment's records.
         if record.number >= queue.next_segment:
             queue.next_segment = record.number + 1
         if record.added_from <= record.last:
@@ -459,7 +460,7 @@ class Recovery(RecordVisitor):
             self._result.superseded.append((key, before))
 
     def on_stopped(self) -> None:
-        """Record a clean shutdown. Any later block or file cancels this."""
+        """Record a clean shutdown. Any later block or file resets the flag."""
         self._result.clean = True
 
     def on_next_index(self, queue_id: i64, index: i64) -> None:
@@ -472,20 +473,20 @@ class Recovery(RecordVisitor):
     def on_end(self) -> None:
         self._snapshot_is_complete = True
 
-    def _queue_of(self, queue_id: i64) -> _Queue:
-        if queue_id != self._queue_id:
+    def _queue_of(self, queue_id: i64) -> _ReplayedQueue:
+        if queue_id != self._cached_queue_id:
             queue = self._queues.get(queue_id)
             if queue is None:
-                queue = _Queue()
+                queue = _ReplayedQueue()
                 self._queues[queue_id] = queue
-            self._queue_id = queue_id
-            self._queue = queue
-        return self._queue
+            self._cached_queue_id = queue_id
+            self._cached_queue = queue
+        return self._cached_queue
 
     def _add_block(self, name: str, data: bytes, reader: BlockReader, file: RecoveredFile) -> None:
         result = self._result
         sequence: int = reader.sequence
-        last = self._last_block
+        last = self._last_block_sequence
         if last == NO_BLOCK and all(each.size <= FILE_HEADER_BYTES for each in result.files[:-1]):
             if sequence > result.snapshot_sequence + 1:
                 prefix = f"{name} begins with block {sequence}"
@@ -508,21 +509,21 @@ class Recovery(RecordVisitor):
             last = result.snapshot_sequence if last == NO_BLOCK else last
             if sequence > last + 1:
                 description = f"blocks {last + 1} to {sequence - 1} are missing before this one"
-                self._report(name, reader.start - BLOCK_HEADER_BYTES, description)
+                self._report_problem(name, reader.start - BLOCK_HEADER_BYTES, description)
         file.blocks += 1
         file.last_sequence = sequence
         if sequence <= result.marked_sequence and file.number == result.marked_number:
             file.marked_size = reader.end
-        self._last_block = sequence
+        self._last_block_sequence = sequence
         result.sequence = max(result.sequence, sequence)
         result.clean = False
         self._is_after_snapshot = sequence > result.snapshot_sequence
         try:
             read_records(data, reader.start, reader.end, self)
         except RecordError as error:
-            self._report(name, error.offset, error.description)
+            self._report_problem(name, error.offset, error.description)
 
-    def _report(self, name: str, offset: int, description: str) -> None:
+    def _report_problem(self, name: str, offset: int, description: str) -> None:
         self._result.problems.append(Problem(name, offset, description))
 
     def _report_tail(
@@ -532,7 +533,7 @@ class Recovery(RecordVisitor):
             description = f"{description}; the last {size - offset} bytes are cut off"
             self._result.torn_tail = Problem(name, offset, description)
         else:
-            self._report(name, offset, description)
+            self._report_problem(name, offset, description)
 
 
 def live_by_file(entries: list[Entry]) -> dict[int, int]:

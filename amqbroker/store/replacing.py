@@ -26,14 +26,14 @@ def ranges_of(entries: list[Entry]) -> RangesByQueue:
 
 
 def encode(writer: BlockWriter, entries: list[Entry], logs: dict[int, QueueLog]) -> None:
-    """Encode the entries as settled ranges, skipping those of deleted queues."""
+    """Encode the entries as settled ranges, skipping entries whose queue was deleted."""
     for queue_id, ranges in ranges_of(entries).items():
         if queue_id in logs:
             writer.ranges(SETTLED_RANGES, queue_id, ranges)
 
 
 def release_replaced(entries: list[Entry], logs: dict[int, QueueLog]) -> None:
-    """Release the entries' files and segments, now that their settlement is durable."""
+    """Stop counting superseded entries as live, once their settlement is durable."""
     for entry in entries:
         log = logs.get(entry.queue_id)
         if log is not None and entry.file != IN_SEGMENT:

@@ -18,15 +18,19 @@ RESERVE_NAME: Final = "reserve"
 LAST_RESERVE_NAME: Final = "reserve.last"
 RESERVE_NAMES: Final = (RESERVE_NAME, LAST_RESERVE_NAME)
 RESERVE_BYTES: Final = 1024 * 1024
-# A reserve is created only if it takes a small fraction of the free space.
+# Minimum free disk space for creating a reserve file.
 FREE_BYTES_MIN: Final = 8 * RESERVE_BYTES
-# The last reserve is recreated sooner, since the next deletion may need it.
+# Minimum free disk space for recreating the last reserve file. The threshold is low because the
+# next batch that deletes files may need this reserve.
 REFILL_FREE_BYTES_MIN: Final = 2 * RESERVE_BYTES
 
 
 @final
 class Reserve:
-    """A reserve file. After a release, it is recreated once `refill_from_bytes` are free."""
+    """A file that reserves disk space, and is deleted when the space is needed.
+
+    The file is recreated once the disk has `refill_from_bytes` of free space.
+    """
 
     def __init__(self, disk: Disk, name: str, refill_from_bytes: int) -> None:
         self._disk = disk

@@ -1,4 +1,4 @@
-"""Compaction by rewriting live entries to the current journal file, freeing their old one."""
+"""Compaction that copies live entries to the current journal file, so old files can be deleted."""
 
 from __future__ import annotations
 
@@ -11,15 +11,16 @@ from amqbroker.store.in_flight import InFlightBatch, RewrittenEntry
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.records import BlockWriter
 
-# Limits on the data rewritten by a normal batch and by a relief batch.
+# Approximate limit on the bytes that compaction rewrites in one normal batch.
 REWRITE_BYTES: Final = 4 * 1024 * 1024
+# Limit on the bytes rewritten in one batch while the disk is full.
 RELIEF_BYTES: Final = 256 * 1024
 
 
 def encode(
     writer: BlockWriter, entries: list[Entry], number: i64, in_flight: InFlightBatch
 ) -> None:
-    """Rewrite entries to file `number`, up to the batch limit, and remove them from the list."""
+    """Rewrite one batch's worth of entries to file `number`, and remove them from `entries`."""
     size: i64 = 0
     done = 0
     for entry in entries:
@@ -34,10 +35,10 @@ def encode(
 def encode_replaced(
     writer: BlockWriter, entries: list[Entry], number: i64, in_flight: InFlightBatch
 ) -> None:
-    """Rewrite REPLACED entries in a relief batch, if their total size is small.
+    """Copy superseded entries to the current file on a full disk, if their total size is small.
 
-    They must stay on disk until their replacements fit, and would otherwise pin their own file and
-    all later ones.
+    These entries must stay on disk until there is space for their replacements. If left in place,
+    they would prevent the deletion of their journal file and all later files.
     """
     kept = [entry for entry in entries if entry.file != IN_SEGMENT and entry.file != number]
     if sum([entry.message.cost for entry in kept]) <= RELIEF_BYTES:
@@ -61,7 +62,7 @@ def update_live_counts(in_flight: InFlightBatch, logs: dict[int, QueueLog]) -> N
 
 
 def put_back(in_flight: InFlightBatch, logs: dict[int, QueueLog], number: i64) -> list[Entry]:
-    """Undo the rewrites of a refused batch, and return the entries that still need rewriting."""
+    """Undo the rewrites of a failed batch, and return the entries that still need rewriting."""
     remaining: list[Entry] = []
     for each in in_flight.rewritten:
         entry = each.entry

@@ -101,7 +101,7 @@ class Segment:
         self.evicted = Ranges()
         self.evicted_transient = Ranges()
         self.unacked_transient: i64 = 0
-        # Seek points: the index and offset at which each earlier read started.
+        # The message index at which each earlier read started, used to seek when rereading.
         self._seek_indexes: list[int] = []
         self._seek_offsets: list[int] = []
         self.recovered = False
@@ -158,7 +158,7 @@ class Segment:
     def add_holes(self, holes: list[tuple[int, int]]) -> None:
         """Record the holes of a new segment: the indexes in its range that have no message.
 
-        They are counted as settled messages, so it is harmless if the journal settles them again.
+        Holes are stored as settled messages, so settling the same indexes again has no effect.
         """
         messages = self.count
         for first, last in holes:
@@ -168,13 +168,13 @@ class Segment:
         self.body_bytes = self.body_bytes * self.count // messages
 
     def knows_holes(self) -> bool:
-        """Return whether `count` covers every index in the range, with holes counted as settled."""
+        """Return whether every index in the segment's range is known to be a message or a gap."""
         return self.count == self.last - self.first + 1
 
     def scan_holes(self, data: bytes) -> list[tuple[int, int]]:
-        """Find and record the holes of a segment that no consumer is reading, and return them.
+        """Find the index ranges that have no message, mark them as settled, and return them.
 
-        `data` is the file's content after its header.
+        `data` is the file's content after its header. No consumer may be reading the segment.
         """
         holes = self._find_holes(data)
         for first, last in holes:
@@ -238,9 +238,9 @@ class Segment:
         self.unread_bytes = 0
 
     def mark_unacked(self, indexes: list[int]) -> bool:
-        """Mark the given messages as unacknowledged and all others as unread.
+        """Mark the messages at `indexes` as unacknowledged, and all other live messages as unread.
 
-        Return False, and change nothing, if the segment's holes are unknown.
+        Return False, and change nothing, if it is not known which indexes have no message.
         """
         if self.last - self.first + 1 != self.count:
             return False
@@ -259,7 +259,7 @@ class Segment:
         return True
 
     def has_unread(self, index: i64, flags: i64) -> bool:
-        """Return whether the record with this index and these flags is ready and only on disk."""
+        """Return whether message `index`, whose record has `flags`, is ready and not in memory."""
         if index < self.read_to:
             return self.evicted.contains(index)
         return not self.recovered or (
@@ -267,15 +267,15 @@ class Segment:
         )
 
     def was_read(self, index: i64) -> bool:
-        """Return whether `index` lies in the part that has been read."""
+        """Return whether message `index` lies before the segment's read position."""
         return self.first <= index < self.read_to
 
     def can_reread(self) -> bool:
-        """Return whether the part that counts as read has been written and can be reread."""
+        """Return whether all data before the read position is written, and so can be reread."""
         return self.offset <= self.readable
 
     def add_seek_point(self) -> None:
-        """Record the start of the never-read part as a seek point for later rereads."""
+        """Remember the current read position, so that a later reread can seek to it."""
         self._seek_indexes.append(self.read_to)
         self._seek_offsets.append(self.offset)
 
@@ -284,7 +284,7 @@ class Segment:
         return self._seek_offsets[bisect_right(self._seek_indexes, index) - 1]
 
     def evict(self, entry: Entry) -> bool:
-        """Mark a ready entry to be reread. Return False if this segment has no copy of it."""
+        """Mark a ready entry as evicted. Return False if the entry is not in this segment."""
         index = entry.index
         is_durable = entry.state == WRITTEN
         if entry.file != IN_SEGMENT or not self.first <= index < self.read_to:
@@ -299,19 +299,19 @@ class Segment:
         return True
 
     def finish_reread(self, last: i64, durable: i64) -> i64:
-        """Account for rereading the evicted messages up to `last`, and return their number.
+        """Clear the evicted messages up to index `last` after a reread. Return their number.
 
-        `durable` is the number of durable messages actually found. Any others were lost to damage
-        and are subtracted from `count`.
+        `durable` is the number of durable messages actually found. Durable messages that were not
+        found are lost to damage, and are subtracted from `count`.
         """
         expected = self.evicted.remove_through(last)
         self.count -= expected - self.evicted_transient.remove_through(last) - durable
         return expected
 
     def cancel_rereads(self) -> list[tuple[int, int]]:
-        """Cancel the reread of all evicted messages, and return the ranges of the durable ones.
+        """Forget all evicted messages, and return the index ranges of those that are durable.
 
-        Those remain live until the caller settles them.
+        The durable messages remain live until the caller settles the returned ranges.
         """
         durable = difference(self.evicted.items(), self.evicted_transient.items())
         if durable:
@@ -322,7 +322,7 @@ class Segment:
         return durable
 
     def drop_unread_after(self, last: i64, size: i64) -> None:
-        """Drop all unread messages after index `last` and offset `size`."""
+        """Drop the unread messages, so that the segment ends at index `last` and byte `size`."""
         settled_since = self.settled.total - self.settled_at_recovery
         self.settled.remove_after(last)
         self.settled_at_recovery = self.settled.total - settled_since
@@ -349,7 +349,7 @@ class Segment:
 def bisect_segments(segments: list[Segment], index: i64) -> i64:
     """Return the list position of the first segment that ends at or after `index`.
 
-    The segments must be sorted and disjoint. Return their number if all end before `index`.
+    The segments must be sorted and disjoint. Return `len(segments)` if all end before `index`.
     """
     low: i64 = 0
     high: i64 = len(segments)

@@ -19,10 +19,10 @@ from amqbroker.store.segments import segment_name
 # Size at which a segment is sealed. This is also the granularity at which disk space is freed.
 SEGMENT_SIZE_MAX: Final = 16 * 1024 * 1024
 SEGMENT_MESSAGES_MAX: Final = 65_536
-# Deletion budget per batch, in addition to the number of bytes that it writes to segments. Deleting
-# takes about 0.2 ms per MiB. A batch that a client is waiting for gets the smaller budget, and
-# deletes only files that were scheduled before the previous batch.
+# Number of bytes of segment files that a batch may delete while a client is waiting for it. The
+# size of the batch's segment writes is added to this budget. Deleting takes about 0.2 ms per MiB.
 DELETE_BUDGET_BYTES: Final = 512 * 1024
+# Number of bytes of segment files that a batch may delete if no client is waiting for it.
 IDLE_DELETE_BUDGET_BYTES: Final = 16 * 1024 * 1024
 # Fixed cost of deleting a file, charged against the budget in addition to its size.
 DELETE_OVERHEAD_BYTES: Final = 256 * 1024
@@ -64,17 +64,16 @@ class SegmentOutbox:
         self.records: list[SegmentRecord] = []
         # Files to delete, in order, with their remaining sizes.
         self.unlinks: dict[str, int] = {}
-        # Number of those files that were already scheduled when the last batch was taken.
-        self._older_unlinks: i64 = 0
+        # Number of files in `unlinks` that were already scheduled when the last batch was taken.
+        self._older_unlink_count: i64 = 0
         self.quarantined: list[str] = []
         # Segments of deleted queues that are still being read, by name.
-        self._pinned: dict[str, Segment] = {}
-        # Segments whose messages were superseded, and which must stay until the replacements are on
-        # disk. The second dictionary holds those of the last batch, for a rollback.
+        self._pinned_segments: dict[str, Segment] = {}
+        # Names of segments whose messages were superseded. Their files must stay until the
+        # replacement messages are on disk.
         self.replaced: dict[str, bool] = {}
-        self._replaced_before: dict[str, bool] = {}
-        # Writes that the disk refused, by segment name. Reads are served from here until the data
-        # is written.
+        self._replaced_in_last_batch: dict[str, bool] = {}
+        # Failed writes, by segment name. Reads use this in-memory data until it is written to disk.
         self.refused: dict[str, list[SegmentWrite]] = {}
 
     def has_work(self) -> bool:
@@ -105,20 +104,20 @@ class SegmentOutbox:
 
     def unlink(self, segment: Segment) -> None:
         """Schedule a segment for deletion."""
-        if segment.name not in self._pinned:
+        if segment.name not in self._pinned_segments:
             self.unlinks[segment.name] = segment.size
         self._invalidate(segment)
 
     def pin(self, segment: Segment) -> None:
-        """Keep the file of a segment whose queue is about to be deleted, until `unpin`.
+        """Keep a segment's file until `unpin` is called, even if its queue is deleted.
 
-        The journal forgets the segment with its queue, so a restart removes the file.
+        The journal does not reference segments of deleted queues, so a restart removes the file.
         """
-        self._pinned[segment.name] = segment
+        self._pinned_segments[segment.name] = segment
 
     def unpin(self, segment: Segment) -> None:
         """Delete the file of a pinned segment. Repeated calls do nothing."""
-        if self._pinned.pop(segment.name, None) is not None:
+        if self._pinned_segments.pop(segment.name, None) is not None:
             self.unlink(segment)
 
     def quarantine(self, segment: Segment) -> None:
@@ -137,13 +136,13 @@ class SegmentOutbox:
         return sum(len(chunk) for write in self.writes for chunk in write.chunks)
 
     def fill_batch(self, batch: Batch, is_awaited: bool) -> None:
-        """Move the pending writes and renames into `batch`, and as many deletions as fit."""
+        """Move the pending writes and renames, and a limited number of deletions, to `batch`."""
         batch.segments = self.writes
         batch.quarantined = self.quarantined
         self.writes = []
         self._open_writes = {}
         self.quarantined = []
-        self._replaced_before = self.replaced
+        self._replaced_in_last_batch = self.replaced
         self.replaced = {}
         if self.unlinks:
             self._add_deletions(batch, is_awaited)
@@ -153,7 +152,7 @@ class SegmentOutbox:
         for write in batch.segments:
             for chunk in write.chunks:
                 budget += len(chunk)
-        count: i64 = self._older_unlinks if is_awaited else len(self.unlinks)
+        count: i64 = self._older_unlink_count if is_awaited else len(self.unlinks)
         for name, size in list(self.unlinks.items())[:count]:
             if size > budget:
                 if budget > 0:
@@ -165,21 +164,22 @@ class SegmentOutbox:
             batch.unlinks.append(name)
         for name in batch.unlinks:
             del self.unlinks[name]
-        self._older_unlinks = len(self.unlinks)
+        self._older_unlink_count = len(self.unlinks)
 
     def roll_back(self, batch: Batch) -> None:
-        """Restore a refused batch's operations ahead of newer ones.
+        """Make the operations of a failed batch pending again, ahead of newer operations.
 
-        Its deletions get size 0, so that the next batch's budget covers them.
+        The restored deletions are given size 0, so that they fit in the next batch's deletion
+        budget.
         """
         self.writes = batch.segments + self.writes
         self.unlinks = {**dict.fromkeys(batch.unlinks, 0), **self.unlinks}
         self.quarantined = batch.quarantined + self.quarantined
-        self.replaced = {**self._replaced_before, **self.replaced}
+        self.replaced = {**self._replaced_in_last_batch, **self.replaced}
         self.serve_from_memory()
 
     def serve_from_memory(self) -> None:
-        """Serve the pending writes from memory while the disk does not accept them."""
+        """Make the data of pending writes readable from memory after a failed disk write."""
         self.refused = {}
         for write in self.writes:
             # Join the chunks once here instead of on every read.
@@ -188,14 +188,14 @@ class SegmentOutbox:
             write.mark_readable()
 
     def read_length(self, name: str, offset: i64, length: i64) -> i64:
-        """Shorten a read so that it lies either entirely on disk or entirely in memory."""
+        """Return `length`, reduced so that the read does not span written and unwritten data."""
         writes = self.refused.get(name)
         if writes is None or offset >= writes[0].offset:
             return length
         return min(length, writes[0].offset - offset)
 
     def read_refused(self, name: str, offset: i64, length: i64) -> bytes | None:
-        """Read from the refused writes in memory. Return None if the range is on disk."""
+        """Read a byte range from the in-memory data of failed writes, or return None if on disk."""
         writes = self.refused.get(name)
         if writes is None or offset < writes[0].offset:
             return None
@@ -216,19 +216,20 @@ class SegmentOutbox:
         return any(name not in self.replaced for name in [*self.unlinks, *self.quarantined])
 
     def fill_relief_batch(self, batch: Batch) -> None:
-        """Move into a relief batch the removals that depend on no write. Call `prune` first."""
+        """Move the file removals that need no prior write into `batch`. Call `prune` first."""
         unwritten = self.unwritten_segments()
         batch.unlinks = [name for name in self.unlinks if name not in unwritten]
         batch.quarantined = [name for name in self.quarantined if name not in unwritten]
         self.unlinks = {name: size for name, size in self.unlinks.items() if name in unwritten}
         self.quarantined = [name for name in self.quarantined if name in unwritten]
-        self._older_unlinks = 0
-        self._replaced_before = {}
+        self._older_unlink_count = 0
+        self._replaced_in_last_batch = {}
 
     def prune(self) -> list[SegmentRecord]:
         """Cancel pending writes to segments that are about to be removed.
 
-        Return the SEGMENT records of the cancelled writes. All their messages have left the queue.
+        Return the SEGMENT records of the cancelled writes. The messages in these writes have all
+        left their queue.
         """
         removed = dict.fromkeys([*self.unlinks, *self.quarantined], True)
         is_new: dict[str, bool] = {}

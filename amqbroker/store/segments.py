@@ -31,7 +31,7 @@ SEGMENT_MARKER: Final = b"segb"
 SEGMENTS_DIRECTORY: Final = "queues"
 SEGMENT_SUFFIX: Final = ".seg"
 SEGMENT_BLOCK_HEADER_BYTES: Final = 36
-# Size of a record's fixed fields, with and without the address and header lengths.
+# Size of a record's fixed fields. The short form omits the address and header lengths.
 RECORD_FIXED_BYTES: Final = 30
 SHORT_RECORD_FIXED_BYTES: Final = 24
 
@@ -46,8 +46,8 @@ FLAGS_SHIFT: Final = 32
 FLAGS_MASK: Final = 0xFFFF
 BODY_MASK: Final = 0x7FFF_FFFF
 
-# One flipped bit loses a whole block, so blocks are small. This also keeps copying and checksumming
-# in the CPU cache.
+# Size at which a segment block is closed. Blocks are small because one flipped bit loses a whole
+# block, and because small blocks stay in the CPU cache.
 SEGMENT_BLOCK_BYTES: Final = 32 * 1024
 
 
@@ -73,33 +73,33 @@ class SegmentWriter:
     """
 
     def __init__(self) -> None:
-        # First index and offset of each block since `begin`.
+        # The first message index of each block encoded since `begin`.
         self.block_firsts: list[int] = []
         self.block_offsets: list[int] = []
         self.size: i64 = 0  # total size of the blocks closed since `begin`
         self.durable_count: i64 = 0  # number of durable messages since `begin`
-        # Body sizes since `begin`, of all messages and of the durable ones.
+        # Total size of the message bodies added since `begin`.
         self.body_bytes: i64 = 0
         self.durable_body_bytes: i64 = 0
-        # Earliest expiry time since `begin` (0 if no message expires), and latest expiry time (0 if
-        # some message never expires).
+        # Earliest expiry time of the messages added since `begin`, or 0 if no message expires.
         self.expires_from: i64 = 0
+        # Latest expiry time of the messages added since `begin`, or 0 if any never expires.
         self.expires_until: i64 = 0
         self._file_crc = 0
-        self._records = BytesWriter()  # data of the open block that follows `_parts`
+        self._records = BytesWriter()  # the open block's data after the chunks in `_parts`
         self._parts: list[bytes] = []
         self._part_bytes: i64 = 0
-        self._count: i64 = 0
-        self._first: i64 = 0
-        self._last: i64 = 0
+        self._record_count: i64 = 0
+        self._first_index: i64 = 0
+        self._last_index: i64 = 0
         # Address and header of the previous record.
-        self._address = b""
-        self._header = b""
-        self._blocks: list[bytes] = []
+        self._previous_address = b""
+        self._previous_header = b""
+        self._block_chunks: list[bytes] = []
 
     def begin(self, file_crc: int) -> None:
-        """Start encoding an append to the segment whose header has this CRC."""
-        assert not self._blocks, "the previous entries were not taken"
+        """Start encoding entries. `file_crc` is the header CRC of the segment to append to."""
+        assert not self._block_chunks, "the previous entries were not taken"
         self._file_crc = file_crc
         self.block_firsts = []
         self.block_offsets = []
@@ -129,12 +129,12 @@ class SegmentWriter:
             flags |= FLAG_REDELIVERED
         if message.persistent:
             flags |= FLAG_PERSISTENT
-        if self._count == 0:
-            self._first = entry.index
-        elif header == self._header and address == self._address:
+        if self._record_count == 0:
+            self._first_index = entry.index
+        elif header == self._previous_header and address == self._previous_address:
             flags |= FLAG_SAME_HEADER
-        self._count += 1
-        self._last = entry.index
+        self._record_count += 1
+        self._last_index = entry.index
         write_i64_be(writer, entry.index)
         write_i64_be(writer, entry.expires_at)
         write_i64_be(
@@ -146,8 +146,8 @@ class SegmentWriter:
             write_i32_be(writer, i32(len(header)))
             writer.write(address)
             writer.write(header)
-            self._address = address
-            self._header = header
+            self._previous_address = address
+            self._previous_header = header
         if len(body) < LARGE_BODY_BYTES:
             writer.write(body)
             if len(writer) >= SEGMENT_BLOCK_BYTES:
@@ -169,10 +169,10 @@ class SegmentWriter:
 
     def take(self) -> list[bytes]:
         """Return the blocks encoded since `begin`, as chunks to write in order."""
-        if self._count:
+        if self._record_count:
             self._close_block()
-        blocks = self._blocks
-        self._blocks = []
+        blocks = self._block_chunks
+        self._block_chunks = []
         return blocks
 
     def _close_part(self) -> None:
@@ -190,19 +190,19 @@ class SegmentWriter:
         writer = BytesWriter()
         writer.write(SEGMENT_MARKER)
         write_i32_be(writer, i32(self._part_bytes))
-        write_i32_be(writer, i32(self._count))
-        write_i64_be(writer, self._first)
-        write_i64_be(writer, self._last)
+        write_i32_be(writer, i32(self._record_count))
+        write_i64_be(writer, self._first_index)
+        write_i64_be(writer, self._last_index)
         write_i32_be(writer, as_i32(crc))
         write_i32_be(writer, as_i32(crc32(writer.getvalue(), self._file_crc)))
-        self._blocks.append(writer.getvalue())
-        self._blocks.extend(self._parts)
-        self.block_firsts.append(self._first)
+        self._block_chunks.append(writer.getvalue())
+        self._block_chunks.extend(self._parts)
+        self.block_firsts.append(self._first_index)
         self.block_offsets.append(self.size)
         self.size += SEGMENT_BLOCK_HEADER_BYTES + self._part_bytes
         self._parts = []
         self._part_bytes = 0
-        self._count = 0
+        self._record_count = 0
 
 
 @final
@@ -221,16 +221,15 @@ class SegmentReader:
         self, data: bytes, base: i64, end: i64, file_crc: int, searching: bool = False
     ) -> None:
         self._data = data
-        self._base: i64 = base
-        self._end: i64 = end
+        self._base_offset: i64 = base
+        self._end_offset: i64 = end
         self._file_crc = file_crc
-        self._next_block_at: i64 = 0  # offset of the next block in `data`
+        self._next_block_offset: i64 = 0  # offset of the next block in `data`
         self._block_end: i64 = 0
-        self._next_record: i64 = 0
-        # Address and header of the previous record. Most publishers repeat them, so consecutive
-        # messages can share the objects.
-        self._address = b""
-        self._header = b""
+        self._next_record_offset: i64 = 0
+        # Address and header of the previous record, shared by messages that repeat them.
+        self._previous_address = b""
+        self._previous_header = b""
         self.searching = searching
         self.problems: list[tuple[int, str]] = []
         self.offset: i64 = base
@@ -250,13 +249,13 @@ class SegmentReader:
         data = self._data
         size: i64 = len(data)
         while True:
-            at = self._next_block_at
-            self.offset = self._base + at
-            if self.offset >= self._end:
-                self.offset = self._end
+            at = self._next_block_offset
+            self.offset = self._base_offset + at
+            if self.offset >= self._end_offset:
+                self.offset = self._end_offset
                 return False
             if at + SEGMENT_BLOCK_HEADER_BYTES > size:
-                return self._need_more(SEGMENT_BLOCK_HEADER_BYTES)
+                return self._request_more_data(SEGMENT_BLOCK_HEADER_BYTES)
             if not self._header_is_valid(at):
                 if not self._find_header(at):
                     return False
@@ -265,23 +264,23 @@ class SegmentReader:
             start = at + SEGMENT_BLOCK_HEADER_BYTES
             end = start + i64(read_i32_be(data, at + 4))
             if end > size:
-                return self._need_more(end - at)
-            self._next_block_at = end
-            self.offset = self._base + end
+                return self._request_more_data(end - at)
+            self._next_block_offset = end
+            self.offset = self._base_offset + end
             self.count = i64(read_i32_be(data, at + 8))
             self.first = read_i64_be(data, at + 12)
             self.last = read_i64_be(data, at + 20)
             if read_i32_be(data, at + 28) != as_i32(crc32(memoryview(data)[start:end])):
                 description = f"a block of {self.count} messages is damaged"
-                self.problems.append((self._base + at, description))
+                self.problems.append((self._base_offset + at, description))
                 continue
-            self._next_record = start
+            self._next_record_offset = start
             self._block_end = end
             return True
 
     def next_record(self) -> Message | None:
-        """Decode the next record of the block and return its message, or None after the last."""
-        at = self._next_record
+        """Decode the next record and return its message, or None at the end of the block."""
+        at = self._next_record_offset
         if at >= self._block_end:
             return None
         data = self._data
@@ -295,42 +294,47 @@ class SegmentReader:
         if flags & FLAG_SAME_HEADER == 0:
             body_at = self._read_address(data, at)
         end = body_at + (rest & BODY_MASK)
-        assert end <= self._block_end, (self._base + at, end, self._block_end)
-        self._next_record = end
+        assert end <= self._block_end, (self._base_offset + at, end, self._block_end)
+        self._next_record_offset = end
         return Message(
-            0, self._address, 0, self._header, data[body_at:end], flags & FLAG_PERSISTENT != 0
+            0,
+            self._previous_address,
+            0,
+            self._previous_header,
+            data[body_at:end],
+            flags & FLAG_PERSISTENT != 0,
         )
 
     def _read_address(self, data: bytes, at: i64) -> i64:
         """Decode the address and header of the record at `at`, and return its body's offset."""
         header_at = at + RECORD_FIXED_BYTES + i64(read_i16_be(data, at + SHORT_RECORD_FIXED_BYTES))
         body_at = header_at + i64(read_i32_be(data, at + SHORT_RECORD_FIXED_BYTES + 2))
-        self._address = data[at + RECORD_FIXED_BYTES : header_at]
-        self._header = data[header_at:body_at]
+        self._previous_address = data[at + RECORD_FIXED_BYTES : header_at]
+        self._previous_header = data[header_at:body_at]
         return body_at
 
-    def _need_more(self, needed_bytes: i64) -> bool:
+    def _request_more_data(self, needed_bytes: i64) -> bool:
         """Handle a block that extends beyond `data`: request more, or report it as truncated."""
-        if self.offset + needed_bytes > self._end:
+        if self.offset + needed_bytes > self._end_offset:
             if not self.searching:
                 self.problems.append((self.offset, "a block is incomplete"))
-            self.offset = self._end
+            self.offset = self._end_offset
         self.needed_bytes = needed_bytes
         return False
 
     def _find_header(self, at: i64) -> bool:
         """Search for the next block header after damage. Return False if `data` contains none."""
         if not self.searching:
-            self.problems.append((self._base + at, "the header of a block is damaged"))
+            self.problems.append((self._base_offset + at, "the header of a block is damaged"))
             self.searching = True
         found: i64 = self._data.find(SEGMENT_MARKER, at + 1)
         while found >= 0:
             if found + SEGMENT_BLOCK_HEADER_BYTES > len(self._data) or self._header_is_valid(found):
-                self._next_block_at = found
+                self._next_block_offset = found
                 return True
             found = self._data.find(SEGMENT_MARKER, found + 1)
-        self._next_block_at = max(at + 1, len(self._data) - len(SEGMENT_MARKER) + 1)
-        self.offset = min(self._base + self._next_block_at, self._end)
+        self._next_block_offset = max(at + 1, len(self._data) - len(SEGMENT_MARKER) + 1)
+        self.offset = min(self._base_offset + self._next_block_offset, self._end_offset)
         self.needed_bytes = SEGMENT_BLOCK_HEADER_BYTES
         return False
 

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 
 
 def encode_snapshot(journal: Journal, sequence: i64, replaced: list[Entry]) -> bytes:
-    """Encode a snapshot that covers all blocks up to `sequence`.
+    """Encode a snapshot that covers all journal blocks up to `sequence`.
 
-    `replaced` lists the superseded entries that the last of these blocks record as settled.
+    `replaced` lists the superseded entries whose settlement is in the batch being written.
     """
     header = file_header(SNAPSHOT_MAGIC, sequence, journal.seed)
     writer = BlockWriter(0)

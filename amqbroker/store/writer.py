@@ -28,13 +28,13 @@ from amqbroker.store.batch import SMALL_BYTES, Batch
 # Completion callback for a batch. It receives the error, or None on success.
 WriteCallback = Callable[[Exception | None], object]
 
-# The disk counts as fast while small batches average less than this.
+# Small batches are written on the event loop while their average write time is below this limit.
 FAST_WRITE_S: Final = 0.0005
-# Weight of the latest write in the moving average.
+# Weight of the latest write in the moving average of write durations.
 AVERAGE_WEIGHT: Final = 0.1
-# Number of small batches that the thread writes before direct writes are tried.
+# Number of small batches that the writer thread must time before writes move to the event loop.
 TRIAL_WRITES: Final = 20
-# Delay before the mark (see mark.py) is updated after a direct write.
+# Delay before the mark file (see mark.py) is updated after a write on the event loop.
 MARK_DELAY_S: Final = 0.1
 
 
@@ -45,7 +45,7 @@ class Files(Protocol):
         """Write a batch, or raise DiskError."""
 
     def mark(self) -> None:
-        """Update the mark to reference the last synced block."""
+        """Record the last synced block in the mark file (`journal.last`)."""
 
 
 @final
@@ -63,7 +63,7 @@ class WriteTask:
 
 @final
 class BetweenBatches:
-    """An async context manager that waits for the current write and blocks further ones."""
+    """An async context manager that waits for the current write and blocks new writes."""
 
     def __init__(self, write_lock: Lock) -> None:
         self._write_lock = write_lock
@@ -90,11 +90,11 @@ class JournalWriter:
         self.allows_direct_writes = True
         self.fast_write_s = FAST_WRITE_S
         self._disk_is_fast = False
-        # Moving average of the duration of direct writes.
-        self._average_s = 0.0
-        # Statistics of the thread's small writes since the disk was last considered fast.
-        self._trial_writes = 0
-        self._fastest_s = math.inf
+        # Moving average of the duration of writes on the event loop.
+        self._average_write_s = 0.0
+        # Number of small writes that the thread has timed since the disk was last considered fast.
+        self._trial_write_count = 0
+        self._fastest_write_s = math.inf
         # The batch scheduled for a direct write on the event loop.
         self._direct_task: WriteTask | None = None
         self._is_mark_due = False
@@ -106,8 +106,8 @@ class JournalWriter:
     def write(self, batch: Batch, done: WriteCallback) -> None:
         """Start writing a batch.
 
-        `done` is called on the running event loop with None once the batch is written, and synced
-        if required, or with the error if the write failed.
+        `done` is called on the event loop when the write and any required sync have finished. Its
+        argument is the error, or None on success.
         """
         task = WriteTask(batch, asyncio.get_running_loop(), done)
         if task.is_small and self.allows_direct_writes and self._disk_is_fast:
@@ -141,13 +141,13 @@ class JournalWriter:
                 self._write_lock.release()
             if not self._is_mark_due:
                 self._is_mark_due = True
-                task.loop.call_later(MARK_DELAY_S, self._mark)
+                task.loop.call_later(MARK_DELAY_S, self._update_mark)
             task.done(failure)
         else:
             self._submit_to_thread(task)
 
-    def _mark(self) -> None:
-        """Update the mark after direct writes. If the thread is writing, it does so itself."""
+    def _update_mark(self) -> None:
+        """Update the mark file, unless the writer thread is busy and will do so itself."""
         self._is_mark_due = False
         if self._write_lock.acquire(blocking=False):
             self._files.mark()
@@ -176,22 +176,22 @@ class JournalWriter:
         try:
             self._files.write(batch, update_mark)
         except Exception as error:
-            # Even a bug must reach the clients waiting for the batch, not silently kill the thread.
+            # Return any exception, so that waiting clients are notified and the thread survives.
             return error
         return None
 
     def _record_direct_write(self, duration_s: float) -> None:
         """Record a direct write's duration, and fall back to the thread if the disk is slow."""
-        self._average_s += AVERAGE_WEIGHT * (duration_s - self._average_s)
-        if self._average_s >= self.fast_write_s:
+        self._average_write_s += AVERAGE_WEIGHT * (duration_s - self._average_write_s)
+        if self._average_write_s >= self.fast_write_s:
             self._disk_is_fast = False
-            self._trial_writes = 0
-            self._fastest_s = math.inf
+            self._trial_write_count = 0
+            self._fastest_write_s = math.inf
 
     def _record_thread_write(self, duration_s: float) -> None:
         """Record a threaded write's duration, and switch to direct writes if the disk is fast."""
-        self._trial_writes += 1
-        self._fastest_s = min(self._fastest_s, duration_s)
-        if self._trial_writes >= TRIAL_WRITES and self._fastest_s < self.fast_write_s:
+        self._trial_write_count += 1
+        self._fastest_write_s = min(self._fastest_write_s, duration_s)
+        if self._trial_write_count >= TRIAL_WRITES and self._fastest_write_s < self.fast_write_s:
             self._disk_is_fast = True
-            self._average_s = self._fastest_s
+            self._average_write_s = self._fastest_write_s

@@ -17,12 +17,13 @@ METHOD: Final = 1
 HEADER: Final = 2
 BODY: Final = 3
 HEARTBEAT: Final = 8
-# Cluster-internal frame type: the position of the next message in its queue.
+# Frame type used only between cluster nodes. It carries the queue position of the next message.
 POSITION: Final = 16
 END: Final = 0xCE
 
-# The prefix holds type, channel and size. The overhead is the prefix plus the frame-end byte.
+# Size of the frame prefix: type, channel and payload size.
 PREFIX_SIZE: Final = 7
+# Size of a frame without its payload: the prefix plus the frame-end byte.
 OVERHEAD: Final = 8
 
 # Like RabbitMQ, tolerate clients that do not count the overhead toward frame_max.

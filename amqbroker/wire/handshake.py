@@ -36,13 +36,14 @@ from amqbroker.wire.methods import (
     ConnectionTuneOk,
 )
 
-# Handshake states. STATE_NAMES has RabbitMQ's names for them, which appear in 504 errors.
+# Handshake states.
 HEADER_DUE: Final = 0
 STARTING: Final = 1
 SECURING: Final = 2
 TUNING: Final = 3
 OPENING: Final = 4
 RUNNING: Final = 5
+# RabbitMQ's name for each handshake state, as it appears in 504 errors.
 STATE_NAMES: Final = ("pre_init", "starting", "securing", "tuning", "opening", "running")
 
 # Results of checking the protocol header.
@@ -52,7 +53,7 @@ REFUSED: Final = 2
 
 HEADER_SIZE: Final = 8
 PROTOCOL_HEADER: Final = b"AMQP\x00\x00\x09\x01"
-# The header of AMQP 0-9 clients. The parts of 0-9 that they use are identical to 0-9-1.
+# The protocol header of AMQP 0-9 clients, which are served exactly like 0-9-1 clients.
 PROTOCOL_HEADER_0_9: Final = b"AMQP\x01\x01\x00\x09"
 
 TLS_HANDSHAKE: Final = b"\x16\x03"
@@ -84,7 +85,7 @@ CAPABILITIES: Final = (
 
 CONNECTION_CLASS: Final = 10
 TUNE_METHOD: Final = 30
-# A channel number on the wire has 16 bits; 0 is the connection.
+# The lowest valid channel_max. Channel 0 is reserved for the connection itself.
 CHANNEL_MAX_MIN: Final = 1
 
 
@@ -92,8 +93,8 @@ CHANNEL_MAX_MIN: Final = 1
 class HeaderVerdict:
     """The result of checking the protocol header.
 
-    With MORE, wait for more bytes. With ACCEPTED, `rest` holds the bytes after the header. With
-    REFUSED, send `answer`, close the socket and log `diagnosis`.
+    If `verdict` is MORE, wait for more bytes. If it is ACCEPTED, `rest` holds the bytes after the
+    header. If it is REFUSED, send `reply`, close the socket and log `diagnosis`.
     """
 
     def __init__(self, verdict: int, rest: bytes, answer: bytes, diagnosis: str) -> None:
@@ -173,7 +174,7 @@ class Handshake:
         self._header_buffer = b""
 
     def receive_header(self, data: bytes) -> HeaderVerdict:
-        """Buffer and check the protocol header. Once it is ACCEPTED, send `start()`."""
+        """Buffer `data` and check the protocol header. If accepted, the caller sends `start()`."""
         self._header_buffer += data
         verdict = check_header(self._header_buffer)
         if verdict.verdict == ACCEPTED:
@@ -287,7 +288,7 @@ def server_properties(
 
 
 def check_limit(field: str, minimum: int, offered: int, requested: int) -> None:
-    """Raise 530 unless the client's value is between the minimum and the offer. 0 is unlimited."""
+    """Raise a 530 error if `requested` is below `minimum` or above `offered`. 0 means no limit."""
     if requested != 0 and requested < minimum:
         relation, bound, limit = "lower", "minimum", minimum
     elif offered != 0 and (requested == 0 or requested > offered):

@@ -31,7 +31,7 @@ from amqbroker.wire.tables import (
     table_end,
 )
 
-# Argument types. For the integer types, the value is also the size in bytes.
+# Argument type codes. The code of an integer type equals its size in bytes.
 OCTET: Final = 1
 SHORT: Final = 2
 LONG: Final = 4
@@ -135,7 +135,7 @@ class _ArgumentReader:
         return frame
 
     def assign(self, frame: Frame, name: str, kind: int) -> None:
-        """Read one argument that is not a bit."""
+        """Read one argument of any type except bit, and store it in attribute `name` of `frame`."""
         if kind == SHORT_STRING:
             setattr(frame, name, self.short_string())
         elif kind == TABLE:

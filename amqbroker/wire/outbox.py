@@ -18,10 +18,10 @@ from mypy_extensions import i64
 # A chunk of output: encoded frames, or a zero-copy reference to all or part of a body.
 Piece = bytes | memoryview
 
-# For a body of at least this size, sending a separate piece is cheaper than copying.
+# A message body of at least this size is sent as a separate chunk instead of being copied.
 LARGE_BODY_BYTES: Final = 16_384
-# At this size, an outbox switches to a pooled buffer that is already large, because growing its own
-# buffer would copy the contents repeatedly.
+# Buffered size at which an outbox switches to a large buffer from the pool. Growing the outbox's
+# own buffer would copy the contents repeatedly.
 POOL_THRESHOLD_BYTES: Final = 4_096
 # Limits of the shared buffer pool, which retains at most 8 MiB.
 POOLED_BUFFERS_MAX: Final = 16
@@ -30,7 +30,7 @@ POOLED_BUFFER_BYTES_MAX: Final = 262_144
 
 @final
 class Outbox:
-    """Output waiting to be sent. `pool` is a shared list of large, empty buffers."""
+    """A connection's output waiting to be sent. `pool` is a shared list of large, empty buffers."""
 
     __slots__ = ("_closed_size", "_pieces", "_pool", "reply_bytes", "small", "uses_pooled_buffer")
 

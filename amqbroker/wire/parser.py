@@ -81,23 +81,23 @@ class Assembly:
         # The number of body bytes not yet received in complete frames.
         self.remaining: i64 = 0
         self.parts: list[bytes | memoryview] = []
-        # Whether the body exceeds the size limit, so that its bytes are counted and dropped.
+        # Whether to discard the body because it exceeds the message size limit.
         self.discard = False
 
 
 @final
 class Parser:
-    """The receiving half of one connection, after the protocol header."""
+    """The frame parser for one connection's input after the protocol header."""
 
     __slots__ = (
         "_assemblies",
         "_assembly",
         "_commands",
-        "_large",
-        "_large_left",
-        "_large_size",
-        "_large_start",
-        "_needed",
+        "_large_frame_assembly",
+        "_large_frame_bytes_left",
+        "_large_frame_size",
+        "_large_frame_snippet",
+        "_needed_bytes",
         "_parts",
         "_parts_size",
         "after_error",
@@ -117,26 +117,26 @@ class Parser:
         self._assembly = Assembly(0)
         self._assemblies: dict[int, Assembly] = {0: self._assembly}
         self._commands: list[object] = []
-        # The chunks of an incomplete frame, their total size, and the size at which parsing can
-        # resume.
+        # The chunks received so far of an incomplete frame.
         self._parts: list[bytes] = []
         self._parts_size: i64 = 0
-        self._needed: i64 = 0
-        # An incomplete large body frame: its message, its payload size, the number of bytes still
-        # missing, and its first bytes for use in error texts.
-        self._large: Assembly | None = None
-        self._large_size: i64 = 0
-        self._large_left: i64 = 0
-        self._large_start = b""
+        # Number of buffered bytes at which parsing of the incomplete frame can resume.
+        self._needed_bytes: i64 = 0
+        # The message whose large body frame is partly received, if any.
+        self._large_frame_assembly: Assembly | None = None
+        self._large_frame_size: i64 = 0
+        self._large_frame_bytes_left: i64 = 0
+        # The first bytes of the large frame's payload, for error messages.
+        self._large_frame_snippet = b""
 
     def limit_frames(self, frame_size_max: int) -> None:
         """Set the negotiated frame size, overhead included; 0 means no limit."""
         self.payload_size_max = frame_size_max - frames.OVERHEAD if frame_size_max else 0x7FFFFFFF
 
     def awaits_large_frame(self) -> bool:
-        """Return whether a large frame is incomplete, in which case larger reads are worthwhile."""
-        return self._large is not None or (
-            self._needed >= LARGE_FRAME_BYTES and self._parts_size > 0
+        """Return whether a large frame is partly received, so that larger socket reads pay off."""
+        return self._large_frame_assembly is not None or (
+            self._needed_bytes >= LARGE_FRAME_BYTES and self._parts_size > 0
         )
 
     def unfinished_bytes(self) -> i64:
@@ -167,7 +167,11 @@ class Parser:
         commands: list[object] = []
         self._commands = commands
         try:
-            start = self._finish_frame(data) if self._large is None else self._finish_large(data)
+            start = (
+                self._continue_frame(data)
+                if self._large_frame_assembly is None
+                else self._continue_large_frame(data)
+            )
             if start < len(data):
                 self._scan(data, start)
         except AmqpError as error:
@@ -176,7 +180,7 @@ class Parser:
                 self.error = error
         return commands
 
-    def _finish_frame(self, data: bytes) -> i64:
+    def _continue_frame(self, data: bytes) -> i64:
         """Continue a buffered incomplete frame, and return the offset of the next frame in `data`.
 
         Only the missing bytes are copied, because `data` may contain many more frames.
@@ -184,7 +188,7 @@ class Parser:
         start: i64 = 0
         size: i64 = len(data)
         while self._parts_size > 0:
-            end: i64 = start + self._needed - self._parts_size
+            end: i64 = start + self._needed_bytes - self._parts_size
             if end > size:
                 if start < size:
                     self._parts.append(data[start:] if start > 0 else data)
@@ -195,7 +199,7 @@ class Parser:
             frame = b"".join(self._parts)
             self._parts = []
             self._parts_size = 0
-            # If this is only the 7-byte prefix, `_scan` reads the size and buffers it again.
+            # If `frame` is only the 7-byte prefix, this call buffers it again to await the payload.
             self._scan(frame, 0)
         return start
 
@@ -218,22 +222,24 @@ class Parser:
                     f"{{invalid_frame_end_marker,{data[end]}}}",
                 )
             if self.error is not None:
-                self._frame_after_error(data, position, end)
+                self._parse_frame_after_error(data, position, end)
                 if self.framing_lost:
                     return
             else:
                 try:
-                    self._frame(data, position, end)
+                    self._parse_frame(data, position, end)
                 except AmqpError as error:
                     self.error = error
             position = end + 1
-        if position < size and not self._begin_large(data, position, needed - frames.OVERHEAD):
+        if position < size and not self._begin_large_frame(
+            data, position, needed - frames.OVERHEAD
+        ):
             rest = data if position == 0 else data[position:]
             self._parts.append(rest)
             self._parts_size = len(rest)
-            self._needed = needed
+            self._needed_bytes = needed
 
-    def _begin_large(self, data: bytes, position: i64, length: i64) -> bool:
+    def _begin_large_frame(self, data: bytes, position: i64, length: i64) -> bool:
         """Start receiving a large body frame directly into its message, which saves a copy.
 
         Return False if the incomplete frame at `position` does not qualify.
@@ -245,43 +251,43 @@ class Parser:
         assembly = self._switch_channel(i64(read_i16_be(data, position + 1)) & 0xFFFF)
         if assembly.state != BODY_DUE or length > assembly.remaining or self.error is not None:
             return False
-        self._large = assembly
-        self._large_size = length
-        self._large_left = length - available
-        self._large_start = data[start : start + SNIPPET_SIZE + 1]
+        self._large_frame_assembly = assembly
+        self._large_frame_size = length
+        self._large_frame_bytes_left = length - available
+        self._large_frame_snippet = data[start : start + SNIPPET_SIZE + 1]
         if not assembly.discard:
             assembly.parts.append(data[start:])
         return True
 
-    def _finish_large(self, data: bytes) -> i64:
+    def _continue_large_frame(self, data: bytes) -> i64:
         """Continue a large body frame, and return the offset of the next frame in `data`."""
-        assembly = self._large
+        assembly = self._large_frame_assembly
         assert assembly is not None, "no large frame"
         size: i64 = len(data)
-        left: i64 = self._large_left
+        left: i64 = self._large_frame_bytes_left
         if size <= left:
-            self._large_left = left - size
+            self._large_frame_bytes_left = left - size
             if not assembly.discard:
                 assembly.parts.append(data)
             return size
-        self._large = None
+        self._large_frame_assembly = None
         if data[left] != frames.END:
             reason = f"{{invalid_frame_end_marker,{data[left]}}}"
-            raise bad_frame(frames.BODY, self._large_start, reason)
+            raise bad_frame(frames.BODY, self._large_frame_snippet, reason)
         if assembly.state != BODY_DUE:
             # The channel was closed while this frame was arriving.
             self.error = unexpected_frame(CONTENT_NOT_DUE)
             return left + 1
-        assembly.remaining -= self._large_size
+        assembly.remaining -= self._large_frame_size
         is_last = assembly.remaining == 0
         if left > 0 and not assembly.discard:
-            # A view keeps all of `data` alive, so use one only if the join follows immediately.
+            # A memoryview keeps all of `data` alive, so use a view only for the body's last part.
             assembly.parts.append(memoryview(data)[:left] if is_last else data[:left])
         if is_last:
-            self._join(assembly)
+            self._join_body(assembly)
         return left + 1
 
-    def _frame(self, data: bytes, position: i64, end: i64) -> None:
+    def _parse_frame(self, data: bytes, position: i64, end: i64) -> None:
         kind: i64 = data[position]
         channel: i64 = i64(read_i16_be(data, position + 1)) & 0xFFFF
         assembly = self._assembly
@@ -291,7 +297,7 @@ class Parser:
         if kind == frames.METHOD:
             if assembly.state != METHOD_DUE:
                 raise expected_content(assembly)
-            self._method(assembly, data, start, end)
+            self._parse_method(assembly, data, start, end)
         elif kind == frames.HEADER:
             if channel == 0:
                 raise unexpected_frame(f"type {kind}, {snippet(data[start:end])}")
@@ -299,7 +305,7 @@ class Parser:
                 raise unexpected_frame(CONTENT_NOT_DUE)
             if assembly.state == BODY_DUE:
                 raise expected_content(assembly)
-            self._header(assembly, data, start, end)
+            self._parse_header(assembly, data, start, end)
         elif kind == frames.BODY:
             if channel == 0:
                 raise unexpected_frame(f"type {kind}, {snippet(data[start:end])}")
@@ -307,7 +313,7 @@ class Parser:
                 raise unexpected_frame(CONTENT_NOT_DUE)
             if assembly.state == HEADER_DUE:
                 raise expected_content(assembly)
-            self._body(assembly, data, start, end)
+            self._parse_body(assembly, data, start, end)
         elif kind == frames.HEARTBEAT:
             if channel != 0:
                 raise unexpected_frame(f"type {kind}, {snippet(data[start:end])}")
@@ -316,7 +322,7 @@ class Parser:
         else:
             raise bad_frame(kind, data[start:end], "unknown_frame")
 
-    def _frame_after_error(self, data: bytes, position: i64, end: i64) -> None:
+    def _parse_frame_after_error(self, data: bytes, position: i64, end: i64) -> None:
         """Parse a frame after an error, ignoring everything but connection.close and close-ok."""
         start: i64 = position + frames.PREFIX_SIZE
         if data[position] != frames.METHOD or end - start < 4:
@@ -326,11 +332,11 @@ class Parser:
             try:
                 self.after_error.append(Method(0, decode_method(data[start:end])))
             except AmqpError:
-                # Even a malformed close ends the connection.
+                # Even a malformed connection.close or close-ok ends the connection.
                 self.framing_lost = True
 
     def _switch_channel(self, channel: i64) -> Assembly:
-        """Make the channel's assembly the current one, creating it if necessary, and return it."""
+        """Select and return the `Assembly` of `channel`, creating it if necessary."""
         found = self._assemblies.get(channel)
         if found is None:
             found = Assembly(channel)
@@ -338,7 +344,7 @@ class Parser:
         self._assembly = found
         return found
 
-    def _method(self, assembly: Assembly, data: bytes, start: i64, end: i64) -> None:
+    def _parse_method(self, assembly: Assembly, data: bytes, start: i64, end: i64) -> None:
         if end - start < 4:
             raise syntax_error(
                 f"method frame of {end - start} bytes is too short for class and method ids"
@@ -346,8 +352,10 @@ class Parser:
         method: i64 = i64(read_i32_be(data, start))
         if method == frames.BASIC_PUBLISH:
             if assembly.channel == 0:
-                raise _blame_publish(channel_error("unexpected method in connection state running"))
-            self._publish(assembly, data, start, end)
+                raise _attribute_to_publish(
+                    channel_error("unexpected method in connection state running")
+                )
+            self._parse_publish(assembly, data, start, end)
         elif method == frames.BASIC_ACK:
             if end - start != ACK_SIZE:
                 raise syntax_error(f"basic.ack of {end - start} bytes instead of {ACK_SIZE}")
@@ -356,10 +364,10 @@ class Parser:
         else:
             self._commands.append(Method(assembly.channel, decode_method(data[start:end])))
 
-    def _publish(self, assembly: Assembly, data: bytes, start: i64, end: i64) -> None:
-        """Parse basic.publish: ticket, exchange, routing key and flag bits.
+    def _parse_publish(self, assembly: Assembly, data: bytes, start: i64, end: i64) -> None:
+        """Parse the arguments of basic.publish.
 
-        The exchange and routing key are kept undecoded in a single slice, the address.
+        The exchange name and routing key are stored undecoded in `assembly.address`.
         """
         address: i64 = start + PUBLISH_ADDRESS
         if address >= end:
@@ -374,12 +382,12 @@ class Parser:
         assembly.bits = data[bits]
         assembly.state = HEADER_DUE
 
-    def _header(self, assembly: Assembly, data: bytes, start: i64, end: i64) -> None:
+    def _parse_header(self, assembly: Assembly, data: bytes, start: i64, end: i64) -> None:
         if end - start < HEADER_SIZE_MIN:
             raise syntax_error(f"content header of {end - start} bytes is too short")
         class_id: i64 = i64(read_i16_be(data, start)) & 0xFFFF
         if class_id != frames.CLASS_BASIC:
-            raise _blame_publish(
+            raise _attribute_to_publish(
                 unexpected_frame(
                     f"expected content header for class {frames.CLASS_BASIC}, "
                     f"got one for class {class_id} instead"
@@ -394,36 +402,36 @@ class Parser:
                 f"{frames.BODY_SIZE_MAX}"
             )
         header = data[start:end]
-        # Publishers often repeat a header. Validate it once and share the bytes object.
+        # Consecutive messages often have identical headers, so validate and store only a new one.
         if header != assembly.header:
             assembly.persistent = check_properties(header)
             assembly.header = header
         assembly.discard = body_size > self.message_size_max
         if body_size == 0:
-            self._complete(assembly, b"")
+            self._complete_message(assembly, b"")
         else:
             assembly.remaining = body_size
             assembly.state = BODY_DUE
 
-    def _body(self, assembly: Assembly, data: bytes, start: i64, end: i64) -> None:
+    def _parse_body(self, assembly: Assembly, data: bytes, start: i64, end: i64) -> None:
         length: i64 = end - start
         if length > assembly.remaining:
             raise frame_error("content body frame exceeds remaining content size")
         if length == assembly.remaining and not assembly.parts:
-            self._complete(assembly, b"" if assembly.discard else data[start:end])
+            self._complete_message(assembly, b"" if assembly.discard else data[start:end])
             return
         assembly.remaining -= length
         if not assembly.discard:
             assembly.parts.append(data[start:end])
         if assembly.remaining == 0:
-            self._join(assembly)
+            self._join_body(assembly)
 
-    def _join(self, assembly: Assembly) -> None:
+    def _join_body(self, assembly: Assembly) -> None:
         body = b"".join(assembly.parts)
         assembly.parts = []
-        self._complete(assembly, body)
+        self._complete_message(assembly, body)
 
-    def _complete(self, assembly: Assembly, body: bytes) -> None:
+    def _complete_message(self, assembly: Assembly, body: bytes) -> None:
         assembly.state = METHOD_DUE
         self._commands.append(
             Message(
@@ -448,17 +456,17 @@ def unsigned(value: i64) -> int:
 
 
 def expected_content(assembly: Assembly) -> AmqpError:
-    """Return RabbitMQ's 505 error for a frame that interrupts a message."""
+    """Return RabbitMQ's 505 error for an unexpected frame in the middle of a message."""
     text = "expected content body, got non content body frame instead"
     if assembly.state == HEADER_DUE:
         text = (
             f"expected content header for class {frames.CLASS_BASIC}, "
             "got non content header frame instead"
         )
-    return _blame_publish(unexpected_frame(text))
+    return _attribute_to_publish(unexpected_frame(text))
 
 
-def _blame_publish(error: AmqpError) -> AmqpError:
+def _attribute_to_publish(error: AmqpError) -> AmqpError:
     """Set the error's class and method ids to those of basic.publish, and return it."""
     error.class_id = frames.CLASS_BASIC
     error.method_id = frames.BASIC_PUBLISH & 0xFFFF

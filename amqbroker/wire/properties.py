@@ -74,7 +74,7 @@ FLAGS: Final[dict[str, int]] = {
     "cluster_id": CLUSTER_ID,
 }
 
-# The properties that are not short strings, and those that take a single byte.
+# Flag mask of the properties that are not short strings.
 NOT_STRINGS: Final = HEADERS | DELIVERY_MODE | PRIORITY | TIMESTAMP
 ONE_OCTET: Final = DELIVERY_MODE | PRIORITY
 
@@ -156,9 +156,9 @@ def property_text(header: bytes, flag: i64) -> str | None:
 
 
 def property_as_text(header: bytes, name: str) -> str | None:
-    """Return a string property by name, or the timestamp as decimal seconds; None if absent.
+    """Return the string or timestamp property `name` as a string, or None if it is absent.
 
-    The names are the keys of FLAGS.
+    `name` is a key of FLAGS. A timestamp is formatted as seconds in decimal.
     """
     flag = FLAGS[name]
     if flag != TIMESTAMP:
@@ -199,7 +199,7 @@ def _end_of(header: bytes, flag: i64, position: i64) -> i64:
 
 def with_headers(header: bytes, table: FieldTable | None) -> bytes:
     """Return the header with its headers table replaced, or removed if `table` is None."""
-    return _replaced(header, HEADERS, None if table is None else encode_table(table))
+    return _with_property(header, HEADERS, None if table is None else encode_table(table))
 
 
 def with_edited_headers(header: bytes, changes: FieldTable, removed: list[str]) -> bytes:
@@ -212,12 +212,12 @@ def with_edited_headers(header: bytes, changes: FieldTable, removed: list[str]) 
 
 
 def with_first_entries(header: bytes, entries: bytes, removed: list[str]) -> bytes:
-    """Return the header with the encoded `entries` prepended and the `removed` keys deleted."""
+    """Return a copy of `header` with table `entries` prepended and `removed` keys deleted."""
     return _with_entries(header, entries + _split_headers(header, removed)[0])
 
 
 def with_last_entries(header: bytes, moved: list[str]) -> bytes:
-    """Return the header with any entries named in `moved` at the end of its headers table."""
+    """Return the header with the entries named in `moved` shifted to the end of its table."""
     kept, last = _split_headers(header, moved)
     return _with_entries(header, kept + last)
 
@@ -225,7 +225,7 @@ def with_last_entries(header: bytes, moved: list[str]) -> bytes:
 def may_contain_field(header: bytes, field: bytes) -> bool:
     """Return whether `field`, a length-prefixed field name, occurs anywhere in the header.
 
-    This uses `find` because `in` first tries its operand as an integer and is three times slower.
+    `bytes.find` is used because the `in` operator is three times slower on bytes.
     """
     return header.find(field) >= 0
 
@@ -247,7 +247,7 @@ def find_header(header: bytes, name: str) -> i64:
 
 
 def _split_headers(header: bytes, names: list[str]) -> tuple[bytes, bytes]:
-    """Split the encoded header entries into (those not named in `names`, those named in it)."""
+    """Return two encoded parts of the headers table: entries not in `names`, and entries in it."""
     unnamed = BytesWriter()
     named = BytesWriter()
     position = find(header, HEADERS)
@@ -266,20 +266,20 @@ def _split_headers(header: bytes, names: list[str]) -> tuple[bytes, bytes]:
 
 
 def _with_entries(header: bytes, entries: bytes) -> bytes:
-    return _replaced(header, HEADERS, len(entries).to_bytes(4, "big") + entries)
+    return _with_property(header, HEADERS, len(entries).to_bytes(4, "big") + entries)
 
 
 def with_reply_to(header: bytes, reply_to: str) -> bytes:
     """Return the header with its reply_to property replaced."""
-    return _replaced(header, REPLY_TO, _short_string(reply_to))
+    return _with_property(header, REPLY_TO, _short_string(reply_to))
 
 
 def without_property(header: bytes, flag: i64) -> bytes:
     """Return the header with one property removed."""
-    return _replaced(header, flag, None)
+    return _with_property(header, flag, None)
 
 
-def _replaced(header: bytes, flag: i64, value: bytes | None) -> bytes:
+def _with_property(header: bytes, flag: i64, value: bytes | None) -> bytes:
     """Return the header with one property set to the encoded `value`, or removed if it is None."""
     flags = flags_of(header)
     start = _offset_of(header, flag)

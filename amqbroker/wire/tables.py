@@ -47,7 +47,8 @@ from amqbroker.errors import ConnectionException, syntax_error
 from amqbroker.values import LateTimestamp
 
 DEPTH_MAX: Final = 64
-# The starting depth for a peer's tables, which leaves room to nest them in the broker's own.
+# Initial nesting depth when validating a peer's table. It is above 0 so that the broker can nest
+# the table inside its own tables without exceeding DEPTH_MAX.
 PEER_DEPTH: Final = 4
 KEY_BYTES_MAX: Final = 255
 
@@ -71,12 +72,12 @@ BOOL: Final = 0x74
 UNSIGNED_SHORT: Final = 0x75
 BINARY: Final = 0x78
 
-# SIZES maps a type code to the value's size in bytes, or to one of these markers.
+# Entry in the value size table for an invalid type code.
 UNKNOWN: Final = 255
 SIZED: Final = 254  # the value has a 4-byte length prefix
 
 
-def _sizes() -> bytes:
+def _build_size_table() -> bytes:
     sizes = bytearray([UNKNOWN] * 256)
     for size, kinds in (
         (0, b"V"),
@@ -92,7 +93,7 @@ def _sizes() -> bytes:
     return bytes(sizes)
 
 
-SIZES: Final = _sizes()
+SIZES: Final = _build_size_table()
 
 INT32_MIN: Final = -(1 << 31)
 INT32_MAX: Final = (1 << 31) - 1
@@ -111,7 +112,7 @@ def table_end(data: bytes, offset: i64, limit: i64, depth: i64 = 0) -> i64:
 
     Raises 502 if the table is malformed or extends past `limit`.
     """
-    end = _block_end(data, offset, limit, depth)
+    end = _container_end(data, offset, limit, depth)
     position: i64 = offset + 4
     while position < end:
         key_end: i64 = position + 1 + i64(data[position])
@@ -123,14 +124,14 @@ def table_end(data: bytes, offset: i64, limit: i64, depth: i64 = 0) -> i64:
 
 
 def _array_end(data: bytes, offset: i64, limit: i64, depth: i64) -> i64:
-    end = _block_end(data, offset, limit, depth)
+    end = _container_end(data, offset, limit, depth)
     position: i64 = offset + 4
     while position < end:
         position = value_end(data, position, end, depth)
     return end
 
 
-def _block_end(data: bytes, offset: i64, limit: i64, depth: i64) -> i64:
+def _container_end(data: bytes, offset: i64, limit: i64, depth: i64) -> i64:
     """Return the end offset of the table or array whose length prefix is at `offset`."""
     if depth >= DEPTH_MAX:
         raise malformed(f"nested deeper than {DEPTH_MAX} levels")
@@ -197,16 +198,16 @@ def decode_table(data: bytes, offset: i64 = 0) -> FieldTable:
     Bytes after the table are ignored.
     """
     end = table_end(data, offset, len(data))
-    return _Reader(data, offset + 4).table(end)
+    return _TableReader(data, offset + 4).table(end)
 
 
 def decode_checked_table(data: bytes, offset: i64) -> FieldTable:
     """Decode the table at `offset`, which `table_end` has already validated."""
     end: i64 = offset + 4 + (i64(read_i32_be(data, offset)) & 0xFFFFFFFF)
-    return _Reader(data, offset + 4).table(end)
+    return _TableReader(data, offset + 4).table(end)
 
 
-class _Reader:
+class _TableReader:
     """A sequential decoder of validated table data."""
 
     def __init__(self, data: bytes, position: i64) -> None:
@@ -214,7 +215,7 @@ class _Reader:
         self.position: i64 = position
 
     def table(self, end: i64) -> FieldTable:
-        """Decode the entries up to `end`. As in RabbitMQ, the first of duplicate keys wins."""
+        """Decode the entries up to `end`. As in RabbitMQ, a repeated key keeps its first value."""
         found: FieldTable = {}
         while self.position < end:
             key_start: i64 = self.position + 1
@@ -249,10 +250,10 @@ class _Reader:
                 return bytearray(raw)
             return text_or_bytes(raw)
         self.position = start + i64(SIZES[kind])
-        return _fixed_value(self.data, kind, start)
+        return _decode_fixed_size_value(self.data, kind, start)
 
 
-def _fixed_value(data: bytes, kind: i64, start: i64) -> FieldValue:
+def _decode_fixed_size_value(data: bytes, kind: i64, start: i64) -> FieldValue:
     """Decode a value of a fixed-size type."""
     if kind == BOOL:
         return data[start] != 0

@@ -34,7 +34,7 @@ ACK_FRAME_SIZE: Final = ACK_PAYLOAD_SIZE + frames.OVERHEAD
 def as_i16(channel: i64) -> i16:
     """Convert a channel number to the signed 16-bit integer that librt writes.
 
-    Only compiled code would wrap around implicitly.
+    The conversion is explicit because interpreted code does not wrap around on overflow.
     """
     return i16(channel - 0x10000 if channel > 0x7FFF else channel)
 
@@ -119,7 +119,7 @@ def write_return(
 
 
 def write_position(outbox: Outbox, channel: i64, line_id: i64, index: i64) -> None:
-    """Write the queue position of the next message, which the client's node needs to settle it."""
+    """Write the queue position of the next message, so that the client's node can settle it."""
     out = outbox.small
     out.append(frames.POSITION)
     write_i16_be(out, as_i16(channel))
