@@ -30,8 +30,8 @@ TAGS: Final = (MANAGEMENT, POLICYMAKER, MONITORING, ADMINISTRATOR)
 # The maximum number of pending password checks.
 PENDING_CHECKS_MAX: Final = 100
 REALM: Final = 'Basic realm="amqbroker"'
-# The web UI sends this header. It has its own login form, so its 401 responses omit
-# WWW-Authenticate, which would open the browser's password dialog.
+# The request header that identifies the web UI. The UI has its own login form, so 401 responses to
+# the UI omit WWW-Authenticate, which would open the browser's password dialog.
 WEB_UI_HEADER: Final = "x-requested-with"
 
 logger = logging.getLogger("amqbroker")
@@ -105,7 +105,10 @@ def may_view_contents(user: User, vhost: str) -> bool:
 
 
 def check_vhost(user: User, vhost: str, *, changes: bool) -> None:
-    """Raise 401 unless the user may view the vhost's objects, or change them if `changes`."""
+    """Raise 401 unless the user may access the virtual host's objects.
+
+    `changes` is true if the request modifies objects, and false if it only views them.
+    """
     if not (user.may_access_vhost(vhost) if changes else may_view_contents(user, vhost)):
         raise not_authorised("User not authorised to access virtual host")
 

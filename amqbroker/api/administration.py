@@ -32,14 +32,14 @@ EVERYTHING: Final = ".*"
 LIMITS: Final = "limits"
 
 
-def _put_response(is_new: bool) -> Response:
+def _created_or_no_content(is_new: bool) -> Response:
     return created() if is_new else no_content()
 
 
 # Virtual hosts.
 
 
-async def _vhosts(api: Api, request: Request) -> list[Item]:
+async def _visible_vhost_items(api: Api, request: Request) -> list[Item]:
     wanted = request.path_param("vhost")
     nodes = await api.rows("list_nodes")
     found = []
@@ -75,12 +75,12 @@ async def _vhosts(api: Api, request: Request) -> list[Item]:
 
 async def vhosts(api: Api, request: Request) -> Response:
     """List the virtual hosts that the user may see."""
-    return Response(await render_list(api.pacer, await _vhosts(api, request), request))
+    return Response(await render_list(api.pacer, await _visible_vhost_items(api, request), request))
 
 
 async def vhost(api: Api, request: Request) -> Response:
     """Return one virtual host."""
-    return Response(select_columns((await _vhosts(api, request))[0], request))
+    return Response(select_columns((await _visible_vhost_items(api, request))[0], request))
 
 
 async def put_vhost(api: Api, request: Request) -> Response:
@@ -92,7 +92,7 @@ async def put_vhost(api: Api, request: Request) -> Response:
         name=name,
         description=fields.text("description") if fields.has("description") else None,
         tags=fields.strings("tags") if fields.has("tags") else None,
-        # Older clients send the name without underscores.
+        # Older clients spell this field without underscores.
         default_queue_type=fields.text("default_queue_type")
         or fields.text("defaultqueuetype")
         or None,
@@ -103,7 +103,7 @@ async def put_vhost(api: Api, request: Request) -> Response:
     if is_new and request.user.source == INTERNAL:
         everything = dict.fromkeys(("configure", "write", "read"), EVERYTHING)
         await api.run("set_permissions", vhost=name, name=request.user.name, **everything)
-    return _put_response(is_new)
+    return _created_or_no_content(is_new)
 
 
 async def delete_vhost(api: Api, request: Request) -> Response:
@@ -115,7 +115,7 @@ async def delete_vhost(api: Api, request: Request) -> Response:
 # Users.
 
 
-def _user(api: Api, name: str) -> Item:
+def _user_item_or_404(api: Api, name: str) -> Item:
     user = api.broker.users.get(name)
     if user is None:
         raise not_found()
@@ -140,7 +140,7 @@ async def users_without_permissions(api: Api, request: Request) -> Response:
 
 async def user(api: Api, request: Request) -> Response:
     """Return one user."""
-    return Response(select_columns(_user(api, request.path_param("name")), request))
+    return Response(select_columns(_user_item_or_404(api, request.path_param("name")), request))
 
 
 async def put_user(api: Api, request: Request) -> Response:
@@ -214,7 +214,7 @@ async def topic_permissions(api: Api, request: Request) -> Response:
 async def _list_permissions(api: Api, request: Request, command: str) -> list[Item]:
     name = request.path_param("user")
     if name:
-        _user(api, name)
+        _user_item_or_404(api, name)
     columns = ["user", "vhost", "configure", "write", "read"]
     if command == "list_topic_permissions":
         columns[2] = "exchange"
@@ -241,7 +241,7 @@ async def put_permission(api: Api, request: Request) -> Response:
     is_new = vhost not in user.permissions
     allowed = {each: fields.text(each) for each in ("configure", "write", "read")}
     await api.run("set_permissions", vhost=vhost, name=name, **allowed)
-    return _put_response(is_new)
+    return _created_or_no_content(is_new)
 
 
 async def delete_permission(api: Api, request: Request) -> Response:
@@ -261,7 +261,7 @@ async def put_topic_permission(api: Api, request: Request) -> Response:
     is_new = user is None or vhost not in user.topic_permissions
     allowed = {each: fields.text(each) for each in ("exchange", "write", "read")}
     await api.run("set_topic_permissions", vhost=vhost, name=name, **allowed)
-    return _put_response(is_new)
+    return _created_or_no_content(is_new)
 
 
 async def delete_topic_permission(api: Api, request: Request) -> Response:
@@ -275,7 +275,7 @@ async def delete_topic_permission(api: Api, request: Request) -> Response:
 # Policies and parameters.
 
 
-async def _policies(api: Api, request: Request, command: str) -> list[Item]:
+async def _matching_policies(api: Api, request: Request, command: str) -> list[Item]:
     rows = await api.iter_visible_rows(command, request, columns=[])
     name = request.path_param("name")
     return [row for row in rows if not name or row["name"] == name]
@@ -290,7 +290,9 @@ def _first_or_404(rows: list[Item], request: Request) -> Response:
 async def policies(api: Api, request: Request) -> Response:
     """List all policies, or those of one virtual host."""
     return Response(
-        await render_list(api.pacer, await _policies(api, request, "list_policies"), request)
+        await render_list(
+            api.pacer, await _matching_policies(api, request, "list_policies"), request
+        )
     )
 
 
@@ -298,36 +300,36 @@ async def operator_policies(api: Api, request: Request) -> Response:
     """List all operator policies, or those of one virtual host."""
     return Response(
         await render_list(
-            api.pacer, await _policies(api, request, "list_operator_policies"), request
+            api.pacer, await _matching_policies(api, request, "list_operator_policies"), request
         )
     )
 
 
 async def policy(api: Api, request: Request) -> Response:
     """Return one policy."""
-    return _first_or_404(await _policies(api, request, "list_policies"), request)
+    return _first_or_404(await _matching_policies(api, request, "list_policies"), request)
 
 
 async def operator_policy(api: Api, request: Request) -> Response:
     """Return one operator policy."""
-    return _first_or_404(await _policies(api, request, "list_operator_policies"), request)
+    return _first_or_404(await _matching_policies(api, request, "list_operator_policies"), request)
 
 
 async def put_policy(api: Api, request: Request) -> Response:
     """Create or replace a policy."""
-    is_new = not await _policies(api, request, "list_policies")
-    await api.run("set_policy", **_policy_of(request))
-    return _put_response(is_new)
+    is_new = not await _matching_policies(api, request, "list_policies")
+    await api.run("set_policy", **_policy_arguments(request))
+    return _created_or_no_content(is_new)
 
 
 async def put_operator_policy(api: Api, request: Request) -> Response:
     """Create or replace an operator policy."""
-    is_new = not await _policies(api, request, "list_operator_policies")
-    await api.run("set_operator_policy", **_policy_of(request))
-    return _put_response(is_new)
+    is_new = not await _matching_policies(api, request, "list_operator_policies")
+    await api.run("set_operator_policy", **_policy_arguments(request))
+    return _created_or_no_content(is_new)
 
 
-def _policy_of(request: Request) -> Item:
+def _policy_arguments(request: Request) -> Item:
     fields = request.document()
     fields.require("pattern", "definition")
     return {
@@ -356,7 +358,7 @@ async def delete_operator_policy(api: Api, request: Request) -> Response:
     return no_content()
 
 
-async def _parameters(api: Api, request: Request) -> list[Item]:
+async def _matching_parameters(api: Api, request: Request) -> list[Item]:
     columns = ["component", "name", "value", "vhost"]
     rows = list(await api.iter_visible_rows("list_parameters", request, columns=columns))
     limits = await api.iter_visible_rows("list_vhost_limits", request, columns=[])
@@ -377,30 +379,30 @@ async def _parameters(api: Api, request: Request) -> list[Item]:
 
 async def parameters(api: Api, request: Request) -> Response:
     """List the runtime parameters, optionally filtered by component and virtual host."""
-    return Response(await render_list(api.pacer, await _parameters(api, request), request))
+    return Response(await render_list(api.pacer, await _matching_parameters(api, request), request))
 
 
 async def parameter(api: Api, request: Request) -> Response:
     """Return one runtime parameter."""
-    return _first_or_404(await _parameters(api, request), request)
+    return _first_or_404(await _matching_parameters(api, request), request)
 
 
-def _value(fields: Fields) -> object:
+def _required_value(fields: Fields) -> object:
     fields.require("value")
     return fields.data["value"]
 
 
 async def put_parameter(api: Api, request: Request) -> Response:
     """Create or replace a runtime parameter."""
-    is_new = not await _parameters(api, request)
-    value, vhost = _value(request.document()), request.path_param("vhost")
+    is_new = not await _matching_parameters(api, request)
+    value, vhost = _required_value(request.document()), request.path_param("vhost")
     component = request.path_param("component")
     if component == VHOST_LIMITS:
         await api.run("set_vhost_limits", name=vhost, limits=value)
     else:
         name = request.path_param("name")
         await api.run("set_parameter", vhost=vhost, component=component, name=name, value=value)
-    return _put_response(is_new)
+    return _created_or_no_content(is_new)
 
 
 async def delete_parameter(api: Api, request: Request) -> Response:
@@ -431,8 +433,8 @@ async def put_global_parameter(api: Api, request: Request) -> Response:
     """Create or replace a global parameter."""
     name = request.path_param("name")
     is_new = name not in api.broker.global_parameters
-    await api.run("set_global_parameter", name=name, value=_value(request.document()))
-    return _put_response(is_new)
+    await api.run("set_global_parameter", name=name, value=_required_value(request.document()))
+    return _created_or_no_content(is_new)
 
 
 async def delete_global_parameter(api: Api, request: Request) -> Response:
@@ -451,7 +453,7 @@ async def vhost_limits(api: Api, request: Request) -> Response:
     return Response(await render_list(api.pacer, found, request))
 
 
-async def _limits_of(api: Api, vhost: str) -> Item:
+async def _limits_of_vhost(api: Api, vhost: str) -> Item:
     for row in await api.rows("list_vhost_limits", columns=[], vhost=vhost):
         limits = row["limits"]
         assert isinstance(limits, dict), limits
@@ -462,7 +464,7 @@ async def _limits_of(api: Api, vhost: str) -> Item:
 async def put_vhost_limit(api: Api, request: Request) -> Response:
     """Set one limit of a virtual host."""
     vhost = request.path_param("vhost")
-    limits = await _limits_of(api, vhost)
+    limits = await _limits_of_vhost(api, vhost)
     limits[request.path_param("name")] = request.document().number("value", -1)
     await api.run("set_vhost_limits", name=vhost, limits=limits)
     return no_content()
@@ -471,7 +473,7 @@ async def put_vhost_limit(api: Api, request: Request) -> Response:
 async def delete_vhost_limit(api: Api, request: Request) -> Response:
     """Remove one limit of a virtual host."""
     vhost = request.path_param("vhost")
-    limits = await _limits_of(api, vhost)
+    limits = await _limits_of_vhost(api, vhost)
     limits.pop(request.path_param("name"), None)
     await api.run("set_vhost_limits", name=vhost, limits=limits)
     return no_content()

@@ -83,14 +83,14 @@ class Api:
         except CommandError as error:
             raise to_api_error(error) from None
         assert isinstance(result, Rows), command
-        return _items(result)
+        return _rows_as_dicts(result)
 
     async def iter_visible_rows(
         self, command: str, request: Request, **arguments: object
     ) -> Iterator[Item]:
         """Run a listing command and return a lazy iterator of the rows that the user may view.
 
-        The rows are limited to the virtual host in the path, if there is one.
+        If the request path names a virtual host, only that virtual host's rows are returned.
         """
         vhosts = [request.path_param("vhost")]
         if vhosts == [""]:
@@ -101,7 +101,7 @@ class Api:
         return chain.from_iterable(found)
 
 
-def _items(result: Rows) -> Iterator[Item]:
+def _rows_as_dicts(result: Rows) -> Iterator[Item]:
     try:
         for row in result.rows:
             yield dict(zip(result.columns, row, strict=True))

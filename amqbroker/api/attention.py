@@ -1,4 +1,4 @@
-"""`GET /api/attention`: the findings of all nodes, ranked by severity."""
+"""`GET /api/attention`: the problems ("findings") detected on all nodes, by severity."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from amqbroker.management.idle import PAUSED
 
 
 async def attention(api: Api, request: Request) -> Response:
-    """List the findings in the user's virtual hosts, and the total of each kind."""
+    """List the problems detected in the user's virtual hosts, with a count for each kind."""
     rows = await api.pacer.collect(await api.iter_visible_rows("list_findings", request))
     counts: dict[str, int] = {}
     behind: dict[str, Item] = {}
@@ -18,20 +18,21 @@ async def attention(api: Api, request: Request) -> Response:
         if row["vhost"]:
             queues.append(row)
         elif row["name"]:
-            # A lagging node. Several leaders may report the same one, so add up their counts.
+            # This row reports a lagging node. Several queue leaders may report the same node, so
+            # add up the counts.
             known = behind.setdefault(row["name"], {**row, "count": 0})
             known["count"] += row["count"]
         else:
             counts[row["kind"]] = counts.get(row["kind"], 0) + row["count"]
-    queues.sort(key=_rank_of)
+    queues.sort(key=_finding_sort_key)
     found = list(behind.values())
     for kind in counts:
         found += [row for row in queues if row["kind"] == kind][:LISTED_MAX]
     for row in found:
         row["severity"] = severity(row["kind"], row["reason"])
         row["paused"] = row["reason"] == PAUSED
-    return Response({"findings": sorted(found, key=_rank_of), "counts": counts})
+    return Response({"findings": sorted(found, key=_finding_sort_key), "counts": counts})
 
 
-def _rank_of(row: Item) -> tuple[int, int]:
+def _finding_sort_key(row: Item) -> tuple[int, int]:
     return rank(row["kind"], row["reason"], row["count"])

@@ -7,7 +7,7 @@ from typing import Final
 
 from amqbroker.api.http import Item, Request
 
-# A tree of selected fields. None selects the whole value.
+# A tree of selected field names. A name that maps to None selects that field's whole value.
 FieldTree = dict[str, "FieldTree | None"]
 
 CACHE_SIZE: Final = 100
@@ -29,17 +29,20 @@ def _parse_columns(text: str) -> FieldTree:
     return found
 
 
-def _select(value: object, parts: FieldTree) -> object:
-    """Return the selected fields of a value or of each list item, omitting missing fields."""
+def _select_fields(value: object, parts: FieldTree) -> object:
+    """Reduce a dict to the fields selected by `parts`. For a list, reduce each item.
+
+    Selected fields that the dict lacks are omitted.
+    """
     if isinstance(value, list):
-        return [_select(each, parts) for each in value]
+        return [_select_fields(each, parts) for each in value]
     if not isinstance(value, dict):
         return value
     found: Item = {}
     for name, inner in parts.items():
         if name not in value:
             continue
-        selected = value[name] if inner is None else _select(value[name], inner)
+        selected = value[name] if inner is None else _select_fields(value[name], inner)
         if inner is None or selected != {}:
             found[name] = selected
     return found
@@ -50,6 +53,6 @@ def select_columns(item: Item, request: Request) -> Item:
     text = request.query.get("columns", "")
     if not text:
         return item
-    selected = _select(item, _parse_columns(text))
+    selected = _select_fields(item, _parse_columns(text))
     assert isinstance(selected, dict), selected
     return selected

@@ -1,6 +1,6 @@
 """Handlers for connections and channels.
 
-Users without the monitoring or administrator tag see only their own.
+Users without the monitoring or administrator tag see only their own connections and channels.
 
 Source: RabbitMQ's `rabbit_mgmt_wm_connections`, `_connection`, `_channels`, `_channel`.
 """
@@ -38,10 +38,10 @@ def _is_visible(request: Request, row: Item) -> bool:
     return row["user"] == user.name or access.has_tag(user, access.MONITORING)
 
 
-async def _connections(
+async def _connection_items(
     api: Api, request: Request, name: str | None = None
 ) -> Iterator[Item | None]:
-    """Return an iterator of connections, with None in place of those the user may not see."""
+    """Iterate over the connections, yielding None for each one that the user may not see."""
 
     def format_row(row: Item) -> Item | None:
         if not _is_visible(request, row):
@@ -54,7 +54,8 @@ async def _connections(
             row["ssl_protocol"] = row["ssl_cipher"] = None
         return row
 
-    # Do not filter by visible virtual hosts: a connection has none until its handshake ends.
+    # Do not filter by the virtual hosts that the user may see, because a connection has no virtual
+    # host until its handshake ends.
     vhost = request.path_param("vhost")
     rows = await api.iter_rows(
         "list_connections", columns=list(CONNECTION_FIELDS), vhost=vhost, name=name
@@ -67,13 +68,15 @@ async def connections(api: Api, request: Request) -> Response:
     user = request.path_param("user")
     found = (
         row if row is not None and (not user or row["user"] == user) else None
-        for row in await _connections(api, request)
+        for row in await _connection_items(api, request)
     )
     return Response(await render_list(api.pacer, found, request))
 
 
 async def _find_connection(api: Api, request: Request) -> Item:
-    found = await api.pacer.collect(await _connections(api, request, request.path_param("name")))
+    found = await api.pacer.collect(
+        await _connection_items(api, request, request.path_param("name"))
+    )
     if not found:
         raise not_found()
     return found[0]
@@ -106,8 +109,10 @@ async def close_connections(api: Api, request: Request) -> Response:
     return no_content()
 
 
-async def _channels(api: Api, request: Request, name: str | None = None) -> Iterator[Item | None]:
-    """Return an iterator of channels, with None in place of those the user may not see."""
+async def _channel_items(
+    api: Api, request: Request, name: str | None = None
+) -> Iterator[Item | None]:
+    """Iterate over the channels, yielding None for each one that the user may not see."""
 
     def format_row(row: Item) -> Item | None:
         if not _is_visible(request, row):
@@ -130,12 +135,12 @@ async def _channels(api: Api, request: Request, name: str | None = None) -> Iter
 
 async def channels(api: Api, request: Request) -> Response:
     """List all channels, or those of one virtual host."""
-    return Response(await render_list(api.pacer, await _channels(api, request), request))
+    return Response(await render_list(api.pacer, await _channel_items(api, request), request))
 
 
 async def channel(api: Api, request: Request) -> Response:
     """Return one channel with its consumers."""
-    found = await api.pacer.collect(await _channels(api, request, request.path_param("name")))
+    found = await api.pacer.collect(await _channel_items(api, request, request.path_param("name")))
     if not found:
         raise not_found()
     name = found[0]["name"]
@@ -152,6 +157,6 @@ async def channels_of_connection(api: Api, request: Request) -> Response:
     name = (await _find_connection(api, request))["name"]
     found = (
         row if row is not None and row["connection_details"]["name"] == name else None
-        for row in await _channels(api, request)
+        for row in await _channel_items(api, request)
     )
     return Response(await render_list(api.pacer, found, request))

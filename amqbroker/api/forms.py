@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl
 from amqbroker.api.http import bad_request
 
 CRLF: Final = b"\r\n"
-# Separates a part's headers from its content.
+# The blank line between the headers and the content of a multipart section.
 HEADERS_END: Final = CRLF + CRLF
 
 

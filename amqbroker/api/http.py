@@ -32,7 +32,8 @@ _encode: Final = msgspec.json.Encoder().encode
 class ApiError(Exception):
     """An error response, with an HTTP status, a machine-readable `error` and a `reason`.
 
-    Where `reason` imitates RabbitMQ, `plain` is a clearer wording for the web UI.
+    `reason` often copies RabbitMQ's wording, so the error also carries a clearer explanation for
+    the web UI.
     """
 
     def __init__(self, status: int, error: str, reason: str, **headers: str) -> None:
@@ -86,7 +87,10 @@ class Response:
 
 @final
 class DeferredResponse:
-    """A long poll: `wait` produces the response, and is cancelled if the client disconnects."""
+    """A long-polling response.
+
+    Awaiting `wait()` produces the response. The wait is cancelled if the client disconnects.
+    """
 
     def __init__(self, wait: Callable[[], Awaitable[Response]]) -> None:
         self.wait = wait
@@ -140,7 +144,7 @@ class Request:
         return int(text)
 
     def document(self) -> Fields:
-        """Parse the body as a JSON object; an empty or null body counts as `{}`. Raises 400."""
+        """Parse the body as a JSON object, or raise 400. An empty or null body is read as `{}`."""
         if self.body.strip() in (b"", b"null"):
             return Fields({})
         try:
@@ -203,7 +207,10 @@ class Fields:
         return value
 
     def table(self, name: str) -> Item:
-        """Return an object field. Some languages encode an empty map as `[]`, so accept that."""
+        """Return a field whose value is a JSON object.
+
+        `[]` is accepted as an empty object, because some languages encode an empty map that way.
+        """
         value = self.data.get(name)
         if value is None or value == []:
             return {}
@@ -228,5 +235,5 @@ def encode_json(document: object) -> bytes:
     try:
         return _encode(document)
     except (UnicodeEncodeError, OverflowError, TypeError):
-        # AMQP names need not be valid UTF-8, and msgspec rejects their surrogate escapes.
+        # msgspec rejects the surrogate escapes that represent invalid UTF-8 in AMQP names.
         return json.dumps(document).encode()

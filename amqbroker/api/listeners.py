@@ -60,11 +60,14 @@ class HttpListeners:
         self._runner = runner
         self._commands = commands
         self._tasks: set[asyncio.Task[None]] = set()
-        self._http: HttpServer | None = None
+        self._http_server: HttpServer | None = None
         self.endpoints: list[HttpEndpoint] = []
 
     async def open(self, config: Config) -> list[dict[str, object]]:
-        """Listen on every configured address that can be bound, and return those listeners."""
+        """Listen on every configured address that can be bound.
+
+        Return the host, port and protocol of each listener that was opened.
+        """
         management = config.management
         tls: ssl.SSLContext | None = None
         if management.tls_listeners:
@@ -107,7 +110,7 @@ class HttpListeners:
             logger.info("web UI and HTTP API on %s", ", ".join(urls))
 
     def _on_first_client(self, endpoint: HttpEndpoint) -> None:
-        """Start serving this socket, now that its first client is waiting."""
+        """Start serving an endpoint when its first client connects."""
         loop = asyncio.get_running_loop()
         loop.remove_reader(endpoint.socket.fileno())
         task = loop.create_task(self._serve(endpoint))
@@ -115,14 +118,14 @@ class HttpListeners:
         task.add_done_callback(self._tasks.discard)
 
     async def _serve(self, endpoint: HttpEndpoint) -> None:
-        if self._http is None:
+        if self._http_server is None:
             module = await anyio.to_thread.run_sync(import_module, "amqbroker.api.server")
         # Another listener's task may have created the server during the import.
-        if self._http is None:
-            self._http = module.HttpServer(self._runner, self._commands)
-        assert self._http is not None
+        if self._http_server is None:
+            self._http_server = module.HttpServer(self._runner, self._commands)
+        assert self._http_server is not None
         endpoint.server = await asyncio.get_running_loop().create_server(
-            self._http.protocol_factory(endpoint.protocol == METRICS),
+            self._http_server.protocol_factory(endpoint.protocol == METRICS),
             sock=endpoint.socket,
             ssl=endpoint.tls,
             backlog=BACKLOG,
@@ -140,5 +143,5 @@ class HttpListeners:
                 if endpoint.socket.fileno() >= 0:
                     asyncio.get_running_loop().remove_reader(endpoint.socket.fileno())
                 endpoint.socket.close()
-        if self._http is not None:
-            await self._http.close()
+        if self._http_server is not None:
+            await self._http_server.close()

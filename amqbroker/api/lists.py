@@ -23,14 +23,16 @@ PAGE_MAX: Final = 1_000_000_000
 # Lists are sorted in chunks of this size, as sorting 10,000 items at once would stall AMQP clients.
 SORT_CHUNK_SIZE: Final = 500
 
-# A page within the first quarter of a list is found by a partial sort.
+# If the requested page lies within the first 1/N of a list, only that part is sorted.
 PARTIAL_SORT_DIVISOR: Final = 4
 
-# The fields of the default sort order. Each kind of object has some of them.
+# The fields that define the default sort order, most significant first. Fields that an object lacks
+# sort as empty strings.
 DEFAULT_SORT_FIELDS: Final = ("vhost", "name", "user", "source", "destination", "properties_key")
 # The paths of the fields that the `name` filter searches.
 SEARCHED_FIELDS: Final = (["name"], ["user_provided_name"], ["consumer_tag"], ["queue", "name"])
-# The primary sort key, which orders both numbers and strings.
+# A sort key that makes numbers and strings comparable: (0 for a number or 1 for a string, the
+# number, the string).
 Rank = tuple[int, float, str]
 NUMBER: Final = (int, float)
 NO_RANK: Final[Rank] = (0, 0.0, "")
@@ -58,7 +60,7 @@ def value_at(item: object, names: list[str]) -> object:
 
 
 def rank(value: object) -> Rank:
-    """Return a value's sort key. Numbers sort before strings, and a missing value counts as 0."""
+    """Return a value's sort key. Numbers sort before strings, and None sorts as the number 0."""
     if value is None:
         return NO_RANK
     if isinstance(value, NUMBER):
@@ -70,7 +72,7 @@ async def render_list(pace: Pacer, items: Iterable[Item | None], request: Reques
     """Filter, sort and paginate items as the request specifies. None items are skipped.
 
     Each item is encoded as soon as it is produced, so that few dicts exist at a time. Freeing
-    10,000 of them at once would stall AMQP clients.
+    10,000 dicts at once would stall AMQP clients.
     """
     matches = name_predicate(request)
     sort = request.query.get("sort", "").split(".")
@@ -100,7 +102,7 @@ async def sort_and_paginate(
     if is_paged(request) and page * size < len(found) // PARTIAL_SORT_DIVISOR:
         ordered = await _first_entries(pace, found, page * size, reverse)
     else:
-        ordered = await _sorted(pace, found, reverse)
+        ordered = await _sort_in_chunks(pace, found, reverse)
     if not is_paged(request):
         return [each.value for each in ordered]
     page_items = [each.value for each in ordered[(page - 1) * size : page * size]]
@@ -150,7 +152,7 @@ async def _first_entries(
     def add_chunk(start: int) -> None:
         chunk = entries[start : start + SORT_CHUNK_SIZE]
         if len(best) == count:
-            # Discard entries that sort after the last one kept so far, as most do.
+            # Skip entries that sort after the last entry in `best`. This eliminates most entries.
             worst = best[-1].sort_key
             chunk = [each for each in chunk if (each.sort_key < worst) is not reverse]
         best.extend(chunk)
@@ -161,8 +163,8 @@ async def _first_entries(
     return best
 
 
-async def _sorted(pace: Pacer, entries: list[Entry[T]], reverse: bool) -> list[Entry[T]]:
-    """Sort the entries in chunks and merge them, yielding to the event loop in between."""
+async def _sort_in_chunks(pace: Pacer, entries: list[Entry[T]], reverse: bool) -> list[Entry[T]]:
+    """Sort the entries in chunks and merge the chunks, regularly yielding to the event loop."""
     parts = await pace.collect(
         sorted(entries[start : start + SORT_CHUNK_SIZE], key=_sort_key, reverse=reverse)
         for start in range(0, len(entries), SORT_CHUNK_SIZE)

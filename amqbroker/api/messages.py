@@ -41,16 +41,16 @@ ACK_MODES: Final = {
 }
 MANUAL: Final = "manual"
 PEEK_MODE: Final = "ack_requeue_true"
-# The poll interval of a request that waits to peek at messages.
+# How often a long-polling peek request checks the queue for messages.
 PEEK_POLL_S: Final = 0.5
-# The lease duration for a waiting request whose messages are settled automatically.
+# The lease duration for messages that a long-polling request fetches and settles automatically.
 DEFAULT_LEASE_S: Final = 60
 # Integer properties that clients may send as strings.
 INTEGER_PROPERTIES: Final = ("delivery_mode", "priority", "timestamp")
 
 
 async def publish(api: Api, request: Request) -> Response:
-    """Publish a message and report whether it was routed, once it has been confirmed."""
+    """Publish a message, wait for the confirm, and report whether the message was routed."""
     fields, vhost = request.document(), request.path_param("vhost")
     fields.require("payload", "payload_encoding", "properties", "routing_key")
     exchange = exchange_name(request)
@@ -77,7 +77,7 @@ async def publish(api: Api, request: Request) -> Response:
         raise bad_request(
             f"user_id property set to '{user}' but authenticated user was '{request.user.name}'"
         )
-    _check_rate(api, request.user, vhost, len(body))
+    _check_publish_rate(api, request.user, vhost, len(body))
     result = await api.run(
         "publish",
         vhost=vhost,
@@ -90,7 +90,7 @@ async def publish(api: Api, request: Request) -> Response:
     return Response({"routed": result["routed"]})
 
 
-def _check_rate(api: Api, user: User, vhost: str, size: int) -> None:
+def _check_publish_rate(api: Api, user: User, vhost: str, size: int) -> None:
     """Raise 429 if the user or the virtual host has reached its publish rate limit."""
 
     def check(broker: Broker) -> bool:
@@ -139,14 +139,18 @@ async def get(api: Api, request: Request) -> Response | DeferredResponse:
         arguments.update(
             wait_s=wait_s, return_after_s=fields.number("return_after_s", DEFAULT_LEASE_S)
         )
-        return DeferredResponse(lambda: _lease(api, arguments, ACK_MODES.get(ack_mode), encoding))
+        return DeferredResponse(
+            lambda: _lease_messages(api, arguments, ACK_MODES.get(ack_mode), encoding)
+        )
     outcome = ACK_MODES[ack_mode]
     rows = await api.rows("get", ack=outcome != "requeue", reject=outcome == "reject", **arguments)
     return await _messages_response(api, arguments, rows, outcome, encoding)
 
 
 async def _peek(api: Api, arguments: Item, encoding: str) -> Response:
-    """Return the first messages without removing them or counting a delivery."""
+    """Return the messages at the head of a queue, without removing them or marking them
+    delivered.
+    """
     return await _messages_response(
         api, arguments, await api.rows("peek", **arguments), "requeue", encoding
     )
@@ -162,8 +166,14 @@ async def _poll_peek(api: Api, arguments: Item, encoding: str, wait_s: int) -> R
     return result
 
 
-async def _lease(api: Api, arguments: Item, outcome: str | None, encoding: str) -> Response:
-    """Wait for messages and lease them. If `outcome` is None, the client settles them by token."""
+async def _lease_messages(
+    api: Api, arguments: Item, outcome: str | None, encoding: str
+) -> Response:
+    """Wait for messages, lease them, and settle them with `outcome`.
+
+    If `outcome` is None, the messages stay leased, and the client settles them later using the
+    tokens in the response.
+    """
     lease = token_urlsafe(16)
     target = {"vhost": arguments["vhost"], "name": arguments["name"], "tokens": [lease]}
     try:
@@ -174,7 +184,8 @@ async def _lease(api: Api, arguments: Item, outcome: str | None, encoding: str) 
                 del row["token"]
         return await _messages_response(api, arguments, rows, outcome, encoding)
     except asyncio.CancelledError:
-        # The client has disconnected. Requeue by command, as the leader may be another node.
+        # The client has disconnected. Requeue the leased messages through a control command,
+        # because the queue's leader may be on another node.
         api.run_in_background("settle_messages", outcome="requeue", **target)
         raise
 
@@ -182,7 +193,10 @@ async def _lease(api: Api, arguments: Item, outcome: str | None, encoding: str) 
 async def _messages_response(
     api: Api, arguments: Item, rows: list[Item], outcome: str | None, encoding: str
 ) -> Response:
-    """Build the response, giving each message the number of messages that remain after it."""
+    """Format fetched messages as a response.
+
+    Each message's `message_count` is the number of messages that follow it in the queue.
+    """
     state = arguments.get("state", "")
     column = COUNTS.get(state, "messages_ready")
     columns = [column, COUNTS[BLOCKED]] if state == READY else [column]
@@ -248,7 +262,7 @@ async def move(api: Api, request: Request) -> Response:
 
 
 async def moves(api: Api, request: Request) -> Response:
-    """List the running and the recently finished moves."""
+    """List the message moves that are running or have recently finished."""
     found = [
         each
         for each in await api.rows("list_moves", vhost=request.path_params.get("vhost", ""))
@@ -258,7 +272,7 @@ async def moves(api: Api, request: Request) -> Response:
 
 
 async def cancel_move(api: Api, request: Request) -> Response:
-    """Cancel a move and report how many messages it has moved."""
+    """Cancel a running message move and report how many messages were moved."""
     vhost, name = request.path_param("vhost"), request.path_param("name")
     access.check_permission(request.user, "read", "queue", name, vhost)
     return Response(await api.run("cancel_move", vhost=vhost, name=name))

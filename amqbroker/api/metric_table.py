@@ -28,18 +28,22 @@ class Source(NamedTuple):
     columns: tuple[str, ...] = ()
 
 
-def _column(column: str) -> Source:
+def _column_source(column: str) -> Source:
     return Source(itemgetter(column), (column,))
 
 
-def _stat(name: str) -> Source:
-    """Return the source for a counter in `message_stats`."""
+def _message_stats_source(name: str) -> Source:
+    """Return the source that reads the counter `name` from a row's `message_stats`."""
     return Source(lambda row: row["message_stats"].get(name, 0), ("message_stats",))
 
 
 @final
 class MetricSpec:
-    """The definition of a metric. `family` selects it in /metrics/detailed; None omits it there."""
+    """The definition of a Prometheus metric.
+
+    `family` is the value of the `family` query parameter that selects the metric in
+    /metrics/detailed. A metric whose family is None is not served by that endpoint.
+    """
 
     def __init__(
         self, family: str | None, name: str, kind: str, help_text: str, source: Source
@@ -53,21 +57,21 @@ class MetricSpec:
 
 
 def columns_for(specs: Iterable[MetricSpec], labels: Mapping[str, str]) -> list[str]:
-    """Return the columns to list for these metrics, their labels and the virtual host filter."""
+    """Return the columns needed to compute and label these metrics, and to filter by vhost."""
     values = [column for spec in specs for column in spec.columns]
     return list(dict.fromkeys(["vhost", *labels.values(), *values]))
 
 
-_NODE: Final = "node_metrics"
-_NODE_COARSE: Final = "node_coarse_metrics"
-_DELIVERED: Final = "queue_delivery_metrics"
-_CHANNEL: Final = "channel_metrics"
-_CONNECTION: Final = "connection_coarse_metrics"
+_NODE_FAMILY: Final = "node_metrics"
+_NODE_COARSE_FAMILY: Final = "node_coarse_metrics"
+_DELIVERY_FAMILY: Final = "queue_delivery_metrics"
+_CHANNEL_FAMILY: Final = "channel_metrics"
+_CONNECTION_FAMILY: Final = "connection_coarse_metrics"
 
 
 QUEUES: Final = (
     *(
-        MetricSpec(gauge.family, gauge.name, GAUGE, gauge.help, _column(column.name))
+        MetricSpec(gauge.family, gauge.name, GAUGE, gauge.help, _column_source(column.name))
         for column in QUEUE_COLUMNS
         for gauge in column.gauges
     ),
@@ -86,157 +90,197 @@ QUEUES: Final = (
         "queue_messages_published",
         COUNTER,
         "Messages published to a queue",
-        _stat("publish"),
+        _message_stats_source("publish"),
     ),
     MetricSpec(
-        _DELIVERED,
+        _DELIVERY_FAMILY,
         "queue_messages_delivered_ack",
         COUNTER,
         "Messages delivered with acknowledgements",
-        _stat("deliver"),
+        _message_stats_source("deliver"),
     ),
     MetricSpec(
-        _DELIVERED,
+        _DELIVERY_FAMILY,
         "queue_messages_delivered",
         COUNTER,
         "Messages delivered without acknowledgements",
-        _stat("deliver_no_ack"),
+        _message_stats_source("deliver_no_ack"),
     ),
     MetricSpec(
-        _DELIVERED,
+        _DELIVERY_FAMILY,
         "queue_messages_redelivered",
         COUNTER,
         "Redelivered messages",
-        _stat("redeliver"),
+        _message_stats_source("redeliver"),
     ),
-    MetricSpec(_DELIVERED, "queue_messages_acked", COUNTER, "Acknowledged messages", _stat("ack")),
+    MetricSpec(
+        _DELIVERY_FAMILY,
+        "queue_messages_acked",
+        COUNTER,
+        "Acknowledged messages",
+        _message_stats_source("ack"),
+    ),
 )
 CHANNELS: Final = (
-    MetricSpec(_CHANNEL, "channel_consumers", GAUGE, "Consumers", _column("consumer_count")),
     MetricSpec(
-        _CHANNEL,
+        _CHANNEL_FAMILY, "channel_consumers", GAUGE, "Consumers", _column_source("consumer_count")
+    ),
+    MetricSpec(
+        _CHANNEL_FAMILY,
         "channel_messages_unacked",
         GAUGE,
         "Messages delivered and not yet acknowledged",
-        _column("messages_unacknowledged"),
+        _column_source("messages_unacknowledged"),
     ),
     MetricSpec(
-        _CHANNEL,
+        _CHANNEL_FAMILY,
         "channel_messages_unconfirmed",
         GAUGE,
         "Messages published and not yet confirmed",
-        _column("messages_unconfirmed"),
+        _column_source("messages_unconfirmed"),
     ),
     MetricSpec(
-        _CHANNEL,
+        _CHANNEL_FAMILY,
         "channel_messages_uncommitted",
         GAUGE,
         "Messages published in open transactions",
-        _column("messages_uncommitted"),
+        _column_source("messages_uncommitted"),
     ),
     MetricSpec(
-        _CHANNEL,
+        _CHANNEL_FAMILY,
         "channel_acks_uncommitted",
         GAUGE,
         "Acknowledgements in open transactions",
-        _column("acks_uncommitted"),
+        _column_source("acks_uncommitted"),
     ),
     MetricSpec(
-        _CHANNEL,
+        _CHANNEL_FAMILY,
         "channel_prefetch",
         GAUGE,
         "Channel prefetch limit",
-        _column("global_prefetch_count"),
+        _column_source("global_prefetch_count"),
     ),
     MetricSpec(
-        _CHANNEL, "channel_messages_published", COUNTER, "Messages published", _stat("publish")
+        _CHANNEL_FAMILY,
+        "channel_messages_published",
+        COUNTER,
+        "Messages published",
+        _message_stats_source("publish"),
     ),
     MetricSpec(
-        _CHANNEL, "channel_messages_confirmed", COUNTER, "Messages confirmed", _stat("confirm")
+        _CHANNEL_FAMILY,
+        "channel_messages_confirmed",
+        COUNTER,
+        "Messages confirmed",
+        _message_stats_source("confirm"),
     ),
     MetricSpec(
-        _CHANNEL,
+        _CHANNEL_FAMILY,
         "channel_messages_unroutable_returned",
         COUNTER,
         "Messages returned as unroutable",
-        _stat("return_unroutable"),
+        _message_stats_source("return_unroutable"),
     ),
     MetricSpec(
-        _CHANNEL,
+        _CHANNEL_FAMILY,
         "channel_messages_unroutable_dropped",
         COUNTER,
         "Messages dropped as unroutable",
-        _stat("drop_unroutable"),
+        _message_stats_source("drop_unroutable"),
     ),
     MetricSpec(
-        _CHANNEL,
+        _CHANNEL_FAMILY,
         "channel_messages_delivered_ack",
         COUNTER,
         "Messages delivered with acknowledgements",
-        _stat("deliver"),
+        _message_stats_source("deliver"),
     ),
     MetricSpec(
-        _CHANNEL,
+        _CHANNEL_FAMILY,
         "channel_messages_delivered",
         COUNTER,
         "Messages delivered without acknowledgements",
-        _stat("deliver_no_ack"),
+        _message_stats_source("deliver_no_ack"),
     ),
     MetricSpec(
-        _CHANNEL,
+        _CHANNEL_FAMILY,
         "channel_messages_redelivered",
         COUNTER,
         "Redelivered messages",
-        _stat("redeliver"),
+        _message_stats_source("redeliver"),
     ),
-    MetricSpec(_CHANNEL, "channel_messages_acked", COUNTER, "Acknowledged messages", _stat("ack")),
     MetricSpec(
-        _CHANNEL,
+        _CHANNEL_FAMILY,
+        "channel_messages_acked",
+        COUNTER,
+        "Acknowledged messages",
+        _message_stats_source("ack"),
+    ),
+    MetricSpec(
+        _CHANNEL_FAMILY,
         "channel_get_ack",
         COUNTER,
         "Messages fetched by basic.get with acknowledgements",
-        _stat("get"),
+        _message_stats_source("get"),
     ),
     MetricSpec(
-        _CHANNEL,
+        _CHANNEL_FAMILY,
         "channel_get",
         COUNTER,
         "Messages fetched by basic.get without acknowledgements",
-        _stat("get_no_ack"),
+        _message_stats_source("get_no_ack"),
     ),
     MetricSpec(
-        _CHANNEL,
+        _CHANNEL_FAMILY,
         "channel_get_empty",
         COUNTER,
         "basic.get requests that found no message",
-        _stat("get_empty"),
+        _message_stats_source("get_empty"),
     ),
 )
 CONNECTIONS: Final = (
     MetricSpec(
-        _CONNECTION, "connection_incoming_bytes", COUNTER, "Bytes received", _column("recv_oct")
+        _CONNECTION_FAMILY,
+        "connection_incoming_bytes",
+        COUNTER,
+        "Bytes received",
+        _column_source("recv_oct"),
     ),
     MetricSpec(
-        _CONNECTION, "connection_outgoing_bytes", COUNTER, "Bytes sent", _column("send_oct")
+        _CONNECTION_FAMILY,
+        "connection_outgoing_bytes",
+        COUNTER,
+        "Bytes sent",
+        _column_source("send_oct"),
     ),
     MetricSpec(
-        _CONNECTION, "connection_incoming_packets", COUNTER, "Socket reads", _column("recv_cnt")
+        _CONNECTION_FAMILY,
+        "connection_incoming_packets",
+        COUNTER,
+        "Socket reads",
+        _column_source("recv_cnt"),
     ),
     MetricSpec(
-        _CONNECTION,
+        _CONNECTION_FAMILY,
         "connection_outgoing_packets",
         COUNTER,
         "Socket writes",
-        _column("send_cnt"),
+        _column_source("send_cnt"),
     ),
     MetricSpec(
-        _CONNECTION,
+        _CONNECTION_FAMILY,
         "connection_pending_packets",
         GAUGE,
         "Bytes waiting to be sent",
-        _column("send_pend"),
+        _column_source("send_pend"),
     ),
-    MetricSpec(_CONNECTION, "connection_channels", GAUGE, "Open channels", _column("channels")),
+    MetricSpec(
+        _CONNECTION_FAMILY,
+        "connection_channels",
+        GAUGE,
+        "Open channels",
+        _column_source("channels"),
+    ),
 )
 OBJECT_METRICS: Final = (
     ("list_queues", QUEUES, {"vhost": "vhost", "queue": "name"}),
@@ -245,9 +289,9 @@ OBJECT_METRICS: Final = (
 )
 # Family names that /metrics/detailed accepts as aliases for other families.
 FAMILY_ALIASES: Final = {
-    "connection_metrics": _CONNECTION,
-    "channel_exchange_metrics": _CHANNEL,
-    "channel_queue_metrics": _CHANNEL,
+    "connection_metrics": _CONNECTION_FAMILY,
+    "channel_exchange_metrics": _CHANNEL_FAMILY,
+    "channel_queue_metrics": _CHANNEL_FAMILY,
 }
 CHURN_FAMILY: Final = "connection_churn_metrics"
 # Cluster-wide metrics.
@@ -269,58 +313,84 @@ EXCHANGES: Final = (
         "exchange_bindings",
         GAUGE,
         "Bindings from an exchange",
-        _column("bindings"),
+        _column_source("bindings"),
     ),
 )
 # Node metrics, computed from the result of `list_nodes`.
 NODE: Final = (
     MetricSpec(
-        _NODE_COARSE, "process_resident_memory_bytes", GAUGE, "Memory used", _column("memory_bytes")
+        _NODE_COARSE_FAMILY,
+        "process_resident_memory_bytes",
+        GAUGE,
+        "Memory used",
+        _column_source("memory_bytes"),
     ),
     MetricSpec(
-        _NODE,
+        _NODE_FAMILY,
         "resident_memory_limit_bytes",
         GAUGE,
         "Memory high watermark",
-        _column("memory_limit_bytes"),
+        _column_source("memory_limit_bytes"),
     ),
     MetricSpec(
-        _NODE_COARSE,
+        _NODE_COARSE_FAMILY,
         "disk_space_available_bytes",
         GAUGE,
         "Disk space available",
-        _column("disk_free_bytes"),
+        _column_source("disk_free_bytes"),
     ),
     MetricSpec(
-        _NODE,
+        _NODE_FAMILY,
         "disk_space_available_limit_bytes",
         GAUGE,
         "Free disk space low watermark",
-        _column("disk_free_limit_bytes"),
+        _column_source("disk_free_limit_bytes"),
     ),
     MetricSpec(
-        _NODE_COARSE, "process_open_fds", GAUGE, "Open file descriptors", _column("files_open")
+        _NODE_COARSE_FAMILY,
+        "process_open_fds",
+        GAUGE,
+        "Open file descriptors",
+        _column_source("files_open"),
     ),
     MetricSpec(
-        _NODE, "process_max_fds", GAUGE, "Open file descriptors limit", _column("files_max")
+        _NODE_FAMILY,
+        "process_max_fds",
+        GAUGE,
+        "Open file descriptors limit",
+        _column_source("files_max"),
     ),
     MetricSpec(
-        _NODE_COARSE, "process_open_tcp_sockets", GAUGE, "Open TCP sockets", _column("connections")
+        _NODE_COARSE_FAMILY,
+        "process_open_tcp_sockets",
+        GAUGE,
+        "Open TCP sockets",
+        _column_source("connections"),
     ),
     MetricSpec(
-        _NODE, "process_max_tcp_sockets", GAUGE, "Open TCP sockets limit", _column("files_max")
+        _NODE_FAMILY,
+        "process_max_tcp_sockets",
+        GAUGE,
+        "Open TCP sockets limit",
+        _column_source("files_max"),
     ),
-    MetricSpec(_NODE, "erlang_uptime_seconds", GAUGE, "Node uptime", _column("uptime_s")),
-    MetricSpec(None, "connections", GAUGE, "Connections currently open", _column("connections")),
-    MetricSpec(None, "channels", GAUGE, "Channels currently open", _column("channels")),
-    MetricSpec(None, "consumers", GAUGE, "Consumers currently connected", _column("consumers")),
-    MetricSpec(None, "queues", GAUGE, "Queues that this node leads", _column("queues_led")),
+    MetricSpec(
+        _NODE_FAMILY, "erlang_uptime_seconds", GAUGE, "Node uptime", _column_source("uptime_s")
+    ),
+    MetricSpec(
+        None, "connections", GAUGE, "Connections currently open", _column_source("connections")
+    ),
+    MetricSpec(None, "channels", GAUGE, "Channels currently open", _column_source("channels")),
+    MetricSpec(
+        None, "consumers", GAUGE, "Consumers currently connected", _column_source("consumers")
+    ),
+    MetricSpec(None, "queues", GAUGE, "Queues that this node leads", _column_source("queues_led")),
     MetricSpec(
         None,
         "queue_copies_behind",
         GAUGE,
         "Replicas that are not in sync",
-        _column("copies_behind"),
+        _column_source("copies_behind"),
     ),
     MetricSpec(
         None,
@@ -334,34 +404,42 @@ NODE: Final = (
         "unreachable_cluster_peers_count",
         GAUGE,
         "Unreachable cluster nodes",
-        _column("nodes_unreachable"),
+        _column_source("nodes_unreachable"),
     ),
     MetricSpec(
         None,
         "zookeeper_unreachable",
         GAUGE,
         "1 if the node is in a cluster and cannot use ZooKeeper",
-        _column("zookeeper_unreachable"),
+        _column_source("zookeeper_unreachable"),
     ),
     MetricSpec(
-        None, "global_publishers", GAUGE, "Channels that have published", _column("publishers")
+        None,
+        "global_publishers",
+        GAUGE,
+        "Channels that have published",
+        _column_source("publishers"),
     ),
     MetricSpec(
-        None, "global_consumers", GAUGE, "Consumers currently connected", _column("consumers")
+        None,
+        "global_consumers",
+        GAUGE,
+        "Consumers currently connected",
+        _column_source("consumers"),
     ),
     MetricSpec(
         None,
         "alarms_memory_used_watermark",
         GAUGE,
         "1 if there is a memory alarm",
-        _column("memory_alarm"),
+        _column_source("memory_alarm"),
     ),
     MetricSpec(
         None,
         "alarms_free_disk_space_watermark",
         GAUGE,
         "1 if there is a free disk space alarm",
-        _column("disk_alarm"),
+        _column_source("disk_alarm"),
     ),
     MetricSpec(
         None,

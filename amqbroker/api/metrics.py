@@ -39,14 +39,14 @@ from amqbroker.api.nodes import cluster_label
 from amqbroker.core.broker import Broker
 from amqbroker.traffic import BOUNDS_S
 
-# The number of objects whose samples are rendered in one step.
+# The number of queues, channels or connections whose metrics are rendered in one batch.
 ROWS_PER_STEP: Final = 20
 HEADER_LINES: Final = 2
 PREFIX: Final = "rabbitmq_"
 DETAILED: Final = "rabbitmq_detailed_"
 CLUSTER: Final = "rabbitmq_cluster_"
 
-# Labels and a value.
+# One sample of a metric: its labels and its value.
 Sample = tuple[dict[str, str], float]
 MetricSpecs = Sequence[MetricSpec]
 
@@ -82,32 +82,40 @@ class Metrics:
         if path == "/metrics":
             return [
                 render_metric(each)
-                for each in [*await self._node("aggregated"), *await self._aggregated()]
+                for each in [
+                    *await self._all_node_metrics("aggregated"),
+                    *await self._aggregated_metrics(),
+                ]
             ]
         if path == "/metrics/per-object":
-            node = [render_metric(each) for each in await self._node("per-object")]
-            return node + await self._per_object(PREFIX, [], [])
+            node = [render_metric(each) for each in await self._all_node_metrics("per-object")]
+            return node + await self._render_per_object(PREFIX, [], [])
         if path == "/metrics/detailed":
             families = [value for name, value in query if name == "family"]
             vhosts = [value for name, value in query if name == "vhost"]
             return [
                 *map(render_metric, self._info_metrics("detailed")),
-                *map(render_metric, await self._node_families(families)),
-                *await self._per_object(DETAILED, families, vhosts),
-                *await self._cluster(families, vhosts),
+                *map(render_metric, await self._node_metrics_in_families(families)),
+                *await self._render_per_object(DETAILED, families, vhosts),
+                *await self._render_cluster_metrics(families, vhosts),
             ]
         raise ApiError(404, "Object Not Found", "the metrics are at /metrics")
 
-    async def _node(self, endpoint: str) -> list[Metric]:
+    async def _all_node_metrics(self, endpoint: str) -> list[Metric]:
         (row,) = await self._api.iter_local_rows("list_nodes")
         facts = row["facts"]
-        found = [*_node_metrics(facts), *_churn(facts)]
+        found = [*_node_metrics(facts), *_churn_metrics(facts)]
         labels = {"protocol": "amqp091"}
         for name, keys in GLOBAL.items():
             total = sum(facts["series"][key][0] for key in keys)
             help_text = name.replace("_", " ").capitalize()
             found.append(_metric(name, COUNTER, help_text, [(labels, total)]))
-        return [*found, *_logins(facts), *self._info_metrics(endpoint), self._wait_histogram()]
+        return [
+            *found,
+            *_login_metrics(facts),
+            *self._info_metrics(endpoint),
+            self._wait_histogram(),
+        ]
 
     def _info_metrics(self, endpoint: str) -> list[Metric]:
         """Return the info metrics that dashboards join on to get the node and cluster names."""
@@ -124,27 +132,31 @@ class Metrics:
             _metric("identity_info", GAUGE, "Node and cluster", [(identity, 1)]),
         ]
 
-    async def _node_families(self, families: list[str]) -> list[Metric]:
+    async def _node_metrics_in_families(self, families: list[str]) -> list[Metric]:
         """Return the node metrics that belong to these families."""
         chosen = [each for each in NODE if each.family in families]
         if not chosen and CHURN_FAMILY not in families:
             return []
         (row,) = await self._api.iter_local_rows("list_nodes")
-        churn = _churn(row["facts"], DETAILED) if CHURN_FAMILY in families else []
+        churn = _churn_metrics(row["facts"], DETAILED) if CHURN_FAMILY in families else []
         return [*_node_metrics(row["facts"], DETAILED, chosen), *churn]
 
-    async def _cluster(self, families: list[str], vhosts: list[str]) -> list[bytes]:
+    async def _render_cluster_metrics(self, families: list[str], vhosts: list[str]) -> list[bytes]:
         """Render the metrics of virtual hosts and exchanges, which are the same on all nodes."""
         broker = self._api.broker
         pieces: list[bytes] = []
         for rows, specs, labels in (
             (({"vhost": name} for name in list(broker.vhosts)), VHOSTS, {"vhost": "vhost"}),
-            (_exchanges(broker), EXCHANGES, {"vhost": "vhost", "exchange": "name", "type": "type"}),
+            (
+                _exchange_rows(broker),
+                EXCHANGES,
+                {"vhost": "vhost", "exchange": "name", "type": "type"},
+            ),
         ):
             chosen = [each for each in specs if each.family in families]
             if chosen:
                 pieces += await self._group_by_metric(
-                    _samples(rows, chosen, labels, vhosts, CLUSTER), chosen
+                    _render_in_batches(rows, chosen, labels, vhosts, CLUSTER), chosen
                 )
         return pieces
 
@@ -164,7 +176,7 @@ class Metrics:
         metric.add_sample(f"{metric.name}_sum", {}, waits.seconds)
         return metric
 
-    async def _aggregated(self) -> list[Metric]:
+    async def _aggregated_metrics(self) -> list[Metric]:
         """Return the metrics aggregated over all queues, channels and connections."""
         found = []
         for command, specs, labels in OBJECT_METRICS:
@@ -183,8 +195,14 @@ class Metrics:
                 found.append(_metric(each.name, each.kind, each.help_text, [({}, total)]))
         return found
 
-    async def _per_object(self, prefix: str, families: list[str], vhosts: list[str]) -> list[bytes]:
-        """Render one sample per object. Only /metrics/detailed filters by `families`."""
+    async def _render_per_object(
+        self, prefix: str, families: list[str], vhosts: list[str]
+    ) -> list[bytes]:
+        """Render each metric with one sample per queue, channel or connection.
+
+        `families` selects the metrics for /metrics/detailed, and is ignored for
+        /metrics/per-object.
+        """
         pieces: list[bytes] = []
         wanted = {FAMILY_ALIASES.get(each, each) for each in families}
         for command, specs, labels in OBJECT_METRICS:
@@ -193,7 +211,7 @@ class Metrics:
                 continue
             rows = await self._api.iter_local_rows(command, columns=columns_for(chosen, labels))
             pieces += await self._group_by_metric(
-                _samples(rows, chosen, labels, vhosts, prefix), chosen
+                _render_in_batches(rows, chosen, labels, vhosts, prefix), chosen
             )
         return pieces
 
@@ -211,7 +229,7 @@ def _node_metrics(facts: Item, prefix: str = PREFIX, specs: MetricSpecs = NODE) 
     ]
 
 
-def _churn(facts: Item, prefix: str = PREFIX) -> list[Metric]:
+def _churn_metrics(facts: Item, prefix: str = PREFIX) -> list[Metric]:
     return [
         _metric(
             name,
@@ -224,7 +242,7 @@ def _churn(facts: Item, prefix: str = PREFIX) -> list[Metric]:
     ]
 
 
-def _logins(facts: Item) -> list[Metric]:
+def _login_metrics(facts: Item) -> list[Metric]:
     """Return the counters of AMQP and HTTP login attempts."""
     counts = {protocol: (sum(each), *each) for protocol, each in facts["logins"].items()}
     return [
@@ -238,7 +256,7 @@ def _logins(facts: Item) -> list[Metric]:
     ]
 
 
-def _exchanges(broker: Broker) -> Iterator[Item]:
+def _exchange_rows(broker: Broker) -> Iterator[Item]:
     for vhost in list(broker.vhosts.values()):
         for exchange in list(vhost.exchanges.values()):
             yield {
@@ -249,16 +267,17 @@ def _exchanges(broker: Broker) -> Iterator[Item]:
             }
 
 
-def _samples(
+def _render_in_batches(
     rows: Iterator[Item],
     specs: MetricSpecs,
     labels: dict[str, str],
     vhosts: list[str],
     prefix: str,
 ) -> Iterator[bytes]:
-    """Yield one rendered chunk per metric for each small batch of rows.
+    """Render the rows in small batches, yielding one chunk of text per metric and batch.
 
-    Only one batch is alive at a time, because freeing 10,000 rows at once would stall AMQP clients.
+    Only one batch is in memory at a time, because freeing 10,000 rows at once would stall AMQP
+    clients.
     """
     is_first = True
     while (batch := list(islice(rows, ROWS_PER_STEP))) or is_first:
@@ -273,7 +292,7 @@ def _samples(
 
 
 def _label_value(name: str) -> str:
-    """Replace the invalid UTF-8 that an AMQP name may contain."""
+    """Convert an AMQP name to a label value, replacing any invalid UTF-8."""
     return name.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
 
 

@@ -74,7 +74,7 @@ PROTOCOL_ALIASES: Final = {
     **dict.fromkeys(("http1", "http1.1", "http_api", "management", "management_ui", "ui"), "http"),
     **dict.fromkeys(("cli", "distribution"), "clustering"),
 }
-# The global parameter that holds the cluster name, and the default name.
+# The name of the global parameter that holds the cluster name.
 CLUSTER_NAME: Final = "cluster_name"
 DEFAULT_CLUSTER_NAME: Final = ServerProperties().cluster_name
 DAYS_PER_UNIT: Final = {"days": 1, "weeks": 7, "months": 30, "years": 365}
@@ -83,7 +83,7 @@ SECTIONS_WITH_VHOST: Final = ("parameters", "policies")
 ALIVENESS_QUEUE: Final = "aliveness-test"
 
 
-async def _nodes(
+async def _stats_by_node(
     api: Api, samples: int = 0, vhosts: Sequence[str] = (), minutes: int = 0
 ) -> dict[str, Item]:
     """Return the statistics of each reachable node, by node name."""
@@ -91,7 +91,7 @@ async def _nodes(
     return {str(row["name"]): dict(row["facts"]) for row in rows}
 
 
-def _sum(nodes: dict[str, Item], name: str) -> int:
+def _sum_over_nodes(nodes: dict[str, Item], name: str) -> int:
     return sum(facts[name] for facts in nodes.values())
 
 
@@ -109,7 +109,7 @@ def _listeners(nodes: dict[str, Item]) -> list[Item]:
     ]
 
 
-def _contexts(listeners: list[Item]) -> list[Item]:
+def _http_contexts(listeners: list[Item]) -> list[Item]:
     """Return the HTTP listeners in the format of RabbitMQ's `contexts` field."""
     return [
         {
@@ -125,7 +125,7 @@ def _contexts(listeners: list[Item]) -> list[Item]:
 
 
 def _with_rates(counts: Item, series: Item) -> Item:
-    """Return the counts, each with a `_details` entry that holds its current rate."""
+    """Return `counts` with an added `<name>_details` entry that gives each count's current rate."""
     found: Item = {}
     for name, count in counts.items():
         now, before = series[name][:2]
@@ -134,14 +134,17 @@ def _with_rates(counts: Item, series: Item) -> Item:
     return found
 
 
-async def _count(api: Api, command: str, request: Request) -> int:
-    """Count the listed objects in the virtual hosts that the user may view."""
+async def _count_visible_rows(api: Api, command: str, request: Request) -> int:
+    """Count the rows that a listing command returns for the virtual hosts the user may view."""
     rows = await api.iter_visible_rows(command, request, columns=["vhost"])
     return len(await api.pacer.collect(True for _ in rows))
 
 
 async def overview(api: Api, request: Request) -> Response:
-    """Return cluster-wide totals or, without the monitoring tag, those of the user's vhosts."""
+    """Return an overview of the broker with cluster-wide totals.
+
+    For a user without the monitoring tag, the totals cover only that user's virtual hosts.
+    """
     sees_all = access.has_tag(request.user, access.MONITORING)
     own = (
         []
@@ -149,7 +152,7 @@ async def overview(api: Api, request: Request) -> Response:
         else [name for name in api.broker.vhosts if request.user.may_access_vhost(name)]
     )
     minutes = requested_minutes(request) if sees_all else 0
-    nodes = await _nodes(api, requested_intervals(request), own, minutes)
+    nodes = await _stats_by_node(api, requested_intervals(request), own, minutes)
     properties = api.broker.config.server_properties
     found: Item = {
         "management_version": properties.version,
@@ -169,18 +172,18 @@ async def overview(api: Api, request: Request) -> Response:
     series = sum_series([facts["series"] for facts in nodes.values()])
     if sees_all:
         found["object_totals"] = {
-            **{name: _sum(nodes, name) for name in PER_NODE_COUNTS},
+            **{name: _sum_over_nodes(nodes, name) for name in PER_NODE_COUNTS},
             **{name: nodes[api.broker.name][name] for name in CLUSTER_WIDE_COUNTS},
         }
         found["listeners"] = _listeners(nodes)
-        found["contexts"] = _contexts(found["listeners"])
+        found["contexts"] = _http_contexts(found["listeners"])
         found["churn_rates"] = _with_rates(
             {name: sum(each["churn"][name] for each in nodes.values()) for name in CHURN_COUNTERS},
             series,
         )
     else:
         found["object_totals"] = {
-            name: await _count(api, f"list_{name}", request)
+            name: await _count_visible_rows(api, f"list_{name}", request)
             for name in (*PER_NODE_COUNTS, *CLUSTER_WIDE_COUNTS)
         }
         known = [
@@ -194,7 +197,7 @@ async def overview(api: Api, request: Request) -> Response:
     sizes = lengths(series, request)
     if sees_all:
         for name in ("messages_ready", "messages_unacknowledged"):
-            sizes[name] = _sum(nodes, name)
+            sizes[name] = _sum_over_nodes(nodes, name)
         sizes["messages"] = sizes["messages_ready"] + sizes["messages_unacknowledged"]
     totals = list(nodes.values()) if sees_all else vhost_totals(nodes.values(), own)
     found["queue_totals"] = with_totals(sizes, totals)
@@ -204,8 +207,8 @@ async def overview(api: Api, request: Request) -> Response:
 
 
 def _use_minute_samples(request: Request, nodes: dict[str, Item], found: Item) -> None:
-    """Replace the overview's samples with per-minute ones, for ranges longer than an hour."""
-    # Older nodes have no per-minute samples.
+    """Replace the overview's samples with per-minute samples, for a time range over an hour."""
+    # Nodes running an older version report no per-minute samples.
     series = sum_series([facts["minutes"] for facts in nodes.values() if facts.get("minutes")])
     series["deliver_get"] = total_deliveries(series)
     use_minute_samples(request, series, found["message_stats"], "msg_rates")
@@ -243,7 +246,7 @@ async def put_cluster_name(api: Api, request: Request) -> Response:
     return no_content()
 
 
-def _node(name: str, facts: Item) -> Item:
+def _format_node(name: str, facts: Item) -> Item:
     return {
         "name": name,
         "type": "disc",
@@ -280,7 +283,7 @@ def _node(name: str, facts: Item) -> Item:
         ],
         "contexts": [
             {key: each[key] for key in each if key != "node"}
-            for each in _contexts(_listeners({name: facts}))
+            for each in _http_contexts(_listeners({name: facts}))
         ],
         "applications": [
             {"name": "amqbroker", "description": "AMQP 0-9-1 broker", "version": facts["version"]}
@@ -290,7 +293,7 @@ def _node(name: str, facts: Item) -> Item:
 
 
 async def _all_nodes(api: Api) -> list[Item]:
-    found = [_node(name, facts) for name, facts in (await _nodes(api)).items()]
+    found = [_format_node(name, facts) for name, facts in (await _stats_by_node(api)).items()]
     names = {each["name"] for each in found}
     status = await api.run("cluster_status")
     found += [
@@ -316,7 +319,7 @@ async def node(api: Api, request: Request) -> Response:
 
 async def node_memory(api: Api, request: Request) -> Response:
     """Return a breakdown of a node's memory use."""
-    facts = (await _nodes(api)).get(request.path_param("name"))
+    facts = (await _stats_by_node(api)).get(request.path_param("name"))
     if facts is None:
         raise not_found()
     total = {"rss": facts["memory_bytes"], "allocated": facts["memory_bytes"]}
@@ -356,7 +359,7 @@ async def auth(_api: Api, _request: Request) -> Response:
 # Health checks. Each responds with 503 if it fails.
 
 
-def _check_failed(reason: str, **more: object) -> ApiError:
+def _health_check_error(reason: str, **more: object) -> ApiError:
     """Return the 503 error for a failed health check."""
     error = ApiError(503, "failed", reason)
     error.document = {"status": "failed", "reason": reason, **more}
@@ -376,24 +379,24 @@ def _check_faults(nodes: dict[str, Item]) -> None:
     """Raise 503 if one of these nodes needs a restart."""
     for name, facts in nodes.items():
         if facts.get("fault"):
-            raise _check_failed(f"node {name}: {facts['fault']}")
+            raise _health_check_error(f"node {name}: {facts['fault']}")
 
 
 async def probe(api: Api, name: str) -> Response:
     """Respond to the unauthenticated `live` or `ready` probe."""
     health = await api.run("health")
     if not health[name]:
-        raise _check_failed(health["reason"])
+        raise _health_check_error(health["reason"])
     return Response(HEALTHY)
 
 
 async def alarms(api: Api, _request: Request) -> Response:
     """Check that no node has an alarm or needs a restart."""
-    nodes = await _nodes(api)
+    nodes = await _stats_by_node(api)
     _check_faults(nodes)
     found = _alarms(nodes)
     if found:
-        raise _check_failed("There are alarms in effect in the cluster", alarms=found)
+        raise _health_check_error("There are alarms in effect in the cluster", alarms=found)
     return Response(HEALTHY)
 
 
@@ -403,7 +406,7 @@ async def local_alarms(api: Api, _request: Request) -> Response:
     (row,) = await api.iter_local_rows("list_nodes")
     found = _alarms({row["name"]: row["facts"]})
     if found:
-        raise _check_failed("There are alarms in effect on the node", alarms=found)
+        raise _health_check_error("There are alarms in effect on the node", alarms=found)
     return Response(HEALTHY)
 
 
@@ -415,16 +418,16 @@ async def healthy(api: Api, _request: Request) -> Response:
 async def quorum_critical(api: Api, request: Request) -> Response:
     """Check that no quorum queue would lose its quorum if this node stopped."""
     reason = "There are quorum queues that would lose their quorum if the target node is shut down"
-    return await _check_critical(api, request, QUORUM, reason)
+    return await _check_no_critical_queues(api, request, QUORUM, reason)
 
 
 async def mirror_sync_critical(api: Api, request: Request) -> Response:
     """Check that no classic mirrored queue has its only in-sync replica on this node."""
     reason = "There are classic mirrored queues without online synchronised mirrors"
-    return await _check_critical(api, request, CLASSIC, reason)
+    return await _check_no_critical_queues(api, request, CLASSIC, reason)
 
 
-async def _check_critical(api: Api, request: Request, kind: str, reason: str) -> Response:
+async def _check_no_critical_queues(api: Api, request: Request, kind: str, reason: str) -> Response:
     status = await api.run("cluster_status")
     if len(status["members"]) < 2:
         return Response({"status": "ok", "reason": "single node cluster"})
@@ -432,7 +435,8 @@ async def _check_critical(api: Api, request: Request, kind: str, reason: str) ->
         each for each in (await api.run("endangered_queues"))["queues"] if each["type"] == kind
     ]
     if found:
-        # Any such queue fails the check, but only those visible to the user are listed.
+        # Every endangered queue fails the check, but the response lists only the queues that the
+        # user may see.
         queues = [
             {
                 "readable_name": queue_resource(each["name"], each["vhost"]),
@@ -443,7 +447,7 @@ async def _check_critical(api: Api, request: Request, kind: str, reason: str) ->
             for each in found
             if access.may_see(request.user, each["vhost"])
         ]
-        raise _check_failed(reason, queues=queues)
+        raise _health_check_error(reason, queues=queues)
     return Response(HEALTHY)
 
 
@@ -452,9 +456,9 @@ async def port_listener(api: Api, request: Request) -> Response:
     text = request.path_param("port")
     if not (text.isascii() and text.isdigit()):
         raise bad_request(f"Invalid port: {text}")
-    ports = [each["port"] for each in _own_listeners(api, await _nodes(api))]
+    ports = [each["port"] for each in _own_listeners(api, await _stats_by_node(api))]
     if int(text[:6]) not in ports:
-        raise _check_failed("No active listener", missing=int(text[:6]), ports=ports)
+        raise _health_check_error("No active listener", missing=int(text[:6]), ports=ports)
     return Response({"status": "ok", "port": int(text)})
 
 
@@ -462,9 +466,9 @@ async def protocol_listener(api: Api, request: Request) -> Response:
     """Check that this node has a listener for the given protocol."""
     requested = request.path_param("protocol").lower()
     protocol = PROTOCOL_ALIASES.get(requested, requested)
-    known = [each["protocol"] for each in _own_listeners(api, await _nodes(api))]
+    known = [each["protocol"] for each in _own_listeners(api, await _stats_by_node(api))]
     if protocol not in known:
-        raise _check_failed("No active listener", missing=protocol, protocols=known)
+        raise _health_check_error("No active listener", missing=protocol, protocols=known)
     return Response({"status": "ok", "protocol": protocol})
 
 
@@ -485,14 +489,14 @@ async def certificate_expiration(api: Api, request: Request) -> Response:
         try:
             pem = await anyio.Path(file).read_text(encoding="ascii", errors="replace")
         except OSError as error:
-            raise _check_failed(f"{file} cannot be read: {error.strerror}") from None
+            raise _health_check_error(f"{file} cannot be read: {error.strerror}") from None
         expired = [
             {"node": api.broker.name, "certfile": file, "certfile_expires_on": format_time(until)}
             for _, until in validity_periods(pem)
             if until < end
         ]
         if expired:
-            raise _check_failed("Certificates expiring", expired=expired)
+            raise _health_check_error("Certificates expiring", expired=expired)
     return Response(HEALTHY)
 
 
@@ -505,7 +509,7 @@ async def aliveness(api: Api, request: Request) -> Response:
     body = {"exchange": "", "routing_key": ALIVENESS_QUEUE, "body_base64": "dGVzdF9tZXNzYWdl"}
     await api.run("publish", vhost=vhost, **body)
     if not await api.rows("get", vhost=vhost, name=ALIVENESS_QUEUE, ack=True):
-        raise _check_failed("the message did not arrive")
+        raise _health_check_error("the message did not arrive")
     return Response(HEALTHY)
 
 
@@ -525,7 +529,8 @@ async def definitions(api: Api, request: Request) -> Response:
         elif not wanted_vhost:
             lists[section].append(item)
         elif item.get("vhost") == wanted_vhost and section not in ("permissions", "users"):
-            # Only policies and parameters keep their `vhost`; the rest can be imported anywhere.
+            # Drop the `vhost` field, so that the item can be imported into any virtual host.
+            # Policies and parameters keep the field.
             keys = [key for key in item if key != "vhost" or section in SECTIONS_WITH_VHOST]
             lists[section].append({key: item[key] for key in keys})
     if wanted_vhost:
@@ -550,7 +555,7 @@ async def import_definitions(api: Api, request: Request) -> Response:
 
 
 async def rebalance(api: Api, _request: Request) -> Response:
-    """Spread the leaders of replicated queues over the nodes. A standalone broker does nothing."""
+    """Spread the leaders of replicated queues over the nodes. Do nothing on a standalone broker."""
     if (await api.run("cluster_status"))["members"]:
         await api.run("rebalance")
     return no_content()

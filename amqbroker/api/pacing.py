@@ -7,7 +7,8 @@ import time
 from collections.abc import Iterable
 from typing import Final, TypeVar, final
 
-# Replying to an AMQP client takes up to three event-loop iterations, and each may run one slice.
+# The length of a time slice. Replying to an AMQP client takes up to three event-loop iterations, so
+# the reply may be delayed by up to three slices.
 SLICE_S: Final = 0.0005
 
 T = TypeVar("T")
@@ -23,8 +24,8 @@ class Pacer:
     async def collect(self, items: Iterable[T | None]) -> list[T]:
         """Collect the items into a list in time slices, skipping None.
 
-        A generator that filters should yield None for each rejected item, so that a slice can end
-        during a long run of them.
+        A generator that filters should yield None for each rejected item. Otherwise a long run of
+        rejected items would give the slice no chance to end.
         """
         found: list[T] = []
         remaining = iter(items)

@@ -8,12 +8,12 @@ from amqbroker.queue_options import EXCHANGES, OPTIONS, SECTIONS, Option
 
 
 async def queue_options(_api: Api, _request: Request) -> Response:
-    """List all options, sorted by section."""
+    """List all queue arguments and policy keys, sorted by their section in the web UI's forms."""
     options = sorted(OPTIONS.values(), key=lambda option: SECTIONS.index(option.section))
-    return Response([_item(option) for option in options])
+    return Response([_format_option(option) for option in options])
 
 
-def _item(option: Option) -> Item:
+def _format_option(option: Option) -> Item:
     values = option.values
     for_queues = option.section != EXCHANGES
     policy_types = list(option.policy_types) if option.policy_noun and for_queues else []

@@ -32,12 +32,13 @@ from amqbroker.traffic import SAMPLE_S
 
 BASIC_FIELDS: Final = tuple(each.name for each in QUEUE_COLUMNS if each.in_api is InApi.ALWAYS)
 QUEUE_FIELDS: Final = tuple(each.name for each in QUEUE_COLUMNS if each.in_api is not InApi.NEVER)
-# The default and maximum `count` when listing unacknowledged messages or blocked groups.
+# The default `count` when listing unacknowledged messages or blocked message groups.
 DEFAULT_COUNT: Final = 100
 COUNT_MAX: Final = 1000
 # The columns by which the query can filter the list of queues.
 FILTERS: Final = ("type", "state")
-# The column for each value of `?sort=` that supports fast pagination.
+# Maps values of `?sort=` to the column to sort by. With these values, a page can be selected
+# without fetching every queue's statistics.
 SORT_COLUMNS: Final = {
     "": "vhost",
     **{each.sort_key: each.name for each in QUEUE_COLUMNS if each.sort_key},
@@ -68,14 +69,14 @@ def _format_queue(row: Item) -> Item:
     return normalize_row(row)
 
 
-def _filters(request: Request) -> dict[str, str]:
+def _query_filters(request: Request) -> dict[str, str]:
     """Return the `type` and `state` filters given in the query."""
     return {name: request.query[name] for name in FILTERS if request.query.get(name)}
 
 
 def _apply_filters(rows: Iterator[Item], request: Request) -> Iterator[Item | None]:
-    """Replace the queues that do not match the query's filters with None."""
-    wanted = _filters(request).items()
+    """Iterate over the queues, yielding None for each one that fails the query's filters."""
+    wanted = _query_filters(request).items()
     if not wanted:
         return rows
     return (row if all(row[name] == value for name, value in wanted) else None for row in rows)
@@ -86,7 +87,7 @@ async def queues(api: Api, request: Request) -> Response:
     columns = BASIC_FIELDS if request.flag("disable_stats") else QUEUE_FIELDS
     sort_column = SORT_COLUMNS.get(request.query.get("sort", ""))
     if sort_column is not None and is_paged(request):
-        return Response(await _page(api, request, columns, sort_column))
+        return Response(await _page_of_queues(api, request, columns, sort_column))
     rows = _apply_filters(
         await api.iter_visible_rows("list_queues", request, columns=list(columns)), request
     )
@@ -95,7 +96,9 @@ async def queues(api: Api, request: Request) -> Response:
     )
 
 
-async def _page(api: Api, request: Request, columns: tuple[str, ...], sort_column: str) -> Item:
+async def _page_of_queues(
+    api: Api, request: Request, columns: tuple[str, ...], sort_column: str
+) -> Item:
     """Return one page of queues.
 
     Sorting and filtering use only a few cheap columns. The full statistics are fetched just for the
@@ -111,7 +114,7 @@ async def _page(api: Api, request: Request, columns: tuple[str, ...], sort_colum
             return Entry(FILTERED_OUT, key)
         return Entry((rank(row[sort_column]), key), key)
 
-    key_columns = list(dict.fromkeys(["vhost", "name", sort_column, *_filters(request)]))
+    key_columns = list(dict.fromkeys(["vhost", "name", sort_column, *_query_filters(request)]))
     rows = _apply_filters(
         await api.iter_visible_rows("list_queues", request, columns=key_columns), request
     )
@@ -159,9 +162,9 @@ async def unacknowledged(api: Api, request: Request) -> Response:
 
 
 async def blocked_groups(api: Api, request: Request) -> Response:
-    """List a queue's blocked groups, largest first.
+    """List the message groups that have blocked messages in a queue, largest first.
 
-    This requires read permission, because group keys are part of the messages.
+    This requires read permission on the queue, because the group keys come from the messages.
     """
     vhost, name = request.path_param("vhost"), request.path_param("name")
     access.check_permission(request.user, "read", "queue", name, vhost)
@@ -189,7 +192,7 @@ async def declare_queue(api: Api, request: Request) -> Response:
 
 
 def check_not_exclusive(api: Api, vhost: str, name: str) -> None:
-    """Raise 400 if the queue is exclusive, since only its own connection may use it."""
+    """Raise 400 if the queue is exclusive: only the connection that declared it may use it."""
     queue = api.broker.vhosts[vhost].queues.get(name)
     if queue is not None and queue.owner != 0:
         raise bad_request(locked_error(name, vhost).explanation)
@@ -219,12 +222,16 @@ async def purge(api: Api, request: Request) -> Response:
 
 
 def _dropped_response(result: Item, request: Request) -> Response:
-    """Return 204 as RabbitMQ does or, with `report=true`, the number of dropped messages."""
+    """Return the response to a purge or a queue deletion.
+
+    The default is 204, as in RabbitMQ. With `report=true`, the body gives the number of dropped
+    messages.
+    """
     return Response(result) if request.flag("report") else no_content()
 
 
 async def retry_now(api: Api, request: Request) -> Response:
-    """Make a queue's delayed messages ready, and report their number."""
+    """Make a queue's delayed messages ready now, and report how many there were."""
     vhost, name = request.path_param("vhost"), request.path_param("name")
     access.check_permission(request.user, "read", "queue", name, vhost)
     check_not_exclusive(api, vhost, name)
@@ -233,7 +240,7 @@ async def retry_now(api: Api, request: Request) -> Response:
 
 async def change_queue(api: Api, request: Request) -> Response:
     """Update a queue's arguments from the body. A null value removes the argument."""
-    return await _change(
+    return await _run_configure_command(
         api,
         request,
         "change_queue",
@@ -244,15 +251,17 @@ async def change_queue(api: Api, request: Request) -> Response:
 
 async def pause(api: Api, request: Request) -> Response:
     """Pause delivery from a queue."""
-    return await _change(api, request, "pause_queue")
+    return await _run_configure_command(api, request, "pause_queue")
 
 
 async def resume(api: Api, request: Request) -> Response:
     """Resume delivery from a paused queue."""
-    return await _change(api, request, "resume_queue")
+    return await _run_configure_command(api, request, "resume_queue")
 
 
-async def _change(api: Api, request: Request, command: str, **arguments: object) -> Response:
+async def _run_configure_command(
+    api: Api, request: Request, command: str, **arguments: object
+) -> Response:
     vhost, name = request.path_param("vhost"), request.path_param("name")
     access.check_permission(request.user, "configure", "queue", name, vhost)
     check_not_exclusive(api, vhost, name)

@@ -35,7 +35,7 @@ from amqbroker.auth.users import ADMINISTRATOR
 
 Handler = Callable[[Api, Request], Awaitable[Response | DeferredResponse]]
 
-# RabbitMQ's error message for a user who lacks each tag.
+# Maps each user tag to RabbitMQ's error message for a user who lacks that tag.
 MISSING_TAG_ERRORS: Final = {
     POLICYMAKER: "Not policymaker user",
     MONITORING: "Not monitor user",
@@ -81,11 +81,11 @@ class Route:
 
 
 def _list_routes(path: str, tag: str, handler: Handler) -> list[Route]:
-    """Return the routes that list a kind of object in all virtual hosts and in a single one."""
+    """Return two GET routes: `path` for all virtual hosts, and `path/{vhost}` for a single one."""
     return [Route(path, tag, GET=handler), Route(f"{path}/{{vhost}}", tag, GET=handler)]
 
 
-_BINDINGS: Final = "bindings/{vhost}/e/{source}/{kind}/{destination}"
+_BINDINGS_PATH: Final = "bindings/{vhost}/e/{source}/{kind}/{destination}"
 
 ROUTES: Final[list[Route]] = [
     Route("overview", MANAGEMENT, GET=nodes.overview),
@@ -164,8 +164,10 @@ ROUTES: Final[list[Route]] = [
     ),
     *_list_routes("moves", MANAGEMENT, messages.moves),
     *_list_routes("bindings", MANAGEMENT, topology.bindings),
-    Route(_BINDINGS, MANAGEMENT, GET=topology.bindings_between, POST=topology.bind),
-    Route(f"{_BINDINGS}/{{properties}}", MANAGEMENT, GET=topology.binding, DELETE=topology.unbind),
+    Route(_BINDINGS_PATH, MANAGEMENT, GET=topology.bindings_between, POST=topology.bind),
+    Route(
+        f"{_BINDINGS_PATH}/{{properties}}", MANAGEMENT, GET=topology.binding, DELETE=topology.unbind
+    ),
     # Virtual hosts, users, permissions.
     Route("vhosts", MANAGEMENT, GET=administration.vhosts),
     Route("vhosts/{vhost}", MANAGEMENT, GET=administration.vhost),
@@ -280,9 +282,10 @@ ROUTES: Final[list[Route]] = [
 
 
 def find(parts: list[str], method: str) -> tuple[Route | None, dict[str, str], list[str]]:
-    """Return the matching route, its path parameters and an empty list.
+    """Find the route for a request, and return (route, path parameters, allowed methods).
 
-    If no route matches, return None, no parameters, and the methods that the path does allow.
+    If a route matches, the list of allowed methods is empty. Otherwise the route is None, and the
+    list holds the methods that the path supports.
     """
     allowed: list[str] = []
     for route in ROUTES:

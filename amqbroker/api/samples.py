@@ -17,7 +17,8 @@ from amqbroker.management.state_columns import TOTALS
 from amqbroker.management.statistics import LENGTHS
 from amqbroker.traffic import SAMPLE_S
 
-# Beyond an hour, only node-level samples exist: one per minute, for a day.
+# The longest time range served from fine-grained samples. Longer ranges use per-minute samples,
+# which each node keeps for a day, and only for its node-wide totals.
 AGE_S_MAX: Final = 3600
 MINUTES_MAX: Final = 1440
 MINUTE_S: Final = 60
@@ -26,9 +27,9 @@ DELIVERIES: Final = ("deliver", "deliver_no_ack", "get", "get_no_ack")
 
 
 def requested_range(request: Request, kind: str) -> tuple[int, int]:
-    """Return the requested range and step, both in sampling intervals. Raises 400.
+    """Return the requested time range and step size, as numbers of sampling intervals.
 
-    The range is 0 if no samples are requested.
+    The range is 0 if no samples are requested. Raises 400 for an invalid query parameter.
     """
     age = min(request.number(f"{kind}_age", 0, SECONDS_MAX), AGE_S_MAX)
     if age == 0:
@@ -61,7 +62,7 @@ def stats(series: Item, names: tuple[str, ...], request: Request) -> Item:
     at_ms = int(series["at_ms"])
     found: Item = {}
     for name in names:
-        values = _values(series, name)
+        values = _counter_samples(series, name)
         found[name] = values[0]
         found[f"{name}_details"] = details(values, at_ms, intervals, step)
     delivered = total_deliveries(series)
@@ -72,7 +73,9 @@ def stats(series: Item, names: tuple[str, ...], request: Request) -> Item:
 
 def total_deliveries(series: Item) -> list[int]:
     """Return the samples of `deliver_get`, the sum of all kinds of delivery."""
-    return [sum(each) for each in zip(*(_values(series, n) for n in DELIVERIES), strict=True)]
+    return [
+        sum(each) for each in zip(*(_counter_samples(series, n) for n in DELIVERIES), strict=True)
+    ]
 
 
 def lengths(series: Item, request: Request) -> Item:
@@ -81,14 +84,17 @@ def lengths(series: Item, request: Request) -> Item:
     at_ms = int(series["at_ms"])
     found: Item = {}
     for name in LENGTHS:
-        values = _values(series, name)
+        values = _counter_samples(series, name)
         found[name] = values[0]
         found[f"{name}_details"] = details(values, at_ms, intervals, step)
     return found
 
 
 def with_totals(sizes: Item, totals: list[Item]) -> Item:
-    """Add the unsampled message counts, which older nodes may lack, to the queue lengths."""
+    """Add the message totals that have no time series to the queue lengths in `sizes`.
+
+    `totals` holds the nodes' reports. A node running an older version may omit some totals.
+    """
     for name in TOTALS:
         sizes[name] = sum(each.get(name, 0) for each in totals)
     sizes["messages"] += sizes["messages_delayed"]
@@ -101,7 +107,7 @@ def vhost_totals(nodes: Iterable[Item], vhosts: list[str]) -> list[Item]:
 
 
 def requested_intervals(request: Request) -> int:
-    """Return the number of sampling intervals that the request's ranges cover."""
+    """Return the longer of the request's two time ranges, as a number of sampling intervals."""
     return max(requested_range(request, "msg_rates")[0], requested_range(request, "lengths")[0])
 
 
@@ -144,23 +150,25 @@ def use_minute_samples(request: Request, minutes: Item, counters: Item, kind: st
     for name in minutes:
         known = counters.get(f"{name}_details")
         if known is not None:
-            per_minute = details(_values(minutes, name), at_ms, intervals, step, MINUTE_S)
+            per_minute = details(_counter_samples(minutes, name), at_ms, intervals, step, MINUTE_S)
             known.update({each: per_minute[each] for each in per_minute if each != "rate"})
 
 
-def _values(series: Item, name: str) -> list[int]:
+def _counter_samples(series: Item, name: str) -> list[int]:
     values = series[name]
     assert isinstance(values, list), name
     return values
 
 
 def sum_series(nodes: list[Item]) -> Item:
-    """Add up the series of several nodes. Older nodes lack some of the counters."""
+    """Add up the time series of several nodes, allowing for counters that older versions lack."""
     total: Item = dict(nodes[0]) if nodes else {}
     for node in nodes[1:]:
         for name in node:
             if name != "at_ms" and name in total:
-                pairs = zip(_values(total, name), _values(node, name), strict=False)
+                pairs = zip(
+                    _counter_samples(total, name), _counter_samples(node, name), strict=False
+                )
                 total[name] = [one + other for one, other in pairs]
     return total
 

@@ -30,7 +30,7 @@ from amqbroker.api.sockets import HttpConnections, WrongPortWarner
 from amqbroker.api.static_files import STATIC_FILE_HEADERS, static_file
 from amqbroker.server.runner import Runner
 
-# The number of requests handled concurrently. Further requests wait.
+# The maximum number of requests handled concurrently. Further requests wait.
 CONCURRENT_REQUESTS_MAX: Final = 16
 # The limit on long-polling requests, which do not count towards the concurrency limit.
 LONG_POLLS_MAX: Final = 256
@@ -51,7 +51,10 @@ http_logger = logging.getLogger("amqbroker.http")
 
 
 def _is_server_error(record: logging.LogRecord) -> bool:
-    """Filter out errors caused by disconnects and invalid HTTP, which scanners cause constantly."""
+    """Return False for log records about disconnects and invalid HTTP, and True otherwise.
+
+    Port scanners cause such errors constantly.
+    """
     error = record.exc_info[1] if record.exc_info else None
     return not isinstance(error, ConnectionError | HttpProcessingError)
 
@@ -67,8 +70,8 @@ class HttpServer:
         self._api = Api(runner, commands)
         self._authenticator = HttpAuthenticator(runner.node.broker)
         self._metrics = Metrics(self._api)
-        self._concurrency = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
-        self._long_polls = 0
+        self._request_slots = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
+        self._long_poll_count = 0
         self._handler_tasks: set[asyncio.Task[Response | DeferredResponse]] = set()
         config = runner.node.broker.config
         amqp = [each.port for each in (*config.listeners, *config.tls_listeners)]
@@ -84,7 +87,7 @@ class HttpServer:
                 return await (self._handle_probe(request, probe) if probe else respond(request))
 
         return self._connections.protocol_factory(
-            # Cancellation tells a long-polling handler that its client has disconnected.
+            # aiohttp cancels the handler when its client disconnects, which ends a long poll.
             web.Server(handle, handler_cancellation=True),
             access_log=None,
             logger=http_logger,
@@ -103,7 +106,10 @@ class HttpServer:
     # Requests.
 
     async def _handle_probe(self, request: web.BaseRequest, name: str) -> web.StreamResponse:
-        """Respond to a probe. It bypasses the concurrency limit, so a busy node still passes."""
+        """Respond to a health probe.
+
+        Probes bypass the concurrency limit, so that a busy node is still reported as healthy.
+        """
         try:
             response = await nodes.probe(self._api, name)
         except ApiError as error:
@@ -134,7 +140,7 @@ class HttpServer:
         method = GET if request.method == "HEAD" else request.method
         route, names, allowed = routes.find(parts, method)
         if allowed and method == "OPTIONS":
-            return Response(headers={"Allow": _methods(allowed)}, body=b"")
+            return Response(headers={"Allow": _allow_header(allowed)}, body=b"")
         check_origin(request)
         if not self._api.runner.node.is_serving:
             # A node that is still joining does not know the cluster's users yet.
@@ -154,7 +160,7 @@ class HttpServer:
         if route is None:
             if allowed:
                 raise ApiError(
-                    405, "Method Not Allowed", "Method Not Allowed", Allow=_methods(allowed)
+                    405, "Method Not Allowed", "Method Not Allowed", Allow=_allow_header(allowed)
                 )
             raise ApiError(404, "Object Not Found", "Not Found")
         api_request = Request(
@@ -184,7 +190,7 @@ class HttpServer:
         self, handler: Handler, api_request: Request, audit_text: str, host: str
     ) -> Response | DeferredResponse:
         try:
-            async with self._concurrency:
+            async with self._request_slots:
                 response = await handler(self._api, api_request)
         except ApiError as error:
             return error_response(error, is_web_ui=WEB_UI_HEADER in api_request.headers)
@@ -193,21 +199,21 @@ class HttpServer:
         return response
 
     async def _long_poll(self, deferred: DeferredResponse) -> Response:
-        if self._long_polls >= LONG_POLLS_MAX:
+        if self._long_poll_count >= LONG_POLLS_MAX:
             raise ApiError(
                 503, "busy", f"{LONG_POLLS_MAX} requests are waiting for messages: try again"
             )
-        self._long_polls += 1
+        self._long_poll_count += 1
         try:
             return await deferred.wait()
         finally:
-            self._long_polls -= 1
+            self._long_poll_count -= 1
 
     async def _handle_metrics(self, request: web.BaseRequest) -> web.StreamResponse:
         path, _, query = request.raw_path.partition("?")
         parameters = parse_qsl(query, keep_blank_values=True)
         try:
-            async with self._concurrency:
+            async with self._request_slots:
                 chunks = await self._metrics.render(path, parameters)
         except ApiError as error:
             return await self._send(request, error_response(error), HEADERS)
@@ -258,12 +264,12 @@ class HttpServer:
         return response
 
 
-def _methods(allowed: list[str]) -> str:
+def _allow_header(allowed: list[str]) -> str:
     return ", ".join(["HEAD", *allowed, "OPTIONS"])
 
 
 def error_response(error: ApiError, *, is_web_ui: bool = False) -> Response:
-    """Convert an error into a response, using the plain wording for the web UI."""
+    """Convert an error into a response. The web UI gets the error's clearer explanation."""
     reason = error.plain if is_web_ui else error.reason
     document = error.document or {"error": error.error, "reason": reason}
     return Response(document, error.status, error.headers)
@@ -276,7 +282,7 @@ def check_origin(request: web.BaseRequest) -> None:
 
 
 def _coalesce(chunks: list[bytes]) -> Iterator[bytes]:
-    """Join small chunks into ones that are large enough to be worth a system call."""
+    """Join small chunks into larger ones, to reduce the number of system calls."""
     pending: list[bytes] = []
     size = 0
     for chunk in chunks:

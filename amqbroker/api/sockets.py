@@ -16,8 +16,9 @@ from typing import Any, Final, final
 from aiohttp import web
 
 CONNECTIONS_MAX: Final = 512
-# The most refused connections that may be open at a time, and how long each stays open.
+# The maximum number of refused connections kept open so that their clients can read the 503.
 REFUSED_MAX: Final = 512
+# How long a refused connection stays open.
 REFUSED_LINGER_S: Final = 1.0
 BUSY_RESPONSE: Final = (
     b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
@@ -34,7 +35,7 @@ class WrongPortWarner:
     """
 
     def __init__(self, amqp_ports: list[int]) -> None:
-        self._ports = " or ".join(map(str, amqp_ports)) or "none"
+        self._amqp_ports_text = " or ".join(map(str, amqp_ports)) or "none"
         self._silent_until = 0.0
 
     def warn(self, transport: asyncio.BaseTransport) -> None:
@@ -48,7 +49,7 @@ class WrongPortWarner:
             "an AMQP client at %s connected to the HTTP port %s: the AMQP port is %s",
             client[0] if client else "an unknown address",
             local[1] if local else "?",
-            self._ports,
+            self._amqp_ports_text,
         )
 
 
@@ -81,8 +82,8 @@ class HttpConnections:
         self._warner = warner
         self._servers: list[web.Server] = []
         # The connections with a request in progress.
-        self._busy: set[asyncio.BaseProtocol] = set()
-        self._refused: set[RefusedConnection] = set()
+        self._busy_connections: set[asyncio.BaseProtocol] = set()
+        self._refused_connections: set[RefusedConnection] = set()
 
     def protocol_factory(
         self, server: web.Server, **settings: Any
@@ -92,30 +93,33 @@ class HttpConnections:
         loop = asyncio.get_running_loop()
 
         def connection() -> asyncio.BaseProtocol:
-            if self._free_slot():
+            if self._try_make_room():
                 return HttpConnection(server, self._warner, loop=loop, **settings)
-            return RefusedConnection(self._refused)
+            return RefusedConnection(self._refused_connections)
 
         return connection
 
     @contextmanager
     def mark_busy(self, request: web.BaseRequest) -> Iterator[None]:
-        """Mark the request's connection as busy, so that it is not closed to admit another."""
-        self._busy.add(request.protocol)
+        """Mark the request's connection as busy, which protects it from eviction at the limit."""
+        self._busy_connections.add(request.protocol)
         try:
             yield
         finally:
-            self._busy.discard(request.protocol)
+            self._busy_connections.discard(request.protocol)
 
     async def close(self) -> None:
         """Close all connections."""
         for server in self._servers:
             await server.shutdown(0.1)
-        for refusal in list(self._refused):
+        for refusal in list(self._refused_connections):
             refusal.abort()
 
-    def _free_slot(self) -> bool:
-        """Return whether a new connection fits, closing the oldest idle one if necessary."""
+    def _try_make_room(self) -> bool:
+        """Make room for a new connection, and return whether that succeeded.
+
+        At the connection limit, this closes the oldest idle connection.
+        """
         transports = {
             connection: connection.transport
             for server in self._servers
@@ -125,7 +129,7 @@ class HttpConnections:
         if len(transports) < CONNECTIONS_MAX:
             return True
         for connection, transport in transports.items():
-            if connection not in self._busy:
+            if connection not in self._busy_connections:
                 transport.abort()
                 return True
         return False
@@ -135,11 +139,12 @@ class HttpConnections:
 class RefusedConnection(asyncio.Protocol):
     """The protocol for a connection over the limit. It sends a 503 without parsing the request.
 
-    Closing immediately would reset the connection before the client could read the response.
+    The connection stays open briefly, because an immediate close would reset it before the client
+    could read the response.
     """
 
     def __init__(self, refused: set[RefusedConnection]) -> None:
-        self._refused = refused
+        self._refused_connections = refused
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._has_responded = False
@@ -148,10 +153,10 @@ class RefusedConnection(asyncio.Protocol):
         """Give the client a short time to send its request."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
-        if len(self._refused) >= REFUSED_MAX:
+        if len(self._refused_connections) >= REFUSED_MAX:
             transport.abort()
             return
-        self._refused.add(self)
+        self._refused_connections.add(self)
         self._timer = asyncio.get_running_loop().call_later(REFUSED_LINGER_S, self.abort)
 
     def data_received(self, _data: bytes) -> None:
@@ -165,7 +170,7 @@ class RefusedConnection(asyncio.Protocol):
             transport.write_eof()
 
     def connection_lost(self, _error: Exception | None) -> None:
-        self._refused.discard(self)
+        self._refused_connections.discard(self)
         if self._timer is not None:
             self._timer.cancel()
 

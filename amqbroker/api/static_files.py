@@ -35,8 +35,10 @@ def static_file(path: str) -> Response:
         return Response(body=program.read_bytes(), content_type="text/plain; charset=utf-8")
     # Files are at most one directory deep.
     for name in ("/".join(parts[-2:]), parts[-1] or INDEX):
-        if name in _names():
-            return Response(body=_read(name), content_type=CONTENT_TYPES[name.rpartition(".")[2]])
+        if name in _static_file_names():
+            return Response(
+                body=_read_static_file(name), content_type=CONTENT_TYPES[name.rpartition(".")[2]]
+            )
     if "." in parts[-1]:
         raise ApiError(404, "Object Not Found", "Not Found")
     # The UI uses relative links, so its URL must end with a slash.
@@ -44,7 +46,7 @@ def static_file(path: str) -> Response:
 
 
 @cache
-def _names() -> frozenset[str]:
+def _static_file_names() -> frozenset[str]:
     found = []
     for each in STATIC_DIRECTORY.iterdir():
         if each.is_dir():
@@ -55,5 +57,5 @@ def _names() -> frozenset[str]:
 
 
 @cache
-def _read(name: str) -> bytes:
+def _read_static_file(name: str) -> bytes:
     return STATIC_DIRECTORY.joinpath(*name.split("/")).read_bytes()

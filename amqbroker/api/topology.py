@@ -39,7 +39,7 @@ CONSUMER_FIELDS: Final = (
     *("arguments", "exclusive", "prefetch_count", "user", "channel_name", "idle_reason"),
     *("messages_unacknowledged", "user_provided_name"),
 )
-# The columns in which RabbitMQ's API has null where our listings have an empty string.
+# The columns in which an empty string must be converted to null, to match RabbitMQ's API.
 NULLABLE_FIELDS: Final = (
     "policy",
     "operator_policy",
@@ -61,7 +61,7 @@ def normalize_row(row: Item) -> Item:
 # Exchanges.
 
 
-def _exchange(row: Item) -> Item:
+def _format_exchange(row: Item) -> Item:
     row = normalize_row(row)
     if row["policy"] is None:
         del row["policy"]
@@ -71,7 +71,7 @@ def _exchange(row: Item) -> Item:
 async def exchanges(api: Api, request: Request) -> Response:
     """List all exchanges, or those of one virtual host."""
     rows = await api.iter_visible_rows("list_exchanges", request, columns=list(EXCHANGE_FIELDS))
-    return Response(await render_list(api.pacer, map(_exchange, rows), request))
+    return Response(await render_list(api.pacer, map(_format_exchange, rows), request))
 
 
 def exchange_name(request: Request, part: str = "name") -> str:
@@ -86,7 +86,7 @@ async def exchange(api: Api, request: Request) -> Response:
     rows = await api.rows("list_exchanges", columns=list(EXCHANGE_FIELDS), vhost=vhost, name=name)
     if not rows:
         raise not_found()
-    found = _exchange(rows[0])
+    found = _format_exchange(rows[0])
     found["incoming"] = found["outgoing"] = []
     return Response(select_columns(found, request))
 
@@ -137,7 +137,7 @@ def properties_key(key: str, arguments: object) -> str:
     return f"{text}~{hashlib.sha256(encoded).hexdigest()[:8]}"
 
 
-def _binding(row: Item) -> Item:
+def _format_binding(row: Item) -> Item:
     key, arguments = row["routing_key"], row["arguments"]
     return {
         "source": row["source_name"],
@@ -150,21 +150,21 @@ def _binding(row: Item) -> Item:
     }
 
 
-async def _bindings(api: Api, request: Request, **wanted: str) -> Iterator[Item | None]:
-    """Return an iterator of bindings, with None in place of those that do not match `wanted`."""
+async def _matching_bindings(api: Api, request: Request, **wanted: str) -> Iterator[Item | None]:
+    """Iterate over the bindings, yielding None for each one whose fields differ from `wanted`."""
     name = wanted.get("destination")
     rows = await api.iter_visible_rows(
         "list_bindings", request, columns=list(BINDING_FIELDS), name=name
     )
     return (
         each if all(each[name] == wanted[name] for name in wanted) else None
-        for each in map(_binding, rows)
+        for each in map(_format_binding, rows)
     )
 
 
 async def bindings(api: Api, request: Request) -> Response:
     """List all bindings, or those of one virtual host."""
-    return Response(await render_list(api.pacer, await _bindings(api, request), request))
+    return Response(await render_list(api.pacer, await _matching_bindings(api, request), request))
 
 
 async def bindings_of_queue(api: Api, request: Request) -> Response:
@@ -172,7 +172,7 @@ async def bindings_of_queue(api: Api, request: Request) -> Response:
     name = request.path_param("name")
     if name not in api.broker.vhosts[request.path_param("vhost")].queues:
         raise not_found()
-    found = await _bindings(api, request, destination=name, destination_type="queue")
+    found = await _matching_bindings(api, request, destination=name, destination_type="queue")
     return Response(await render_list(api.pacer, found, request))
 
 
@@ -181,7 +181,7 @@ async def bindings_from(api: Api, request: Request) -> Response:
     return Response(
         await render_list(
             api.pacer,
-            await _bindings(api, request, source=_existing_exchange(api, request)),
+            await _matching_bindings(api, request, source=_existing_exchange(api, request)),
             request,
         )
     )
@@ -190,7 +190,7 @@ async def bindings_from(api: Api, request: Request) -> Response:
 async def bindings_to(api: Api, request: Request) -> Response:
     """List the bindings whose destination is this exchange."""
     name = _existing_exchange(api, request)
-    found = await _bindings(api, request, destination=name, destination_type="exchange")
+    found = await _matching_bindings(api, request, destination=name, destination_type="exchange")
     return Response(await render_list(api.pacer, found, request))
 
 
@@ -219,7 +219,9 @@ async def bindings_between(api: Api, request: Request) -> Response:
     """List the bindings between an exchange and a destination."""
     return Response(
         await render_list(
-            api.pacer, await _bindings(api, request, **_binding_endpoints(api, request)), request
+            api.pacer,
+            await _matching_bindings(api, request, **_binding_endpoints(api, request)),
+            request,
         )
     )
 
@@ -253,7 +255,7 @@ async def bind(api: Api, request: Request) -> Response:
 async def _find_binding(api: Api, request: Request) -> Item:
     wanted = request.path_param("properties")
     for each in await api.pacer.collect(
-        await _bindings(api, request, **_binding_endpoints(api, request))
+        await _matching_bindings(api, request, **_binding_endpoints(api, request))
     ):
         key = str(each["properties_key"])
         if wanted in (key, unquote(key)):

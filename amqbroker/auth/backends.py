@@ -40,7 +40,7 @@ class Authenticator:
         raise NotImplementedError
 
     def cached_user(self, credentials: Credentials) -> User | None:
-        """Return the user if the credentials are known to be valid without a check."""
+        """Return the user if these credentials were verified earlier, and None otherwise."""
         raise NotImplementedError
 
     def create_check(self, credentials: Credentials, connection_id: int) -> PasswordCheck:
@@ -48,7 +48,10 @@ class Authenticator:
         raise NotImplementedError
 
     def complete(self, credentials: Credentials, check: PasswordCheck) -> User | None:
-        """Return the user whose check passed, or None if the user was deleted in the meantime."""
+        """Finish a login whose password check passed, and return the user.
+
+        Return None if the user was deleted while the check ran.
+        """
         raise NotImplementedError
 
     def find_user(self, name: str) -> User | None:
@@ -90,60 +93,67 @@ class Authenticators:
     """The back ends of a node. Routes each step of a login to the responsible `Authenticator`."""
 
     def __init__(self, users: UserStore) -> None:
-        self._internal = InternalAuthenticator(users)
-        # Keyed by source name, in order of precedence.
-        self._backends: dict[str, Authenticator] = {INTERNAL: self._internal}
+        self._internal_backend = InternalAuthenticator(users)
+        # The back ends by name, in order of precedence.
+        self._backends: dict[str, Authenticator] = {INTERNAL: self._internal_backend}
         # Password checks of AMQP clients that the I/O layer has not started yet.
         self.pending = LoginQueue()
 
     def add(self, source: str, backend: Authenticator) -> None:
-        """Register a back end after the existing ones. All nodes must use the same `source`."""
+        """Register a back end with the lowest precedence so far.
+
+        `source` is the back end's name, which must be the same on all nodes.
+        """
         assert source not in self._backends, f"duplicate back end {source!r}"
         assert SOURCE_SEPARATOR not in source, f"invalid back end name {source!r}"
         self._backends[source] = backend
 
     def cached_user(self, credentials: Credentials) -> User | None:
-        """Return the user if the credentials are known to be valid without a check."""
-        source = self._source_of(credentials)
-        return self._admit(source, self._backends[source].cached_user(credentials))
+        """Return the user if these credentials were verified earlier, and None otherwise."""
+        source = self._backend_name_for(credentials)
+        return self._admit_user(source, self._backends[source].cached_user(credentials))
 
     def create_check(self, credentials: Credentials, connection_id: int = 0) -> PasswordCheck:
         """Return the check that verifies the credentials. Only AMQP logins have a connection id."""
-        source = self._source_of(credentials)
+        source = self._backend_name_for(credentials)
         check = self._backends[source].create_check(credentials, connection_id)
         check.source = source
         return check
 
     def complete(self, credentials: Credentials, check: PasswordCheck) -> User | None:
-        """Return the user whose check passed, or None if the login must still be refused."""
-        # Do not route again: a user may have been added or deleted while the check ran.
-        return self._admit(check.source, self._backends[check.source].complete(credentials, check))
+        """Finish a login whose password check passed. Return the user, or None to refuse."""
+        # Use the back end that created the check. Choosing again could give a different back end if
+        # a user was added or deleted while the check ran.
+        return self._admit_user(
+            check.source, self._backends[check.source].complete(credentials, check)
+        )
 
     def find_user(self, qualified_name: str) -> User | None:
         """Return the user with this `User.qualified_name()`, if its back end knows the user."""
-        user = self._internal.find_user(qualified_name)
+        user = self._internal_backend.find_user(qualified_name)
         source, separator, name = qualified_name.partition(SOURCE_SEPARATOR)
         if user is not None or not separator or source == INTERNAL:
             return user
         backend = self._backends.get(source)
-        return None if backend is None else self._admit(source, backend.find_user(name))
+        return None if backend is None else self._admit_user(source, backend.find_user(name))
 
-    def _source_of(self, credentials: Credentials) -> str:
+    def _backend_name_for(self, credentials: Credentials) -> str:
         for source, backend in self._backends.items():
             if backend.handles(credentials):
                 return source
-        # The internal back end refuses an unknown user at the cost of one hash.
+        # No back end knows this user. The internal one computes a dummy hash and refuses.
         return INTERNAL
 
-    def _admit(self, source: str, user: User | None) -> User | None:
-        """Record the source of an external user, or reject one that has an internal user's name.
+    def _admit_user(self, source: str, user: User | None) -> User | None:
+        """Record which back end authenticated an external user, and return the user.
 
-        The `user_id` property and the ownership of connections compare plain names, so a namesake
-        could impersonate the internal user.
+        Return None if an internal user has the same name. The `user_id` property and connection
+        ownership are checked by name alone, so the external user could impersonate the internal
+        one.
         """
         if user is None or source == INTERNAL:
             return user
-        if self._internal.find_user(user.name) is not None:
+        if self._internal_backend.find_user(user.name) is not None:
             return None
         user.source = source
         return user

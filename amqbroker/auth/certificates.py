@@ -15,9 +15,11 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Final, final
 
-# Name types in the configuration. ALTERNATIVE_NAMES maps them to the labels of getpeercert().
+# Values of the `tls.certificate_name` setting, which selects the certificate field to use as the
+# user name.
 COMMON_NAME: Final = "common_name"
 DISTINGUISHED_NAME: Final = "distinguished_name"
+# Maps each type of subject alternative name to its label in the result of getpeercert().
 ALTERNATIVE_NAMES: Final[dict[str, str]] = {"dns": "DNS", "email": "email", "uri": "URI"}
 
 # RabbitMQ's keywords for the attributes of a distinguished name. Others are printed as OIDs.
@@ -53,11 +55,11 @@ LONG_FORM_LENGTH: Final = 0x80
 
 @final
 class TlsPeer:
-    """The result of a connection's TLS handshake, which took `handshake_s` seconds.
+    """The result of a connection's TLS handshake.
 
     `has_certificate` is true only for a verified client certificate. `user` is the login name in
-    that certificate, or empty if it has no name of the configured type. `valid_s` is the time until
-    the certificate expires.
+    that certificate, or empty if the certificate has no name of the configured type. `valid_s` is
+    the time until the certificate expires, and `handshake_s` is the duration of the handshake.
     """
 
     __slots__ = ("cipher", "handshake_s", "has_certificate", "user", "valid_s", "version")
@@ -80,13 +82,14 @@ class TlsPeer:
 
 
 def certificate_name(certificate: Mapping[str, object], kind: str) -> str:
-    """Return the name of the given type in a verified certificate, or "" if it has none.
+    """Return the name of the given type in a verified certificate, or "" if there is none.
 
-    If there are several, return the first alternative name or the last (most specific) common name.
+    Of several alternative names, the first is returned. Of several common names, the last (most
+    specific) is returned.
     """
     if kind != COMMON_NAME:
         wanted = ALTERNATIVE_NAMES[kind]
-        for entry in _pairs(certificate.get("subjectAltName")):
+        for entry in _string_pairs(certificate.get("subjectAltName")):
             if entry[0] == wanted:
                 return entry[1]
         return ""
@@ -94,13 +97,13 @@ def certificate_name(certificate: Mapping[str, object], kind: str) -> str:
     subject = certificate.get("subject")
     if isinstance(subject, tuple):
         for part in subject:
-            for entry in _pairs(part):
+            for entry in _string_pairs(part):
                 if entry[0] == "commonName":
                     name = entry[1]
     return name
 
 
-def _pairs(value: object) -> list[tuple[str, str]]:
+def _string_pairs(value: object) -> list[tuple[str, str]]:
     if not isinstance(value, tuple):
         return []
     return [(str(item[0]), str(item[1])) for item in value if isinstance(item, tuple)]
@@ -108,7 +111,7 @@ def _pairs(value: object) -> list[tuple[str, str]]:
 
 def validity_of(der: bytes) -> tuple[datetime, datetime]:
     """Return a certificate's validity period as (start, end). Raises ValueError if malformed."""
-    validity = _Der(_seek_validity(der).value(SEQUENCE))
+    validity = _DerReader(_seek_validity(der).value(SEQUENCE))
     return validity.time(), validity.time()
 
 
@@ -119,24 +122,24 @@ def distinguished_name(der: bytes) -> str:
     """
     fields = _seek_validity(der)
     fields.skip()
-    subject = _Der(fields.value(SEQUENCE))
+    subject = _DerReader(fields.value(SEQUENCE))
     parts: list[str] = []
     while not subject.at_end():
-        values = _Der(subject.value(SET))
+        values = _DerReader(subject.value(SET))
         texts: list[str] = []
         while not values.at_end():
-            value = _Der(values.value(SEQUENCE))
-            kind = _dotted(value.value(OBJECT_IDENTIFIER))
-            texts.append(f"{KEYWORDS.get(kind, kind)}={_escaped(value.text())}")
+            value = _DerReader(values.value(SEQUENCE))
+            kind = _format_oid(value.value(OBJECT_IDENTIFIER))
+            texts.append(f"{KEYWORDS.get(kind, kind)}={_escape_dn_value(value.text())}")
         parts.append("+".join(texts))
     parts.reverse()
     return ",".join(parts)
 
 
-def _seek_validity(der: bytes) -> _Der:
+def _seek_validity(der: bytes) -> _DerReader:
     """Return a reader positioned at the certificate's validity field."""
-    certificate = _Der(_Der(der).value(SEQUENCE))
-    fields = _Der(certificate.value(SEQUENCE))
+    certificate = _DerReader(_DerReader(der).value(SEQUENCE))
+    fields = _DerReader(certificate.value(SEQUENCE))
     if fields.next_is(EXPLICIT_VERSION):
         fields.skip()
     fields.skip()  # serial number
@@ -145,7 +148,7 @@ def _seek_validity(der: bytes) -> _Der:
     return fields
 
 
-def _dotted(identifier: bytes) -> str:
+def _format_oid(identifier: bytes) -> str:
     """Format a DER object identifier in dotted notation."""
     numbers: list[int] = []
     number = 0
@@ -162,7 +165,7 @@ def _dotted(identifier: bytes) -> str:
     return ".".join(map(str, numbers))
 
 
-def _escaped(value: bytes) -> str:
+def _escape_dn_value(value: bytes) -> str:
     text = ""
     for position, byte in enumerate(value):
         char = chr(byte)
@@ -181,7 +184,7 @@ def _escaped(value: bytes) -> str:
 
 
 @final
-class _Der:
+class _DerReader:
     """A sequential reader of DER values."""
 
     def __init__(self, data: bytes) -> None:

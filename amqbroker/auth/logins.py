@@ -22,10 +22,11 @@ IPV6_PREFIX_BITS: Final = 64
 class PasswordCheck:
     """The slow step of a login, which the I/O layer runs.
 
-    The check passes if `password` matches the hash `stored`; None never matches. A back end that
-    consults an external service supplies `request` instead of a hash. The I/O layer awaits it on
-    the event loop and assigns the result to `user`; None refuses the login. The request must
-    enforce its own timeout, because only a few checks run at a time.
+    The check passes if `password` matches the stored hash. If the hash is None, the check fails.
+
+    A back end that consults an external service supplies `request` instead of a hash. The I/O layer
+    awaits `request()` on the event loop and assigns the result to `user`; a result of None refuses
+    the login. The request must enforce its own timeout, because only a few checks run at a time.
     """
 
     def __init__(

@@ -21,7 +21,8 @@ from argon2.low_level import ARGON2_VERSION, Type, hash_secret, verify_secret
 
 from amqbroker.config.hashes import RABBIT_DIGESTS, RABBIT_SALT_SIZE, is_argon2
 
-# 9 MiB and 20 to 40 ms: a low-memory option among OWASP's equivalent recommendations.
+# The argon2id cost parameters: one of OWASP's recommended sets, chosen for its low memory use. A
+# hash takes 9 MiB and 20 to 40 ms.
 MEMORY_KIB: Final = 9216
 PASSES: Final = 4
 LANES: Final = 1

@@ -39,9 +39,9 @@ class NamePattern:
     def __init__(self, text: str, variables: dict[str, str] | None = None) -> None:
         """Compile `text` after replacing each `{name}` with its value in `variables`."""
         self.text = text
-        self._everything = text == EVERYTHING
+        self._matches_everything = text == EVERYTHING
         self._pattern: Pattern | None = None
-        if not text or self._everything:
+        if not text or self._matches_everything:
             return
         expanded = text
         if variables is not None:
@@ -55,7 +55,7 @@ class NamePattern:
     def matches(self, name: str) -> bool:
         """Return whether the pattern matches anywhere in the name."""
         if self._pattern is None:
-            return self._everything
+            return self._matches_everything
         return self._pattern.matches(name)
 
 
@@ -96,7 +96,10 @@ class TopicPermission:
 
 
 def checked_name(kind: str, name: str) -> str:
-    """Return the name to match against patterns: `amq.default` for the default exchange."""
+    """Return the resource name that permission patterns are matched against.
+
+    This is `name` itself, except that the default exchange is matched as `amq.default`.
+    """
     return DEFAULT_EXCHANGE if kind == EXCHANGE and not name else name
 
 

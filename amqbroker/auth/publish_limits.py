@@ -13,23 +13,28 @@ BURST_S: Final = 1.0
 
 @final
 class Rate:
-    """A limiter that allows `per_second` units a second on average, or any number with NO_LIMIT."""
+    """A rate limiter that allows an average of `per_second` messages or bytes per second.
 
-    __slots__ = ("_due_at", "per_second")
+    A rate of NO_LIMIT disables the limiter.
+    """
+
+    __slots__ = ("_next_allowed_at", "per_second")
 
     def __init__(self, per_second: int = NO_LIMIT, now: float = 0.0) -> None:
         self.per_second: i64 = per_second
-        # The earliest time at which the next unit is allowed.
-        self._due_at = now
+        # The earliest time at which the next message or byte is allowed.
+        self._next_allowed_at = now
 
     def is_due(self, now: float) -> bool:
-        """Return whether the limit allows another unit now."""
-        return self.per_second == NO_LIMIT or (self.per_second > 0 and self._due_at <= now)
+        """Return whether the limit allows another message or byte at time `now`."""
+        return self.per_second == NO_LIMIT or (self.per_second > 0 and self._next_allowed_at <= now)
 
     def count(self, count: i64, now: float) -> None:
-        """Charge `count` units against the limit."""
+        """Charge `count` messages or bytes against the limit."""
         if self.per_second > 0:
-            self._due_at = max(self._due_at, now - BURST_S) + float(count) / float(self.per_second)
+            self._next_allowed_at = max(self._next_allowed_at, now - BURST_S) + float(
+                count
+            ) / float(self.per_second)
 
 
 @final
@@ -43,14 +48,14 @@ class PublishLimit:
         self.throttling_logged = False
 
     def change(self, messages: int, size: int, now: float) -> None:
-        """Set new limits, in messages and bytes per second. Unchanged limits keep their state."""
+        """Set new limits, in messages and bytes per second. Do nothing if both are unchanged."""
         if (messages, size) != (self.messages.per_second, self.bytes.per_second):
             self.messages = Rate(messages, now)
             self.bytes = Rate(size, now)
             self.throttling_logged = False
 
     def is_limited(self) -> bool:
-        """Return whether either limit is set."""
+        """Return whether the message rate or the byte rate is limited."""
         return self.messages.per_second != NO_LIMIT or self.bytes.per_second != NO_LIMIT
 
     def is_due(self, now: float) -> bool:

@@ -33,7 +33,7 @@ IMPERSONATOR: Final = "impersonator"
 NO_LIMIT: Final = -1
 # The `User.source` of users that the broker stores itself.
 INTERNAL: Final = "internal"
-# Separates the source from the name in a qualified name.
+# Separates the back end's name from the user name in `User.qualified_name()`.
 SOURCE_SEPARATOR: Final = "\x00"
 
 
@@ -45,8 +45,8 @@ class User:
     `permissions` is keyed by virtual host, and a missing entry denies access. `topic_permissions`
     is keyed by virtual host and exchange, and a missing entry means no restriction.
 
-    Open connections refer to this object, so changes apply to them immediately. `connections` and
-    `channels` count those open on this node.
+    Open connections refer to this object, so changes take effect immediately. `connections` and
+    `channels` count the user's open connections and channels on this node.
     """
 
     def __init__(
@@ -73,13 +73,14 @@ class User:
         # The user's connections and channels on the other nodes of the cluster.
         self.remote_connections = 0
         self.remote_channels = 0
-        self._digest = b""
+        self._password_digest = b""
 
     def qualified_name(self) -> str:
         """Return the name that identifies this user to commands and to other nodes.
 
-        An internal user's is the plain name. An external user's includes the source, so a node
-        without that back end finds no user rather than a namesake.
+        For an internal user, this is just the user name. For an external user, the back end's name
+        is prepended, so that a node without that back end cannot confuse the user with an internal
+        user of the same name.
         """
         if self.source == INTERNAL:
             return self.name
@@ -90,10 +91,10 @@ class User:
         if stored is not None:
             check_hash(stored)
         self.password_hash = stored
-        self._digest = b""
+        self._password_digest = b""
 
     def update_from(self, other: User) -> None:
-        """Copy the settings of `other` in place, so that open connections see the change."""
+        """Copy the settings of `other` into this user, so that open connections see the change."""
         if other.password_hash != self.password_hash:
             self.set_password_hash(other.password_hash)
         self.tags = other.tags
@@ -128,11 +129,13 @@ class User:
 
     def recall(self, password: bytes) -> bool:
         """Return whether the password matches the cached digest of an earlier login."""
-        return self._digest != b"" and hmac.compare_digest(self._digest, self._digest_of(password))
+        return self._password_digest != b"" and hmac.compare_digest(
+            self._password_digest, self._digest_of(password)
+        )
 
     def remember(self, password: bytes) -> None:
         """Cache a digest of a password that has been verified."""
-        self._digest = self._digest_of(password)
+        self._password_digest = self._digest_of(password)
 
     def _digest_of(self, password: bytes) -> bytes:
         salt = (self.password_hash or "").encode()

@@ -43,28 +43,28 @@ EXIT_CODES: Final[dict[str, int]] = {
     "failed": EXIT_SOFTWARE,
 }
 
-# Default response timeout. It is generous because the broker may be busy with a long turn.
+# The default response timeout. It is generous because the broker's event loop may be busy.
 RESPONSE_TIMEOUT_S: Final = 30.0
-# A drain waits for replicas and for new leaders (admin/commands/maintenance.py).
+# The timeout for `drain`, which waits for replicas to catch up and for queues to get new leaders.
 DRAIN_TIMEOUT_S: Final = 300.0
 # Shell completion must not keep the user waiting.
 COMPLETION_TIMEOUT_S: Final = 1.0
 # Socket timeouts are limited to 2**31 ms, so `--timeout infinity` is capped at this value.
 TIMEOUT_MAX_S: Final = 2_000_000.0
 
-_DATA_DIR: Final = "amqbroker.data_dir"
-_CONFIG: Final = "amqbroker.config"
-_TIMEOUT: Final = "amqbroker.timeout"
+_DATA_DIR_KEY: Final = "amqbroker.data_dir"
+_CONFIG_KEY: Final = "amqbroker.config"
+_TIMEOUT_KEY: Final = "amqbroker.timeout"
 
-_NODE: Final = "amqbroker.node"
-_LONG_NAMES: Final = "amqbroker.long_names"
+_NODE_KEY: Final = "amqbroker.node"
+_LONG_NAMES_KEY: Final = "amqbroker.long_names"
 
 _META_KEYS: Final = {
-    "data_dir": _DATA_DIR,
-    "config_file": _CONFIG,
-    "timeout": _TIMEOUT,
-    "node": _NODE,
-    "longnames": _LONG_NAMES,
+    "data_dir": _DATA_DIR_KEY,
+    "config_file": _CONFIG_KEY,
+    "timeout": _TIMEOUT_KEY,
+    "node": _NODE_KEY,
+    "longnames": _LONG_NAMES_KEY,
 }
 
 Response = dict[str, object]
@@ -77,7 +77,7 @@ class BrokerError(Exception):
     """The broker is unreachable or refused a request.
 
     `code` is a control socket error code, "unavailable" or "timeout". `text` may imitate RabbitMQ's
-    wording; `plain` is the readable version that `amqbroker ctl` prints.
+    wording, so the error also carries a clearer explanation, which `amqbroker ctl` prints.
     """
 
     def __init__(self, code: str, exit_code: int, text: str, plain: str = "") -> None:
@@ -111,7 +111,7 @@ class BrokerCommand(click.Command):
 
 @contextmanager
 def usage_errors() -> Iterator[None]:
-    """Print usage errors and exit with RabbitMQ's code for them, instead of click's 2."""
+    """Print any usage error and exit with 64, as RabbitMQ's tools do. click would exit with 2."""
     try:
         yield
     except click.UsageError as error:
@@ -120,7 +120,7 @@ def usage_errors() -> Iterator[None]:
 
 
 def usage_error_text(error: click.UsageError) -> str:
-    """Return the error message with passwords redacted, since it ends up in terminals and logs."""
+    """Return a usage error's message with passwords redacted, for terminals and logs."""
     parameters = () if error.ctx is None else error.ctx.command.params
     if "unexpected extra" in error.message and any(each.name in SECRETS for each in parameters):
         return "Too many arguments: a password with spaces needs quotes."
@@ -130,8 +130,8 @@ def usage_error_text(error: click.UsageError) -> str:
 def broker_options(command: Command) -> Command:
     """Add the options that select a broker and a timeout, valid before or after the command name.
 
-    In a cluster, --node selects a node. Unknown node names and --longnames are ignored, because
-    scripts written for rabbitmqctl pass them to locate the broker.
+    In a cluster, --node selects a node. Scripts written for rabbitmqctl pass --node and --longnames
+    just to locate the broker, so --longnames and unknown node names are ignored.
     """
 
     def store(context: click.Context, option: click.Parameter, value: object) -> None:
@@ -183,7 +183,7 @@ def broker_options(command: Command) -> Command:
 def node_option() -> tuple[str | None, bool]:
     """Return the values of --node and --longnames."""
     meta = click.get_current_context().meta
-    return meta.get(_NODE), bool(meta.get(_LONG_NAMES))
+    return meta.get(_NODE_KEY), bool(meta.get(_LONG_NAMES_KEY))
 
 
 def _node() -> str:
@@ -193,12 +193,12 @@ def _node() -> str:
 def data_dir() -> Path:
     """Return the data directory of the selected broker."""
     meta = click.get_current_context().meta
-    return find_data_dir(meta.get(_CONFIG), meta.get(_DATA_DIR), EXIT_USAGE)
+    return find_data_dir(meta.get(_CONFIG_KEY), meta.get(_DATA_DIR_KEY), EXIT_USAGE)
 
 
 def timeout_or(default: Seconds) -> Seconds | float:
     """Return the value of --timeout, or `default` if it was not given."""
-    given: float | None = click.get_current_context().meta.get(_TIMEOUT)
+    given: float | None = click.get_current_context().meta.get(_TIMEOUT_KEY)
     return default if given is None else given
 
 
@@ -261,11 +261,11 @@ def _request(
     except ValueError:
         text = f"the broker in {path} closed the connection or sent an invalid response"
     else:
-        return _result_of(response)
+        return _result_or_raise(response)
     raise BrokerError("unavailable", EXIT_UNAVAILABLE, text)
 
 
-def _result_of(response: Response) -> Response:
+def _result_or_raise(response: Response) -> Response:
     error = response.get("error")
     if isinstance(error, dict):
         code, text = str(error.get("code")), str(error.get("text"))
@@ -276,10 +276,10 @@ def _result_of(response: Response) -> Response:
 
 
 def try_ping(directory: Path) -> Response:
-    """Ping the broker in a data directory. Return its result, or {} if it is unreachable."""
+    """Ping the broker that uses a data directory. Return the reply, or {} if the ping fails."""
     try:
         with ControlClient(directory, RESPONSE_TIMEOUT_S) as client:
-            return _result_of(client.ask("ping", {}))
+            return _result_or_raise(client.ask("ping", {}))
     except (OSError, ValueError, BrokerError):
         return {}
 
@@ -295,7 +295,9 @@ def complete_from_list(
 
     rows: list[Row] = []
     try:
-        directory = configured_data_dir(context.meta.get(_CONFIG), context.meta.get(_DATA_DIR))
+        directory = configured_data_dir(
+            context.meta.get(_CONFIG_KEY), context.meta.get(_DATA_DIR_KEY)
+        )
         with ControlClient(directory, COMPLETION_TIMEOUT_S) as client:
             client.ask(command, {"columns": [column], **arguments}, rows.extend)
     except (OSError, ValueError, ConfigError, click.UsageError):
@@ -324,7 +326,7 @@ class ControlClient:
         except OSError:
             self._socket.close()
             raise
-        self._lines = self._socket.makefile("rb")
+        self._response_reader = self._socket.makefile("rb")
 
     def __enter__(self) -> ControlClient:
         return self
@@ -354,7 +356,7 @@ class ControlClient:
         self._next_id += 1
         self._socket.sendall(json.dumps(payload).encode() + b"\n")
         while True:
-            response = json.loads(self._lines.readline())
+            response = json.loads(self._response_reader.readline())
             if not isinstance(response, dict):
                 raise ValueError(response)
             rows = response.get("rows")
@@ -364,5 +366,5 @@ class ControlClient:
                 on_rows(rows)
 
     def close(self) -> None:
-        self._lines.close()
+        self._response_reader.close()
         self._socket.close()

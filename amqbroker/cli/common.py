@@ -53,7 +53,7 @@ def fail(code: int, *lines: str) -> NoReturn:
 
 
 def standard_input(hint: str) -> TextIO:
-    """Return stdin, or raise a usage error with `hint` if a shell or service manager closed it."""
+    """Return stdin. If stdin is closed, raise a usage error that includes `hint`."""
     found: TextIO | None = sys.stdin
     if found is None:
         raise click.UsageError(f"standard input is closed: {hint}")
@@ -150,9 +150,9 @@ def find_data_dir(
 
 
 def _data_dir_fast_path(config_file: str | None, data_dir: str | None) -> Path | None:
-    """Return the data directory, or None if finding it requires the config package.
+    """Return the data directory, or None if it cannot be found without loading the configuration.
 
-    Importing that package takes a third of the run time of a short command.
+    Importing the config package takes a third of the run time of a short command.
     """
     if data_dir:
         return None if data_dir.startswith("~") else Path(data_dir)

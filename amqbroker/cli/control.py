@@ -50,9 +50,9 @@ def backup(destination: str) -> None:
     if wants_json():
         click.echo(json.dumps(result))
         return
-    files = format_count(_number(result, "files"), "file")
-    size = format_size(_number(result, "bytes"))
-    links = format_count(_number(result, "linked"), "hard link")
+    files = format_count(_int_field(result, "files"), "file")
+    size = format_size(_int_field(result, "bytes"))
+    links = format_count(_int_field(result, "linked"), "hard link")
     click.echo(f"{absolute}: {files} ({links}), {size}, in {result.get('seconds')} s")
 
 
@@ -127,20 +127,20 @@ def settings_rows(table: Response, path: str = "") -> list[list[object]]:
 def status_rows(result: Response) -> list[tuple[str, str]]:
     """Format a status response as (label, text) pairs."""
     resident = result.get("memory_resident_bytes")
-    memory = f"{format_size(_number(result, 'memory_accounted_bytes'))} accounted for"
+    memory = f"{format_size(_int_field(result, 'memory_accounted_bytes'))} accounted for"
     parts = result.get("memory")
     if isinstance(parts, dict):
-        memory += f" ({format_size(_number(parts, 'messages'))} for messages)"
+        memory += f" ({format_size(_int_field(parts, 'messages'))} for messages)"
     if isinstance(resident, int):
         memory += f", {format_size(resident)} resident"
     rows = [
         ("version", f"amqbroker {result.get('version')}, process {result.get('pid')}"),
         ("data directory", str(result.get("data_dir"))),
-        ("uptime", format_duration(_number(result, "uptime_s"))),
-        ("listeners", _listeners(result.get("listeners"))),
-        ("connections", f"{_number(result, 'connections'):,}"),
-        ("queues", f"{_number(result, 'queues'):,}"),
-        ("messages", _messages(result)),
+        ("uptime", format_duration(_int_field(result, "uptime_s"))),
+        ("listeners", _format_listeners(result.get("listeners"))),
+        ("connections", f"{_int_field(result, 'connections'):,}"),
+        ("queues", f"{_int_field(result, 'queues'):,}"),
+        ("messages", _format_message_counts(result)),
         ("memory", memory),
     ]
     if result.get("fault"):
@@ -158,10 +158,10 @@ def status_rows(result: Response) -> list[tuple[str, str]]:
     return rows
 
 
-def _messages(result: Response) -> str:
+def _format_message_counts(result: Response) -> str:
     """Format the message total and its breakdown by state."""
     ready, unacked, blocked, delayed, dead_lettering = (
-        _number(result, f"messages_{name}")
+        _int_field(result, f"messages_{name}")
         for name in ("ready", "unacked", "blocked", "delayed", "dead_lettering")
     )
     text = f"{ready + unacked + delayed:,}: {ready:,} ready"
@@ -171,7 +171,7 @@ def _messages(result: Response) -> str:
     return text + (f"; {dead_lettering:,} more being dead-lettered" if dead_lettering else "")
 
 
-def _listeners(found: object) -> str:
+def _format_listeners(found: object) -> str:
     """Format listener addresses as a comma-separated list."""
     shown = []
     for each in found if isinstance(found, list) else []:
@@ -191,6 +191,6 @@ def format_duration(seconds: int) -> str:
     return " ".join(f"{amount} {unit}" for amount, unit in parts[:2])
 
 
-def _number(result: Response, name: str) -> int:
+def _int_field(result: Response, name: str) -> int:
     value = result.get(name)
     return int(value) if isinstance(value, int | float) else 0

@@ -16,7 +16,10 @@ __all__ = ["CLASSIC", "QUORUM", "find_critical_queues", "is_only_node", "wait_fo
 
 
 class CriticalQueue(TypedDict):
-    """A queue that depends on the node. `only_copy` means that it has no other replica."""
+    """A queue that would become unavailable if the selected node stopped.
+
+    `only_copy` is true if the queue has no replica on another node.
+    """
 
     readable_name: str
     only_copy: bool
@@ -30,10 +33,10 @@ def is_only_node() -> bool:
 
 
 def find_critical_queues(kind: str) -> tuple[list[CriticalQueue], bool]:
-    """Return the queues of this type that depend on the node, and whether ZooKeeper is available.
+    """Return the queues of type `kind` that need the selected node, and whether ZooKeeper is up.
 
-    Such a queue would refuse publishes or stall if the node stopped. Without ZooKeeper no queue can
-    fail over, so every queue on the node depends on it.
+    A queue needs the node if the queue would refuse publishes or stall once the node stopped. While
+    ZooKeeper is down no queue can fail over, so all of the node's queues are returned.
     """
     found = request("endangered_queues")
     queues = found["queues"]
@@ -49,9 +52,10 @@ def find_critical_queues(kind: str) -> tuple[list[CriticalQueue], bool]:
 
 
 def wait_for_replicas(kind: str, wait_s: float) -> bool:
-    """Wait until no queue of this type depends on the node. Return False on timeout.
+    """Wait until all queues of type `kind` would survive the selected node stopping.
 
-    Unreplicated classic queues are ignored, as in RabbitMQ, because waiting cannot help them.
+    Return False on timeout. As in RabbitMQ, unreplicated classic queues are ignored, because they
+    will never gain another replica.
     """
     end = time.monotonic() + wait_s
     has_members = type_named(kind).has_members

@@ -10,14 +10,15 @@ import click
 
 # The help uses the terminal's width up to this limit, instead of click's 80 columns.
 WIDTH_MAX: Final = 100
-# A longer command name gets a line of its own.
+# The width of the help's name column. A longer command name is printed on its own line.
 NAME_WIDTH_MAX: Final = 28
 
 
 class SectionedGroup(click.Group):
-    """A group that lists the first sentence of each command's help, wrapped if necessary.
+    """A click group whose help lists the commands under section headings.
 
-    `sections` maps headings to command names. Any remaining commands are listed last.
+    Each command is shown with the whole first sentence of its help. `sections` maps headings to
+    command names. Commands that are in no section are listed last.
     """
 
     def __init__(

@@ -57,9 +57,9 @@ def verify(config_file: str | None, data_dir: str | None, as_json: bool, force: 
     with _require_stopped(path, force):
         report = inspect_directory(RealDisk(path))
         if as_json:
-            _report_as_json(path, report)
+            _print_report_as_json(path, report)
         else:
-            _report_as_text(path, report)
+            _print_report_as_text(path, report)
     if report.problems or report.refusal:
         raise SystemExit(EXIT_FAILED)
 
@@ -121,7 +121,7 @@ def dump(
 
 
 def _has_vhost(found: list[dict[str, object]], vhost: str) -> bool:
-    """Return whether any definition is, or belongs to, the virtual host."""
+    """Return whether `found` defines the virtual host or any object in it."""
     return any(
         vhost == definition["name" if definition["what"] == "vhost" else "vhost"]
         for definition in found
@@ -130,13 +130,17 @@ def _has_vhost(found: list[dict[str, object]], vhost: str) -> bool:
 
 
 def _echo(text: str) -> None:
-    """Print a line. File and queue names can contain invalid UTF-8."""
+    """Print a line, replacing the invalid UTF-8 that file and queue names can contain."""
     click.echo(printable(text))
 
 
 @contextmanager
 def _require_stopped(path: Path, force: bool) -> Iterator[None]:
-    """Exit if the directory is in use before or after the block, and report disk errors."""
+    """Guard a `with` block that reads the data directory.
+
+    Exit with an error if the block raises DiskError or, unless `force` is set, if a broker is using
+    the directory before or after the block.
+    """
     from amqbroker.errors import DiskError
     from amqbroker.store.files import lock_holder
 
@@ -175,7 +179,10 @@ def queue_names(recovered: Recovered) -> dict[int, tuple[str, str]]:
 
 
 def line_ids(recovered: Recovered) -> dict[int, list[int]]:
-    """Map each durable queue's id to its line ids: one per priority, highest first."""
+    """Map each durable queue's id to the ids of its lines, highest priority first.
+
+    A line is the subqueue that holds a queue's messages of one priority.
+    """
     from amqbroker.queues.rules import Rules
 
     found: dict[int, list[int]] = {}
@@ -208,7 +215,7 @@ def decode_definitions(recovered: Recovered) -> list[dict[str, object]]:
         kind = order.get(key[:1], "")
         if kind:
             try:
-                found.append({"what": kind, **_definition(kind, key, value)})
+                found.append({"what": kind, **_decode_definition(kind, key, value)})
             except Exception as error:
                 # A valid CRC does not guarantee valid content, and the decoders raise many
                 # exception types.
@@ -218,7 +225,7 @@ def decode_definitions(recovered: Recovered) -> list[dict[str, object]]:
     return found
 
 
-def _definition(kind: str, key: bytes, value: bytes) -> dict[str, object]:
+def _decode_definition(kind: str, key: bytes, value: bytes) -> dict[str, object]:
     from amqbroker.auth.passwords import hashing_algorithm
     from amqbroker.core import definitions as core
     from amqbroker.wire.tables import decode_table
@@ -248,18 +255,18 @@ def _definition(kind: str, key: bytes, value: bytes) -> dict[str, object]:
     return {"vhost": vhost, "name": name, **fields}
 
 
-# verify
+# The `verify` command's report.
 
 
 def _queue_totals(report: DirectoryReport) -> list[QueueReport]:
-    """Return one report per queue, summed over its priority lines."""
+    """Return one report per queue, summed over the queue's per-priority subqueues (lines)."""
     from amqbroker.store.inspect import QueueReport
 
     lines = line_ids(report.recovered) if report.recovered is not None else {}
     owners = {line_id: queue_id for queue_id, ids in lines.items() for line_id in ids}
     found: dict[int, QueueReport] = {}
     for line in report.queues:
-        # A line of a deleted queue has no owner.
+        # A subqueue (line) of a deleted queue is not in `owners`, and is reported under its own id.
         queue_id = owners.get(line.queue_id, line.queue_id)
         queue = found.setdefault(queue_id, QueueReport(queue_id, line.next_index))
         queue.in_journal += line.in_journal
@@ -288,7 +295,7 @@ def _shutdown_state(report: DirectoryReport) -> str:
     return "clean" if report.recovered.clean or not report.files else "unclean"
 
 
-def _report_as_json(path: Path, report: DirectoryReport) -> None:
+def _print_report_as_json(path: Path, report: DirectoryReport) -> None:
     from amqbroker.store.records import FORMAT_VERSION
 
     names = queue_names(report.recovered) if report.recovered is not None else {}
@@ -341,7 +348,7 @@ def _report_as_json(path: Path, report: DirectoryReport) -> None:
     )
 
 
-def _report_as_text(path: Path, report: DirectoryReport) -> None:
+def _print_report_as_text(path: Path, report: DirectoryReport) -> None:
     from amqbroker.store.records import FORMAT_VERSION, SNAPSHOT_NAME, SNAPSHOT_NEW_NAME
 
     stop = {
@@ -360,8 +367,8 @@ def _report_as_text(path: Path, report: DirectoryReport) -> None:
             f"{format_count(file.records, 'record')}, {format_count(file.messages, 'message')}"
         )
         _echo(f"  {file.name:<22} {format_size(file.size):>11}  {blocks}, {records}")
-    _segments_as_text(report)
-    _queues_as_text(report)
+    _print_segments(report)
+    _print_queues(report)
     if report.unknown_files:
         _echo("\nUnrecognized files (ignored): " + ", ".join(report.unknown_files))
     for title, problems in (
@@ -380,7 +387,7 @@ def _report_as_text(path: Path, report: DirectoryReport) -> None:
         _echo("\nNo damage found.")
 
 
-def _segments_as_text(report: DirectoryReport) -> None:
+def _print_segments(report: DirectoryReport) -> None:
     if report.segments:
         _echo("\nSegments")
     for segment in report.segments:
@@ -394,7 +401,7 @@ def _segments_as_text(report: DirectoryReport) -> None:
         _echo(text)
 
 
-def _queues_as_text(report: DirectoryReport) -> None:
+def _print_queues(report: DirectoryReport) -> None:
     if report.recovered is None:
         return
     names = queue_names(report.recovered)
@@ -422,7 +429,7 @@ def _queues_as_text(report: DirectoryReport) -> None:
         _echo(f"  deleted queues: {format_count(dropped, 'message')}, removed at the next start")
 
 
-# dump
+# The `dump` command's output.
 
 
 class _Printer:
@@ -430,7 +437,7 @@ class _Printer:
 
     def __init__(self, as_json: bool, bodies: bool) -> None:
         self._as_json = as_json
-        self._bodies = bodies
+        self._include_bodies = bodies
         self._vhost = ""
         self._queue = ""
 
@@ -469,7 +476,7 @@ class _Printer:
                 "expires_at": format_expiry(stored),
                 "body_bytes": len(message.body),
             }
-            if self._bodies:
+            if self._include_bodies:
                 fields |= body_fields(message.body)
             print_json("message", **fields)
             return
@@ -483,7 +490,7 @@ class _Printer:
         properties = message_properties(message.header)
         if properties:
             _echo("    " + ", ".join(f"{name} {value!r}" for name, value in properties.items()))
-        if self._bodies:
+        if self._include_bodies:
             _echo("    " + format_body(message.body))
 
 

@@ -19,9 +19,9 @@ FORMATS: Final = ("table", "json", "csv", "tsv")
 # Accepted as an alias of "table", for compatibility with rabbitmqctl.
 PRETTY_TABLE: Final = "pretty_table"
 
-_FORMAT: Final = "amqbroker.format"
-_QUIET: Final = "amqbroker.quiet"
-_NO_HEADERS: Final = "amqbroker.no_headers"
+_FORMAT_KEY: Final = "amqbroker.format"
+_QUIET_KEY: Final = "amqbroker.quiet"
+_NO_HEADERS_KEY: Final = "amqbroker.no_headers"
 
 Row = list[object]
 Command = TypeVar("Command", bound=Callable[..., None])
@@ -34,7 +34,7 @@ def output_options(command: Command) -> Command:
         "--quiet",
         is_flag=True,
         expose_value=False,
-        callback=_store_in_meta(_QUIET),
+        callback=_store_in_meta(_QUIET_KEY),
         help="Suppress informational messages.",
     )(command)
     command = click.option(
@@ -43,7 +43,7 @@ def output_options(command: Command) -> Command:
         "--no-table-headers",
         is_flag=True,
         expose_value=False,
-        callback=_store_in_meta(_NO_HEADERS),
+        callback=_store_in_meta(_NO_HEADERS_KEY),
         help="Omit column headers.",
     )(command)
     command = click.option(
@@ -63,9 +63,10 @@ def output_options(command: Command) -> Command:
 
 
 def _store_in_meta(key: str) -> Callable[[click.Context, click.Parameter, object], None]:
-    """Return a callback that stores an option in `context.meta`.
+    """Return a click callback that stores an option's value in `context.meta`.
 
-    This lets the option appear before or after the command name.
+    The group and its commands share `meta`, so the option can come before or after the command
+    name.
     """
 
     def store(context: click.Context, _option: click.Parameter, value: object) -> None:
@@ -77,34 +78,37 @@ def _store_in_meta(key: str) -> Callable[[click.Context, click.Parameter, object
 
 def _store_format(context: click.Context, _option: click.Parameter, value: str | None) -> None:
     if value:
-        context.meta[_FORMAT] = "table" if value == PRETTY_TABLE else value
+        context.meta[_FORMAT_KEY] = "table" if value == PRETTY_TABLE else value
 
 
 def _store_json(context: click.Context, _option: click.Parameter, value: bool) -> None:
     if value:
-        context.meta[_FORMAT] = "json"
+        context.meta[_FORMAT_KEY] = "json"
 
 
 def print_info(text: str) -> None:
-    """Print an informational message, as an object in JSON mode, unless --quiet was given."""
-    if not click.get_current_context().meta.get(_QUIET):
+    """Print an informational message, unless --quiet was given.
+
+    With JSON output, the message is wrapped in an object.
+    """
+    if not click.get_current_context().meta.get(_QUIET_KEY):
         click.echo(json.dumps({"message": printable(text)}) if wants_json() else text)
 
 
 def wants_json() -> bool:
     """Return whether JSON output was requested."""
-    return bool(click.get_current_context().meta.get(_FORMAT) == "json")
+    return bool(click.get_current_context().meta.get(_FORMAT_KEY) == "json")
 
 
 def wants_table() -> bool:
     """Return whether the output is in the default, human-readable format."""
-    return bool(click.get_current_context().meta.get(_FORMAT, "table") == "table")
+    return bool(click.get_current_context().meta.get(_FORMAT_KEY, "table") == "table")
 
 
 def print_rows(columns: list[str], rows: list[Row]) -> None:
     """Print rows in the selected format."""
     meta = click.get_current_context().meta
-    text = format_rows(columns, rows, meta.get(_FORMAT, "table"), not meta.get(_NO_HEADERS))
+    text = format_rows(columns, rows, meta.get(_FORMAT_KEY, "table"), not meta.get(_NO_HEADERS_KEY))
     if text:
         click.echo(text)
 
@@ -116,7 +120,7 @@ def format_rows(columns: list[str], rows: list[Row], form: str, has_headers: boo
         return printable(json.dumps(objects, ensure_ascii=False, indent=1))
     cells = [[format_cell(value) for value in row] for row in rows]
     if form == "table":
-        return _table(columns, cells, has_headers)
+        return _format_table(columns, cells, has_headers)
     headers = [columns] if has_headers else []
     if form == "csv":
         out = io.StringIO()
@@ -126,16 +130,17 @@ def format_rows(columns: list[str], rows: list[Row], form: str, has_headers: boo
     return "\n".join("\t".join(row) for row in headers + lines)
 
 
-# Clients choose names, so escape control characters before they reach a terminal.
-_CONTROL: Final = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160))}
+# The escape sequence for each control character. Names chosen by clients may contain control
+# characters, which must not reach a terminal.
+_CONTROL_ESCAPES: Final = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160))}
 
 
 def escape_controls(text: str) -> str:
     """Replace control characters with hexadecimal escapes."""
-    return text.translate(_CONTROL)
+    return text.translate(_CONTROL_ESCAPES)
 
 
-def _table(columns: list[str], cells: list[list[str]], has_headers: bool) -> str:
+def _format_table(columns: list[str], cells: list[list[str]], has_headers: bool) -> str:
     from tabulate import tabulate
 
     return tabulate(
@@ -157,5 +162,5 @@ def format_cell(value: object) -> str:
 
 
 def printable(text: str) -> str:
-    """Make text encodable as UTF-8. Names can contain invalid bytes, as surrogate escapes."""
+    """Replace surrogate escapes, which stand for invalid bytes in names, with U+FFFD."""
     return text.encode("utf-8", "surrogateescape").decode("utf-8", "replace")

@@ -28,7 +28,8 @@ from urllib.parse import quote, urlsplit
 
 Arguments = dict[str, Any]
 
-# For each list: its API path, whether a virtual host can be appended, and its default columns.
+# Maps each argument of `list` to (API path, whether a virtual host can be appended to the path,
+# default columns).
 LISTS = {
     "connections": ("connections", False, "name user channels"),
     "channels": ("channels", False, "name user"),
@@ -45,7 +46,7 @@ LISTS = {
     "operator_policies": ("operator-policies", True, "vhost name pattern definition priority"),
     "vhost_limits": ("vhost-limits", True, "vhost value"),
 }
-# For each resource type: its API path, and the arguments required in addition to those in the path.
+# Maps each resource type to (API path, required arguments that are not part of the path).
 RESOURCES = {
     "exchange": ("exchanges/{vhost}/{name}", "type"),
     "queue": ("queues/{vhost}/{name}", ""),
@@ -58,13 +59,14 @@ RESOURCES = {
     "vhost_limit": ("vhost-limits/{vhost}/{name}", "value"),
 }
 BINDING = "bindings/{vhost}/e/{source}/{kind}/{destination}"
-# Maps command names to methods of Commands.
+# Maps each command name to the name of the method that implements it.
 COMMANDS = {
     **{name: name for name in ("list", "show", "declare", "delete", "close", "purge", "publish")},
     **{"get": "get", "export": "export", "import": "import_"},
 }
-# Arguments that are parsed as JSON and as booleans.
+# Arguments whose values are parsed as JSON.
 JSON = ("arguments", "definition", "value", "properties", "priority")
+# Arguments whose values are parsed as booleans.
 FLAGS = ("auto_delete", "durable", "internal", "tracing")
 FORMATS = ("table", "tsv", "long", "kvp", "bash", "raw_json", "pretty_json")
 
@@ -131,7 +133,7 @@ class Broker:
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
 
-    def _connection(self) -> http.client.HTTPConnection:
+    def _create_connection(self) -> http.client.HTTPConnection:
         options = self.options
         address = {
             "host": options.hostname,
@@ -154,7 +156,7 @@ class Broker:
         options = self.options
         login = base64.b64encode(f"{options.username}:{options.password}".encode()).decode()
         headers = {"Authorization": f"Basic {login}", "Content-Type": "application/json"}
-        connection = self._connection()
+        connection = self._create_connection()
         try:
             text = None if body is None else json.dumps(body)
             connection.request(method, f"{options.path_prefix}/api/{path}", text, headers)
@@ -166,11 +168,11 @@ class Broker:
         finally:
             connection.close()
         if response.status >= 400:
-            raise CommandError(f"{response.status} {response.reason}: {_reason(data)}")
+            raise CommandError(f"{response.status} {response.reason}: {_error_reason(data)}")
         return json.loads(data) if data else None
 
 
-def _reason(data: str) -> str:
+def _error_reason(data: str) -> str:
     try:
         return str(json.loads(data)["reason"])
     except (ValueError, KeyError, TypeError):
@@ -197,7 +199,7 @@ def read_arguments(words: Iterable[str]) -> Arguments:
 
 
 def fill_path(pattern: str, arguments: Arguments) -> str:
-    """Fill in a path template, removing the values that it uses from `arguments`."""
+    """Fill in a path template from `arguments`, and remove the used entries from `arguments`."""
     parts = []
     for part in pattern.split("/"):
         if part.startswith("{"):
@@ -210,7 +212,7 @@ def fill_path(pattern: str, arguments: Arguments) -> str:
 
 
 class Commands:
-    """One method per command, called with the words that follow the command name."""
+    """The commands, one method each. A method receives the words that follow the command name."""
 
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
@@ -260,7 +262,7 @@ class Commands:
         if form in ("raw_json", "pretty_json"):
             echo(json.dumps(rows, indent=2 if form == "pretty_json" else None))
             return
-        cells = [[_cell(_lookup(row, column)) for column in columns] for row in rows]
+        cells = [[_format_cell(_lookup(row, column)) for column in columns] for row in rows]
         if form == "bash":
             echo(" ".join(row[0] for row in cells))
         elif form == "tsv":
@@ -320,7 +322,7 @@ class Commands:
         self.broker.request("DELETE", path)
         self.info(f"{kind} deleted")
 
-    def close(self, _connection: str, *words: str) -> None:
+    def close(self, _create_connection: str, *words: str) -> None:
         """Close a connection."""
         self.broker.request("DELETE", fill_path("connections/{name}", read_arguments(words)))
         self.info("connection closed")
@@ -362,13 +364,13 @@ class Commands:
         columns = "routing_key exchange message_count payload payload_bytes payload_encoding"
         self.show_rows(found, [*columns.split(), "redelivered"])
 
-    def _definitions(self) -> str:
+    def _definitions_path(self) -> str:
         vhost = self.options.vhost
         return f"definitions/{quote(vhost, safe='')}" if vhost else "definitions"
 
     def export(self, file: str) -> None:
         """Write definitions to a file."""
-        found = self.broker.request("GET", self._definitions())
+        found = self.broker.request("GET", self._definitions_path())
         with open(file, "w", encoding="utf-8") as output:
             json.dump(found, output, indent=2)
         self.info(f'Exported definitions for {self.options.hostname} to "{file}"')
@@ -377,7 +379,7 @@ class Commands:
         """Read definitions from a file."""
         with open(file, encoding="utf-8") as source:
             found = json.load(source)
-        self.broker.request("POST", self._definitions(), found)
+        self.broker.request("POST", self._definitions_path(), found)
         self.info(f'Uploaded definitions from "{file}" to {self.options.hostname}')
 
 
@@ -391,7 +393,7 @@ def _lookup(row: object, column: str) -> object:
     return row
 
 
-def _cell(value: object) -> str:
+def _format_cell(value: object) -> str:
     if isinstance(value, str):
         return value
     if isinstance(value, list) and all(isinstance(each, str) for each in value):

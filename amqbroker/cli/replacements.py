@@ -4,37 +4,48 @@ from __future__ import annotations
 
 from typing import Final
 
-_REPLICAS: Final = "set a policy with ha-mode to choose a queue's replicas"
-_AUTOMATIC_SYNC: Final = "mirrors synchronize automatically; cluster_status shows their progress"
-_ENCRYPTED: Final = (
+_REPLICAS_HINT: Final = "set a policy with ha-mode to choose a queue's replicas"
+_SYNC_HINT: Final = "mirrors synchronize automatically; cluster_status shows their progress"
+_ENCRYPTION_HINT: Final = (
     "encrypted settings are not supported; make the file readable only by the broker's user"
 )
-_LOG: Final = "the log goes to standard error; read it through your service manager"
-_NO_ERLANG: Final = "amqbroker does not run on Erlang; use status or report to inspect the process"
-_NO_STORE: Final = "definitions are stored in the journal; use check_running to check the broker"
-_VHOSTS: Final = "virtual hosts cannot fail individually; use check_virtual_hosts"
-_POLICIES: Final = "use list_policies and list_operator_policies to find policies with ha-mode"
-_TLS: Final = "use environment for the TLS settings, and openssl x509 to inspect the certificates"
+_LOG_HINT: Final = "the log goes to standard error; read it through your service manager"
+_ERLANG_HINT: Final = (
+    "amqbroker does not run on Erlang; use status or report to inspect the process"
+)
+_METADATA_STORE_HINT: Final = (
+    "definitions are stored in the journal; use check_running to check the broker"
+)
+_VHOSTS_HINT: Final = "virtual hosts cannot fail individually; use check_virtual_hosts"
+_POLICIES_HINT: Final = "use list_policies and list_operator_policies to find policies with ha-mode"
+_TLS_HINT: Final = (
+    "use environment for the TLS settings, and openssl x509 to inspect the certificates"
+)
 
 _COMMANDS_BY_HINT: Final = {
-    _REPLICAS: ("add_member", "delete_member", "grow", "shrink"),
-    _AUTOMATIC_SYNC: ("cancel_sync_queue", "sync_queue"),
-    _ENCRYPTED: ("decode", "encode", "list_ciphers", "list_hashes"),
-    _LOG: ("log_location", "log_tail", "log_tail_stream", "rotate_logs"),
-    _NO_ERLANG: (
+    _REPLICAS_HINT: ("add_member", "delete_member", "grow", "shrink"),
+    _SYNC_HINT: ("cancel_sync_queue", "sync_queue"),
+    _ENCRYPTION_HINT: ("decode", "encode", "list_ciphers", "list_hashes"),
+    _LOG_HINT: ("log_location", "log_tail", "log_tail_stream", "rotate_logs"),
+    _ERLANG_HINT: (
         *("command_line_arguments", "erlang_cookie_hash", "erlang_cookie_sources"),
         *("erlang_version", "eval_file", "exec", "hipe_compile", "maybe_stuck", "observer"),
         *("os_env", "remote_shell", "runtime_thread_stats"),
     ),
-    _NO_STORE: ("coordinator_status", "metadata_store_status", "schema_info", "stream_status"),
-    _VHOSTS: ("reconcile_vhosts", "restart_vhost"),
-    _POLICIES: (
+    _METADATA_STORE_HINT: (
+        "coordinator_status",
+        "metadata_store_status",
+        "schema_info",
+        "stream_status",
+    ),
+    _VHOSTS_HINT: ("reconcile_vhosts", "restart_vhost"),
+    _POLICIES_HINT: (
         "check_if_cluster_has_classic_queue_mirroring_policy",
         "list_operator_policies_with_classic_queue_mirroring",
         "list_policies_with_classic_queue_mirroring",
         "remove_classic_queue_mirroring_from_policies",
     ),
-    _TLS: ("certificates", "check_certificate_expiration", "cipher_suites", "tls_versions"),
+    _TLS_HINT: ("certificates", "check_certificate_expiration", "cipher_suites", "tls_versions"),
     "to reset a node, start it with an empty data directory": ("force_reset", "reset"),
     "use await_startup": ("wait",),
     "use amqbroker --version": ("version",),

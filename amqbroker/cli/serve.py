@@ -52,7 +52,7 @@ Examples:
 
 
 # Errors that mean standard output cannot accept more data.
-_UNWRITABLE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
+_UNWRITABLE_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 
 
 class _MainGroup(SectionedGroup):
@@ -60,19 +60,19 @@ class _MainGroup(SectionedGroup):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        self._lazy: dict[str, tuple[str, str]] = {}
+        self._lazy_commands: dict[str, tuple[str, str]] = {}
 
     def add_lazy_command(self, name: str, module: str, attribute: str) -> None:
         """Register a command that is imported from `module` on first use."""
-        self._lazy[name] = (module, attribute)
+        self._lazy_commands[name] = (module, attribute)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return sorted([*super().list_commands(ctx), *self._lazy])
+        return sorted([*super().list_commands(ctx), *self._lazy_commands])
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name not in self._lazy:
+        if cmd_name not in self._lazy_commands:
             return super().get_command(ctx, cmd_name)
-        module, attribute = self._lazy[cmd_name]
+        module, attribute = self._lazy_commands[cmd_name]
         command: click.Command = getattr(import_module(module), attribute)
         return command
 
@@ -86,7 +86,7 @@ class _MainGroup(SectionedGroup):
         try:
             return super().invoke(ctx)
         except OSError as error:
-            if error.errno not in _UNWRITABLE:
+            if error.errno not in _UNWRITABLE_ERRNOS:
                 raise
             # Discard buffered output, or the flush at exit would fail again.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
@@ -124,7 +124,10 @@ def _check_bind(
 
 
 def _exit_on_signal(number: int, _frame: object) -> NoReturn:
-    """Exit during startup. This is safe: no client is connected, and recovery is interruptible."""
+    """Exit immediately on a signal received during startup.
+
+    This is safe because no client is connected yet, and recovery can be interrupted at any point.
+    """
     name = signal.Signals(number).name
     logging.getLogger("amqbroker").info("received %s during startup, exiting", name)
     os._exit(0)
@@ -132,10 +135,10 @@ def _exit_on_signal(number: int, _frame: object) -> NoReturn:
 
 @contextmanager
 def _startup_signal_handlers() -> Iterator[None]:
-    """Handle signals until the event loop takes over.
+    """Install SIGTERM and SIGHUP handlers for use until the event loop installs its own.
 
-    PID 1 in a container ignores signals that have no handler, and SIGHUP would kill any other
-    process.
+    Without them, a broker running as PID 1 in a container would ignore SIGTERM, and a broker with
+    any other PID would be killed by SIGHUP.
     """
     previous = {}
     if threading.current_thread() is threading.main_thread():
@@ -261,7 +264,8 @@ def check_config(file: str) -> None:
 
 
 def _serve(config: Config, reread: Callable[[], Config] | None) -> NoReturn:
-    # Importing hundreds of modules creates no garbage, so collections would only slow startup.
+    # Importing hundreds of modules creates no garbage, so running the garbage collector would only
+    # slow startup.
     gc.disable()
     from amqbroker.config import unknown_variables
     from amqbroker.server import logs, startup

@@ -20,7 +20,7 @@ def parse_listener(text: str, default_port: int = DEFAULT_PORT) -> Listener | No
     if host.isdigit():
         return None  # a bare port number, which the OS would interpret as an IPv4 address
     if host.count(":") == 1:
-        return None  # `[host:port]` is a YAML list; an IPv6 address has more colons
+        return None  # `[host:port]` is YAML list syntax, not an IPv6 address
     rest = text[match.end() :]
     if not rest:
         return Listener(host, default_port)

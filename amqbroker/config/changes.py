@@ -12,20 +12,20 @@ from amqbroker.config.load import load
 from amqbroker.config.model import Amount, Cluster, Config, Listener, Management
 
 
-def _settings(section: Struct, path: str = "") -> Iterator[tuple[str, object]]:
+def _iter_settings(section: Struct, path: str = "") -> Iterator[tuple[str, object]]:
     """Yield the dotted path and value of every setting in a section, recursively."""
     for key in section.__struct_fields__:
         value = getattr(section, key)
         if isinstance(value, Struct) and not isinstance(value, Listener | Amount):
-            yield from _settings(value, f"{path}{key}.")
+            yield from _iter_settings(value, f"{path}{key}.")
         else:
             yield path + key, value
 
 
 # Settings that are read only at startup.
 NEEDS_RESTART: Final = (
-    *(path for path, _ in _settings(Cluster(), "cluster.")),
-    *(path for path, _ in _settings(Management(), "management.")),
+    *(path for path, _ in _iter_settings(Cluster(), "cluster.")),
+    *(path for path, _ in _iter_settings(Management(), "management.")),
     "data_dir",
     "definitions.file",
     "listeners",
@@ -39,12 +39,15 @@ NEEDS_RESTART: Final = (
 
 def changed_settings(before: Config, after: Config) -> list[str]:
     """Return the sorted paths of the settings that differ, such as `limits.frame_max`."""
-    old = dict(_settings(before))
-    return sorted(path for path, value in _settings(after) if old[path] != value)
+    old = dict(_iter_settings(before))
+    return sorted(path for path, value in _iter_settings(after) if old[path] != value)
 
 
 def reloaded_config(before: Config, after: Config) -> Config:
-    """Return `after`, with the settings that need a restart kept at their values in `before`."""
+    """Return the configuration to use after a reload.
+
+    Settings that need a restart keep their values from `before`. All others come from `after`.
+    """
     result: Struct = after
     for path in NEEDS_RESTART:
         result = _copy_setting(result, before, path)

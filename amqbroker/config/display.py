@@ -13,23 +13,23 @@ def redacted_settings(config: Config) -> dict[str, object]:
     tree = msgspec.to_builtins(config)
     assert isinstance(tree, dict), tree
     for name in ("listeners", "tls_listeners"):
-        tree[name] = [_address(listener) for listener in getattr(config, name)]
+        tree[name] = [_display_listener(listener) for listener in getattr(config, name)]
     for name in ("listeners", "tls_listeners", "metrics_listeners"):
         tree["management"][name] = [str(each) for each in getattr(config.management, name)]
     tree["cluster"]["bind"] = str(config.cluster.bind)
     tree["cluster"]["zookeeper"]["hosts"] = [str(host) for host in config.cluster.zookeeper.hosts]
-    tree["memory"]["high_watermark"] = _amount(config.memory.high_watermark)
-    tree["disk"]["free_limit"] = _amount(config.disk.free_limit)
+    tree["memory"]["high_watermark"] = _display_amount(config.memory.high_watermark)
+    tree["disk"]["free_limit"] = _display_amount(config.disk.free_limit)
     redacted = without_secrets(tree)
     assert isinstance(redacted, dict)
     return redacted
 
 
-def _address(listener: Listener) -> object:
+def _display_listener(listener: Listener) -> object:
     if not listener.mechanisms:
         return str(listener)
     return {"address": str(listener), "mechanisms": list(listener.mechanisms)}
 
 
-def _amount(amount: Amount) -> int | float:
+def _display_amount(amount: Amount) -> int | float:
     return amount.bytes if amount.share is None else amount.share

@@ -47,10 +47,10 @@ def environment_variables() -> dict[str, tuple[str, ...]]:
 def from_environment(
     environ: Mapping[str, str], problems: list[Problem], prefix: str = PREFIX, where: str = ""
 ) -> Tree:
-    """Build a settings tree from the variables that start with `prefix`.
+    """Build a settings tree from the environment variables that start with `prefix`.
 
-    Empty variables count as unset. Unknown ones are ignored, because they may belong to another
-    program.
+    Empty variables are treated as unset. Unknown variables are ignored, because they may belong to
+    another program.
     """
     known = _settings_by_variable(prefix)
     tree: Tree = Table(where)

@@ -17,13 +17,13 @@ from base64 import b64decode
 from typing import Final
 
 ARGON2_PREFIX: Final = "$argon2id$"
-_ARGON2: Final = re.compile(
+_ARGON2_PATTERN: Final = re.compile(
     r"\$argon2id\$v=19\$m=(\d{1,7}),t=(\d{1,3}),p=(\d{1,2})\$[A-Za-z0-9+/]{11,86}\$[A-Za-z0-9+/]{16,86}"
 )
 
-# An imported hash may be more expensive than our own, but its cost must be bounded: anyone who
-# knows the user name can trigger a verification. At these limits (256 MiB with 4 passes, or 64 MiB
-# with 16) one verification takes a second or two.
+# Limits on the cost of an imported argon2id hash. They are needed because anyone who knows the user
+# name can trigger a verification. At these limits (256 MiB with 4 passes, or 64 MiB with 16
+# passes), one verification takes a second or two.
 MEMORY_KIB_MAX: Final = 1 << 18
 WORK_KIB_MAX: Final = 1 << 20
 LANES_MAX: Final = 16
@@ -32,7 +32,7 @@ RABBIT_SALT_SIZE: Final = 4
 # Maps the digest size in bytes to the name of the hash function.
 RABBIT_DIGESTS: Final = {16: "md5", 32: "sha256", 64: "sha512"}
 
-_INVALID_HASH: Final = (
+_INVALID_HASH_TEXT: Final = (
     "invalid password hash: expected base64 of 20, 36 or 68 bytes (RabbitMQ) or $argon2id$..."
 )
 
@@ -40,11 +40,11 @@ _INVALID_HASH: Final = (
 def check_hash(stored: str) -> None:
     """Raise ValueError if the hash has an unknown format or its cost is out of range."""
     if not is_argon2(stored):
-        _check_rabbit(stored)
+        _check_rabbitmq_hash(stored)
         return
-    match = _ARGON2.fullmatch(stored)
+    match = _ARGON2_PATTERN.fullmatch(stored)
     if match is None:
-        raise ValueError(_INVALID_HASH)
+        raise ValueError(_INVALID_HASH_TEXT)
     memory, passes, lanes = int(match[1]), int(match[2]), int(match[3])
     if not (
         8 * lanes <= memory <= MEMORY_KIB_MAX
@@ -63,10 +63,10 @@ def is_argon2(stored: str) -> bool:
     return stored.startswith(ARGON2_PREFIX)
 
 
-def _check_rabbit(stored: str) -> None:
+def _check_rabbitmq_hash(stored: str) -> None:
     try:
         decoded = b64decode(stored, validate=True)
     except (binascii.Error, ValueError):
-        raise ValueError(_INVALID_HASH) from None
+        raise ValueError(_INVALID_HASH_TEXT) from None
     if len(decoded) - RABBIT_SALT_SIZE not in RABBIT_DIGESTS:
-        raise ValueError(_INVALID_HASH)
+        raise ValueError(_INVALID_HASH_TEXT)

@@ -52,14 +52,14 @@ from amqbroker.config.tree import (
 from amqbroker.patterns import Pattern, PatternError
 from amqbroker.spelling import did_you_mean
 
-# One pebibyte, which exceeds any realistic memory or disk limit.
+# The largest memory or disk limit accepted: one pebibyte.
 AMOUNT_BYTES_MAX: Final = 1 << 50
-# A smaller number, as in `free_limit: 2`, was almost certainly meant as a fraction, a percentage or
-# megabytes.
+# The smallest nonzero memory or disk limit accepted without a unit. A smaller number, as in
+# `free_limit: 2`, was almost certainly meant as a fraction, a percentage or megabytes.
 AMOUNT_BYTES_MIN: Final = 1_000_000
 # Finds the `data_dir` setting in a file that does not parse as YAML.
 _DATA_DIR_LINE: Final = re.compile(r"^data_dir:.*", re.MULTILINE)
-_ONE_PASSWORD_REQUIRED: Final = "exactly one of password and password_hash is required"
+_ONE_PASSWORD_TEXT: Final = "exactly one of password and password_hash is required"
 
 
 def load(
@@ -126,7 +126,7 @@ def locate_setting(
 ) -> str:
     """Return where a setting was specified: a line of the file, a variable or an option.
 
-    This locates errors that appear only after loading, when the setting is used.
+    Use this to report an error that is found only after loading, when the setting is used.
     """
     return _locate(_merge_sources(text, source, environ, options, []), *path)
 
@@ -157,7 +157,8 @@ def _from_yaml(text: str, source: str, problems: list[Problem]) -> Tree | None:
 class _Checker:
     """Converts a settings tree to typed values, collecting validation errors.
 
-    An invalid value converts to None. The error is recorded, so that result is never used.
+    For an invalid value, the conversion records an error and returns None. Loading then fails, so
+    the None never reaches a configuration.
     """
 
     def __init__(self, problems: list[Problem], home: str) -> None:
@@ -172,21 +173,21 @@ class _Checker:
             kind = kind.type
         if isinstance(kind, inspect.StructType):
             if issubclass(kind.cls, Listener):
-                return self._listener(kind.cls, tree, path)
+                return self._convert_listener(kind.cls, tree, path)
             if issubclass(kind.cls, Amount):
-                return self._amount(extra[SHARE_MAX], tree, path)
-            return self._struct(kind, tree, path)
+                return self._convert_amount(extra[SHARE_MAX], tree, path)
+            return self._convert_struct(kind, tree, path)
         if isinstance(kind, inspect.VarTupleType):
-            return self._tuple(kind, tree, path)
+            return self._convert_tuple(kind, tree, path)
         if isinstance(kind, inspect.DictType):
-            return self._mapping(kind, tree, path)
+            return self._convert_mapping(kind, tree, path)
         if isinstance(kind, inspect.IntType):
-            return self._integer(kind, extra == SIZE, tree, path)
+            return self._convert_integer(kind, extra == SIZE, tree, path)
         if isinstance(kind, inspect.LiteralType):
-            return self._choice(kind, tree, path)
-        return self._string(kind, extra == PATH, tree, path)
+            return self._convert_choice(kind, tree, path)
+        return self._convert_string(kind, extra == PATH, tree, path)
 
-    def _struct(self, kind: inspect.StructType, tree: Tree, path: str) -> object:
+    def _convert_struct(self, kind: inspect.StructType, tree: Tree, path: str) -> object:
         fields = {item.name: item for item in kind.fields}
         if _is_null(tree):
             tree = Table(tree.where)
@@ -216,7 +217,7 @@ class _Checker:
             self._check_permission(result, tree, path)
         return result
 
-    def _tuple(self, kind: inspect.VarTupleType, tree: Tree, path: str) -> object:
+    def _convert_tuple(self, kind: inspect.VarTupleType, tree: Tree, path: str) -> object:
         if _is_null(tree):
             return ()  # a key without a value, such as a bare `users:`
         if not isinstance(tree, Sequence):
@@ -226,7 +227,7 @@ class _Checker:
             self.value(kind.item_type, item, f"{path}[{i}]") for i, item in enumerate(tree.items)
         )
 
-    def _mapping(self, kind: inspect.DictType, tree: Tree, path: str) -> object:
+    def _convert_mapping(self, kind: inspect.DictType, tree: Tree, path: str) -> object:
         if _is_null(tree):
             return {}
         if not isinstance(tree, Table):
@@ -237,7 +238,9 @@ class _Checker:
             for key, item in tree.items.items()
         }
 
-    def _integer(self, kind: inspect.IntType, is_size: bool, tree: Tree, path: str) -> object:
+    def _convert_integer(
+        self, kind: inspect.IntType, is_size: bool, tree: Tree, path: str
+    ) -> object:
         low, high = kind.ge, kind.le
         assert low is not None, path
         assert high is not None, path
@@ -249,7 +252,7 @@ class _Checker:
             return None
         return value
 
-    def _amount(self, share_max: object, tree: Tree, path: str) -> object:
+    def _convert_amount(self, share_max: object, tree: Tree, path: str) -> object:
         assert isinstance(share_max, int), path
         hint = ""
         if isinstance(tree, Leaf):
@@ -271,7 +274,7 @@ class _Checker:
         )
         return None
 
-    def _choice(self, kind: inspect.LiteralType, tree: Tree, path: str) -> object:
+    def _convert_choice(self, kind: inspect.LiteralType, tree: Tree, path: str) -> object:
         words = [str(word) for word in kind.values]
         text = tree.text if isinstance(tree, Leaf) else None
         for word in words:
@@ -281,28 +284,28 @@ class _Checker:
         self._report_invalid(tree, path, f"one of {', '.join(words)}", hint)
         return None
 
-    def _string(self, kind: inspect.Type, is_path: bool, tree: Tree, path: str) -> object:
+    def _convert_string(self, kind: inspect.Type, is_path: bool, tree: Tree, path: str) -> object:
         if isinstance(tree, Leaf):
             if tree.text is not None:
-                return self._path(tree.text, tree, path) if is_path else tree.text
+                return self._expand_home(tree.text, tree, path) if is_path else tree.text
             if tree.value is None and isinstance(kind, inspect.UnionType):
                 return None
         self._report_invalid(tree, path, "a string")
         return None
 
-    def _path(self, text: str, tree: Tree, path: str) -> str:
+    def _expand_home(self, text: str, tree: Tree, path: str) -> str:
         if text != "~" and not text.startswith("~/"):
             return text
         if not self._home:
             self._report_invalid(tree, path, "a path without ~ (HOME is not set)")
         return self._home + text[1:]
 
-    def _listener(self, kind: type[Listener], tree: Tree, path: str) -> object:
+    def _convert_listener(self, kind: type[Listener], tree: Tree, path: str) -> object:
         result = ListenerTable("")
         if isinstance(tree, Table) and kind in (Listener, TlsListener):
             shape = struct_type_info(ListenerTable)
             assert isinstance(shape, inspect.StructType), shape
-            table = self._struct(shape, tree, path)
+            table = self._convert_struct(shape, tree, path)
             if not isinstance(table, ListenerTable):
                 return None
             result, tree, path = table, tree.items["address"], f"{path}.address"
@@ -317,7 +320,7 @@ class _Checker:
 
     def _check_user(self, user: User, table: Table, path: str) -> None:
         if user.password is not None and user.password_hash is not None:
-            self._report(table.where, path, _ONE_PASSWORD_REQUIRED)
+            self._report(table.where, path, _ONE_PASSWORD_TEXT)
         elif user.password_hash is not None:
             try:
                 check_hash(user.password_hash)
@@ -365,7 +368,7 @@ class _Checker:
                 and user.password_hash is None
                 and not _allows_certificate_login(config)
             ):
-                self._report(_locate(tree, "users", i), f"users[{i}]", _ONE_PASSWORD_REQUIRED)
+                self._report(_locate(tree, "users", i), f"users[{i}]", _ONE_PASSWORD_TEXT)
             for key in ("permissions", "topic_permissions"):
                 for vhost in getattr(user, key):
                     if vhost not in vhosts:

@@ -31,7 +31,8 @@ SIZE: Final = {"size": True}
 PATH: Final = {"path": True}
 Path = Annotated[str, Meta(extra=PATH)]
 
-# Metadata key of an `Amount` setting: its upper limit, as a multiple of the machine's memory.
+# The metadata key that holds an `Amount` setting's upper limit, as a multiple of the machine's
+# memory.
 SHARE_MAX: Final = "share_max"
 
 # The virtual host created in a new data directory if the configuration specifies none.
@@ -96,7 +97,7 @@ class ZooKeeperServer(Listener, frozen=True):
 
 
 class ListenerTable(Struct, frozen=True, forbid_unknown_fields=True):
-    """The long form of a listener in the file: a mapping instead of a plain address."""
+    """A listener written in the configuration file as a mapping instead of as `host:port`."""
 
     address: str
     mechanisms: tuple[Mechanism, ...] = ()
@@ -140,7 +141,8 @@ class Tls(Struct, frozen=True, forbid_unknown_fields=True):
 class Permission(Struct, frozen=True, forbid_unknown_fields=True):
     """A user's permissions in one virtual host.
 
-    Each is a regular expression matched against resource names. An empty one allows nothing.
+    Each field is a regular expression matched against resource names. An empty expression allows
+    nothing.
     """
 
     configure: str = ""
@@ -151,8 +153,8 @@ class Permission(Struct, frozen=True, forbid_unknown_fields=True):
 class TopicPermission(Struct, frozen=True, forbid_unknown_fields=True):
     """A user's permissions for one topic exchange.
 
-    Each is a regular expression matched against routing or binding keys. An empty one allows
-    nothing.
+    Each field is a regular expression matched against routing or binding keys. An empty expression
+    allows nothing.
     """
 
     write: str = ""

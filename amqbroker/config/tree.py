@@ -31,7 +31,11 @@ class ConfigError(Exception):
 
 
 class Leaf:
-    """A scalar value. `text` is its original spelling, or None for a null or non-string option."""
+    """A scalar value in a settings tree.
+
+    `text` is the value as originally written. It is None for a null, and for an option that was
+    passed as a Python value other than a string.
+    """
 
     def __init__(self, where: str, value: object, text: str | None) -> None:
         self.where = where

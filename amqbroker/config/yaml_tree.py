@@ -19,7 +19,10 @@ _UNUSUAL_WHITESPACE: Final = re.compile(r"^ *\t|[\u00a0\u2000-\u200b\u202f\u3000
 
 
 def from_yaml(text: str, source: str, problems: list[Problem]) -> Tree | None:
-    """Parse YAML into a tree. Return None if it is empty or invalid; errors go to `problems`."""
+    """Parse YAML into a settings tree, appending any errors to `problems`.
+
+    Return None if the text is empty or is not valid YAML.
+    """
     try:
         node = yaml.compose(text, Loader=yaml.SafeLoader)
     except yaml.MarkedYAMLError as error:
@@ -63,14 +66,14 @@ class _YamlReader:
         self._ancestors.append(node)
         try:
             if isinstance(node, yaml.MappingNode):
-                return self._table(node, where)
+                return self._read_table(node, where)
             if isinstance(node, yaml.SequenceNode):
                 return Sequence(where, [self.tree(item) for item in node.value])
-            return self._leaf(node, where)
+            return self._read_leaf(node, where)
         finally:
             self._ancestors.pop()
 
-    def _table(self, node: yaml.MappingNode, where: str) -> Table:
+    def _read_table(self, node: yaml.MappingNode, where: str) -> Table:
         table = Table(where)
         merged: list[Table] = []
         for key_node, value_node in node.value:
@@ -98,7 +101,7 @@ class _YamlReader:
     def _merge_sources(self, node: yaml.Node, where: str) -> list[Table]:
         """Return the tables that a `<<` merge key refers to, in order of precedence.
 
-        Keys of the enclosing table override all of them.
+        Keys in the table that contains the `<<` take precedence over all merged tables.
         """
         tree = self.tree(node)
         found = tree.items if isinstance(tree, Sequence) else [tree]
@@ -108,7 +111,7 @@ class _YamlReader:
             self._problems.append(Problem(where, "<< requires a mapping or a list of mappings"))
         return [item for item in found if isinstance(item, Table)]
 
-    def _leaf(self, node: yaml.Node, where: str) -> Leaf:
+    def _read_leaf(self, node: yaml.Node, where: str) -> Leaf:
         try:
             value = self._scalar_loader.construct_object(node)
         except (yaml.YAMLError, ValueError):

@@ -25,8 +25,8 @@ from amqbroker.server.startup import serve
 
 START_TIMEOUT_S: Final = 20.0
 STOP_TIMEOUT_S: Final = 20.0
-# How long shutdown waits for connection.close-ok. It is short because a blocking client in the
-# test's own thread cannot reply.
+# How long shutdown waits for connection.close-ok. The wait is short because a blocking client in
+# the test's own thread cannot reply.
 CLOSE_TIMEOUT_S: Final = 0.1
 
 T = TypeVar("T")
@@ -72,28 +72,28 @@ class BrokerThread:
         self.environment = environment
         self._stack = ExitStack()
         self._portal: BlockingPortal = self._stack.enter_context(loop_in_thread())
-        self._stop = self._portal.call(anyio.Event)
-        self._ready: Future[Listeners] = Future()
-        self._running = self._portal.start_task_soon(self._serve)
+        self._stop_event = self._portal.call(anyio.Event)
+        self._listeners_future: Future[Listeners] = Future()
+        self._serve_future = self._portal.start_task_soon(self._serve)
 
     async def _serve(self) -> None:
         try:
             await serve(
                 self.config,
-                on_ready=self._ready.set_result,
-                stop=self._stop,
+                on_ready=self._listeners_future.set_result,
+                stop=self._stop_event,
                 close_timeout_s=CLOSE_TIMEOUT_S,
                 environment=self.environment,
             )
         except BaseException as error:
-            if not self._ready.done():
-                self._ready.set_exception(error)
+            if not self._listeners_future.done():
+                self._listeners_future.set_exception(error)
             raise
 
     def wait(self) -> Listeners:
         """Wait until the broker accepts connections. Raises StartError or DiskError."""
         try:
-            return self._ready.result(START_TIMEOUT_S)
+            return self._listeners_future.result(START_TIMEOUT_S)
         except BaseException:
             with suppress(BaseException):
                 self.kill()
@@ -117,20 +117,20 @@ class BrokerThread:
         return self._portal.call(action)
 
     def kill(self) -> None:
-        """Stop the broker immediately, without writing or sending anything more."""
+        """Stop the broker immediately, with no further disk writes or network output."""
         if self.environment.runner is not None:
             self.runner.halt()
-        self._running.cancel()
+        self._serve_future.cancel()
         self._stack.close()
 
     def begin_stop(self) -> None:
         """Start a graceful shutdown, as SIGTERM does."""
-        self._portal.call(self._stop.set)
+        self._portal.call(self._stop_event.set)
 
     def join(self) -> None:
         """Wait for the shutdown to finish, then stop the thread."""
         try:
-            self._running.result(STOP_TIMEOUT_S)
+            self._serve_future.result(STOP_TIMEOUT_S)
         finally:
             self._stack.close()
 

@@ -41,6 +41,7 @@ class Broker(Inspection):
         self.http_port = 0
         # The configuration for the next start, with the ports that are currently bound.
         self._next_config = config
+        # The thread of the most recent start, or None before the first start.
         self._life: BrokerThread | None = None
         self._is_killed = False
 
@@ -81,12 +82,12 @@ class Broker(Inspection):
         A running broker is shut down gracefully first. This also starts a broker after `kill`.
         """
         if not self._is_killed:
-            self._end()
-        self._begin(self._running().environment)
+            self._stop_gracefully()
+        self._start_thread(self._require_thread().environment)
 
     def kill(self) -> None:
         """Stop the broker abruptly, like `kill -9`. Call `restart` to recover from its data."""
-        self._running().kill()
+        self._require_thread().kill()
         self._is_killed = True
 
     def reset(self) -> None:
@@ -98,7 +99,7 @@ class Broker(Inspection):
             self.kill()
         for path in Path(self.config.data_dir).iterdir():
             shutil.rmtree(path) if path.is_dir() else path.unlink()
-        self._begin(ThreadEnvironment())
+        self._start_thread(ThreadEnvironment())
 
     def block(self) -> None:
         """Raise a disk alarm, which blocks all publishers until `unblock` is called."""
@@ -113,7 +114,7 @@ class Broker(Inspection):
 
         Heartbeats and connection timeouts are not affected.
         """
-        thread = self._running()
+        thread = self._require_thread()
         wait_for_input([thread])
         thread.environment.ahead_s += seconds
 
@@ -130,7 +131,7 @@ class Broker(Inspection):
         thread.run(process_due_work)
 
     def _set_alarm(self, *, is_on: bool) -> None:
-        thread = self._running()
+        thread = self._require_thread()
 
         def set_alarm(broker: Core) -> None:
             broker.alarms.nodes_low_on_disk = ["(simulated)"] if is_on else []
@@ -146,14 +147,14 @@ class Broker(Inspection):
 
     # Lifecycle.
 
-    def _serving(self) -> list[BrokerThread]:
-        return [self._running()]
+    def _responsive_threads(self) -> list[BrokerThread]:
+        return [self._require_thread()]
 
-    def _running(self) -> BrokerThread:
+    def _require_thread(self) -> BrokerThread:
         assert self._life is not None, "this requires a broker started by `broker()`"
         return self._life
 
-    def _begin(self, environment: ThreadEnvironment) -> None:
+    def _start_thread(self, environment: ThreadEnvironment) -> None:
         self._life = BrokerThread(self._next_config, environment)
         self._is_killed = False
         listeners = self._life.wait()
@@ -162,9 +163,9 @@ class Broker(Inspection):
         self.tls_port = listeners.tls_addresses[0][1] if listeners.tls_addresses else 0
         self.http_port = next((port for _, port in _http_addresses(listeners, "http")), 0)
 
-    def _end(self) -> None:
-        self._running().begin_stop()
-        self._running().join()
+    def _stop_gracefully(self) -> None:
+        self._require_thread().begin_stop()
+        self._require_thread().join()
 
 
 def _with_addresses(config: Config, listeners: Listeners) -> Config:
@@ -187,9 +188,9 @@ def _with_addresses(config: Config, listeners: Listeners) -> Config:
 def _bound_listeners(
     wanted: Sequence[AnyListener], found: Sequence[Address]
 ) -> tuple[AnyListener, ...]:
-    """Return the listeners with their bound addresses.
+    """Return the configured listeners with the addresses that they were actually bound to.
 
-    They are returned unchanged if a host name resolved to several addresses.
+    If a host name resolved to several addresses, the listeners are returned unchanged.
     """
     if len(wanted) != len(found):
         return tuple(wanted)
@@ -221,12 +222,12 @@ def broker(**settings: object) -> Iterator[Broker]:
         if "data_dir" not in settings:
             settings["data_dir"] = stack.enter_context(temporary_data_dir())
         found = Broker("", 0, 0, build_config(settings))
-        found._begin(ThreadEnvironment())
+        found._start_thread(ThreadEnvironment())
         try:
             yield found
         finally:
             if not found._is_killed:
-                found._end()
+                found._stop_gracefully()
 
 
 def build_config(settings: Mapping[str, object]) -> Config:

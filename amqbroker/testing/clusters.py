@@ -34,30 +34,33 @@ SECRET: Final = "of one process, on loopback only"
 
 @final
 class PartitionablePeers(Peers):
-    """Peer connections that can be partitioned. Data is delayed until healing, but not lost."""
+    """Connections to other nodes that a test can cut, to simulate a network partition.
+
+    Data sent across a cut is not lost: it arrives after `heal` is called.
+    """
 
     def __init__(self, runner: Runner, access: PeerAccess) -> None:
         super().__init__(runner, access)
-        self._cut: set[str] = set()
+        self._cut_peer_ids: set[str] = set()
 
     def cut(self, peer_id: str) -> None:
         """Stop receiving data from a node."""
-        self._cut.add(peer_id)
+        self._cut_peer_ids.add(peer_id)
         connection = self.connections.get(peer_id)
         if connection is not None and connection.transport is not None:
             connection.transport.pause_reading()
 
     def heal(self) -> None:
         """Resume receiving data from all nodes."""
-        for peer_id in self._cut:
+        for peer_id in self._cut_peer_ids:
             connection = self.connections.get(peer_id)
             if connection is not None and connection.transport is not None:
                 connection.transport.resume_reading()
-        self._cut.clear()
+        self._cut_peer_ids.clear()
 
     async def connect(self, peer_id: str, address: str) -> None:
-        """Connect to a node. Across a partition, the attempt hangs."""
-        if peer_id in self._cut:
+        """Connect to a node. If the link to that node is cut, the attempt hangs."""
+        if peer_id in self._cut_peer_ids:
             await asyncio.sleep(STOP_TIMEOUT_S)
         await super().connect(peer_id, address)
 
@@ -88,7 +91,7 @@ class _Node(BrokerThread):
     def __init__(self, config: Config, environment: _NodeEnvironment) -> None:
         super().__init__(config, environment)
         self._environment = environment
-        self._pause: Event | None = None
+        self._resume_event: Event | None = None
 
     @property
     def links(self) -> PartitionablePeers:
@@ -101,7 +104,7 @@ class _Node(BrokerThread):
 
     def is_responsive(self) -> bool:
         """Return whether the node is neither paused nor cut off from the cluster."""
-        return self._pause is None and not self.call(self._is_cut_off)
+        return self._resume_event is None and not self.call(self._is_cut_off)
 
     def _is_cut_off(self) -> bool:
         gateway = self.runner.node.broker.cluster
@@ -109,7 +112,7 @@ class _Node(BrokerThread):
 
     def call_unless_paused(self, action: Callable[[], None]) -> None:
         """Call a function in the node's thread, unless the node is paused."""
-        if self._pause is None:
+        if self._resume_event is None:
             self.call(action)
 
     def is_ready_member(self, count: int) -> bool:
@@ -126,15 +129,15 @@ class _Node(BrokerThread):
 
     def pause(self) -> None:
         """Freeze the node's thread, like SIGSTOP."""
-        if self._pause is None:
-            self._pause = Event()
-            self._portal.start_task_soon(_block_event_loop, self._pause)
+        if self._resume_event is None:
+            self._resume_event = Event()
+            self._portal.start_task_soon(_block_event_loop, self._resume_event)
 
     def resume(self) -> None:
         """Unfreeze a paused node."""
-        if self._pause is not None:
-            self._pause.set()
-            self._pause = None
+        if self._resume_event is not None:
+            self._resume_event.set()
+            self._resume_event = None
 
     def kill(self) -> None:
         """Stop the node immediately, even if it is paused."""
@@ -162,7 +165,7 @@ class Cluster(Inspection):
 
     def __init__(self, settings: list[dict[str, object]]) -> None:
         self._settings = settings
-        # Whether no node is paused and no link is cut.
+        # True if no node is paused and no link is cut.
         self._is_healthy = True
         self._coordinator_state = InMemoryStore()
         self._nodes: dict[int, _Node] = {}
@@ -178,7 +181,7 @@ class Cluster(Inspection):
         `clock_ahead_s` simulates clock skew.
         """
         assert node not in self._nodes, f"node {node} is already running"
-        self._begin(node, clock_ahead_s).wait()
+        self._start_node_thread(node, clock_ahead_s).wait()
         if self._is_healthy:
             self._wait_until_formed()
 
@@ -204,7 +207,7 @@ class Cluster(Inspection):
         self._is_healthy = True
         self._wait_until_formed()
 
-    def _serving(self) -> list[BrokerThread]:
+    def _responsive_threads(self) -> list[BrokerThread]:
         threads: list[BrokerThread] = [
             thread for thread in self._nodes.values() if thread.is_responsive()
         ]
@@ -212,15 +215,15 @@ class Cluster(Inspection):
             raise RuntimeError("no node can respond: all are stopped, paused or cut off")
         return threads
 
-    def _begin(self, node: int, clock_ahead_s: float = 0.0) -> _Node:
+    def _start_node_thread(self, node: int, clock_ahead_s: float = 0.0) -> _Node:
         environment = _NodeEnvironment(self._coordinator_state, clock_ahead_s)
         self._nodes[node] = _Node(build_config(self._settings[node]), environment)
         return self._nodes[node]
 
-    def _open(self) -> None:
+    def _start_all_nodes(self) -> None:
         """Start all nodes. The first one creates the cluster."""
         for number in range(len(self._settings)):
-            thread = self._begin(number)
+            thread = self._start_node_thread(number)
             if number == 0:
                 thread.wait()
         for number, thread in self._nodes.items():
@@ -243,7 +246,7 @@ class Cluster(Inspection):
                 )
             time.sleep(POLL_INTERVAL_S)
 
-    def _close(self) -> None:
+    def _stop_all_nodes(self) -> None:
         for thread in self._nodes.values():
             thread.begin_stop()
         for thread in self._nodes.values():
@@ -261,8 +264,8 @@ def cluster(nodes: int = 3, **settings: object) -> Iterator[Cluster]:
         raise TypeError("each node of a cluster gets its own data directory: omit data_dir")
     with ExitStack() as stack:
         running = Cluster([_node_settings(stack, number, settings) for number in range(nodes)])
-        stack.callback(running._close)
-        running._open()
+        stack.callback(running._stop_all_nodes)
+        running._start_all_nodes()
         yield running
 
 

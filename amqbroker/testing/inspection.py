@@ -18,7 +18,8 @@ from amqbroker.testing.broker_thread import BrokerThread
 from amqbroker.testing.quiescence import wait_for_input
 
 BODY_BYTES_MAX: Final = 1 << 40
-# The `list_queues` columns for each message state. The ready columns include blocked messages.
+# The `list_queues` columns that give the count, size and age of the messages in each state. The
+# columns for ready messages also include blocked messages.
 COLUMNS: Final = {
     READY: ("messages_ready", "message_bytes", "oldest_message_s"),
     **{state: (COUNTS[state], BYTES[state], AGES[state]) for state in COUNTS},
@@ -43,7 +44,7 @@ class Message:
 @final
 @dataclass(frozen=True, slots=True)
 class Totals:
-    """The count, total body size and oldest age of a queue's messages in one state."""
+    """Totals for a queue's messages in one state: count, body size and age of the oldest."""
 
     count: int
     body_bytes: int
@@ -53,8 +54,8 @@ class Totals:
 class Inspection:
     """The inspection methods shared by `Broker` and `Cluster`.
 
-    Each method first waits until the broker has processed all client input. If the virtual host `/`
-    does not exist, that name refers to the `first_start` virtual host.
+    Each method first waits until the broker has processed all client input. If `vhost` is `/` and
+    the broker has no such virtual host, the one named by the `first_start.vhost` setting is used.
     """
 
     def queues(self, vhost: str = "/") -> dict[str, int]:
@@ -89,26 +90,27 @@ class Inspection:
         return {**found, READY: Totals(count, size, both.oldest_s if count else 0)}
 
     def blocked_groups(self, queue: str, vhost: str = "/") -> dict[str, int]:
-        """Return the number of blocked messages in each group that has any, by group key."""
+        """Map the key of each message group that has blocked messages to the number of them."""
         rows = self._query("list_blocked_groups", vhost, name=queue, count=MESSAGES_MAX)
         key, count = BLOCKED_GROUP_COLUMNS
         return {row[key]: row[count] for row in rows}
 
-    def _serving(self) -> list[BrokerThread]:
-        """Return the responsive nodes. Queries go to the first one."""
+    def _responsive_threads(self) -> list[BrokerThread]:
+        """Return the threads of the nodes that can respond. Queries are sent to the first."""
         raise NotImplementedError
 
     def _query(self, command: str, vhost: str, **arguments: object) -> list[dict[str, Any]]:
         try:
             return self._query_once(command, vhost, arguments)
         except NodeUnreachableError:
-            # Retry once: the other nodes have only just noticed that a leader is paused or cut off.
+            # The query went to a queue leader that is paused or cut off. Retry once, now that the
+            # other nodes have noticed.
             return self._query_once(command, vhost, arguments)
 
     def _query_once(
         self, command: str, vhost: str, arguments: dict[str, object]
     ) -> list[dict[str, Any]]:
-        threads = self._serving()
+        threads = self._responsive_threads()
         wait_for_input(threads)
         thread = threads[0]
 

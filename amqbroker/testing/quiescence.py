@@ -19,21 +19,21 @@ from amqbroker.sessions.client import Client
 from amqbroker.sessions.read_ahead import has_deferred
 from amqbroker.testing.broker_thread import BrokerThread
 
-# The wait is bounded because a broker under constant load is never idle. The bound is long enough
-# for a failover.
+# The longest wait for the brokers to become idle, which a broker under constant load never does.
+# This is long enough for a failover.
 WAIT_S_MAX: Final = 5.0
 POLL_INTERVAL_S: Final = 0.001
 
 
 def wait_for_input(threads: list[BrokerThread]) -> None:
-    """Wait until the nodes are idle, for at most WAIT_S_MAX seconds.
+    """Wait until the nodes have processed all client input, for at most WAIT_S_MAX seconds.
 
     Input that is blocked by an alarm or a publish limit is ignored.
     """
-    # Tests may freeze `time.monotonic`.
+    # Avoid `time.monotonic`, which tests may freeze.
     now = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
     end = now() + WAIT_S_MAX
-    # Check each node twice, because an idle node may receive work from one checked after it.
+    # Check each node twice, because a node that was idle may then receive work from another node.
     to_check = threads if len(threads) == 1 else threads * 2
     while any(thread.call(partial(_is_busy, thread)) for thread in to_check) and now() < end:
         threads[0].run(partial(asyncio.sleep, POLL_INTERVAL_S))
@@ -45,7 +45,7 @@ def _is_busy(thread: BrokerThread) -> bool:
     if runner.node.has_work() or any(_has_unread_data(each) for each in thread.peer_transports()):
         return True
     gateway = broker.cluster
-    if isinstance(gateway, ClusterGateway) and _waits_for_nodes(broker, gateway):
+    if isinstance(gateway, ClusterGateway) and _is_waiting_for_other_nodes(broker, gateway):
         return True
     for client in broker.local_clients():
         if client.reading_blocked or client.is_over_limit or client.is_closing():
@@ -53,12 +53,12 @@ def _is_busy(thread: BrokerThread) -> bool:
         connection = runner.connections.get(client.id)
         if connection is not None and _has_unread_data(connection.transport()):
             return True
-        if client.id in runner.paused_connections or _has_input(client):
+        if client.id in runner.paused_connections or _has_unprocessed_input(client):
             return True
     return bool(broker.turn.uncommitted)
 
 
-def _waits_for_nodes(broker: Broker, gateway: ClusterGateway) -> bool:
+def _is_waiting_for_other_nodes(broker: Broker, gateway: ClusterGateway) -> bool:
     """Return whether publishes are in flight to other nodes, or a queue is changing leader."""
     if gateway.forwarding.acked_up_to() >= 0:
         return True
@@ -70,7 +70,7 @@ def _waits_for_nodes(broker: Broker, gateway: ClusterGateway) -> bool:
     )
 
 
-def _has_input(client: Client) -> bool:
+def _has_unprocessed_input(client: Client) -> bool:
     buffer = client.read_ahead
     return bool(client.pending.commands) or has_deferred(client) or bool(buffer and buffer.size)
 

@@ -20,7 +20,7 @@ from tests.auth.directory import Directory
 @pytest.fixture(scope="module")
 def running():
     with broker(management={"listeners": ["127.0.0.1:0"]}) as started:
-        thread = started._running()
+        thread = started._require_thread()
         authenticators = thread.runner.node.broker.authenticators
         thread.call(lambda: authenticators.add("directory", Directory("bob", "guest")))
         yield started
@@ -44,7 +44,7 @@ def over_http(running, name, password):
 
 
 def by_command(running, name, password):
-    thread = running._running()
+    thread = running._require_thread()
     arguments = {"name": name, "password": password}
     try:
         thread.run(lambda: thread.environment.commands.run("authenticate_user", arguments))

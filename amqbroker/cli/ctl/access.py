@@ -1,7 +1,7 @@
 """`ctl` commands for users, permissions, virtual hosts, policies and parameters.
 
-Each sends the control socket command of the same name, so its click parameters must be named after
-that command's arguments.
+Each command sends the control socket command of the same name, so the click parameters must be
+named after the control socket command's arguments.
 """
 
 from __future__ import annotations
@@ -30,10 +30,13 @@ def _command(
     return click.command(name, help=help_text)(callback)
 
 
-def _mutation(name: str, help_text: str, success: str, *parameters: Parameter) -> click.Command:
+def _change_command(
+    name: str, help_text: str, success: str, *parameters: Parameter
+) -> click.Command:
     """Build a command that forwards its parameters to the broker.
 
-    `success` is the message to print afterwards, as a format string over the parameters.
+    `success` is the message to print afterwards. It is a format string whose fields are the
+    command's parameters.
     """
 
     def callback(**given: object) -> None:
@@ -61,14 +64,16 @@ def parse_json_object(context: click.Context, option: click.Parameter, text: str
     return value
 
 
-def _non_empty(
+def _drop_empty_arguments(
     _context: click.Context, option: click.Parameter, given: tuple[str, ...]
 ) -> list[str]:
     """Drop empty arguments, which scripts pass to mean an empty list."""
     return [word for word in given if word]
 
 
-def _split(_context: click.Context, option: click.Parameter, text: str | None) -> list[str] | None:
+def _split_on_commas(
+    _context: click.Context, option: click.Parameter, text: str | None
+) -> list[str] | None:
     """Split a comma-separated option. Return None if it was not given."""
     return None if text is None else [word.strip() for word in text.split(",") if word.strip()]
 
@@ -81,7 +86,7 @@ def complete_user(context: click.Context, _option: click.Parameter, incomplete: 
 NAME: Final = click.argument("name")
 USER: Final = click.argument("name", metavar="USER", shell_complete=complete_user)
 VHOST: Final = click.argument("name", metavar="VHOST", shell_complete=complete_vhost)
-# --vhost for commands whose request calls the virtual host `name`.
+# A --vhost option whose value is sent to the broker as the argument `name`.
 NAMED_VHOST: Final = click.option(
     "-p",
     "--vhost",
@@ -91,7 +96,7 @@ NAMED_VHOST: Final = click.option(
     show_default=True,
     help="The virtual host.",
 )
-TAGS: Final = click.argument("tags", metavar="[TAG]...", nargs=-1, callback=_non_empty)
+TAGS: Final = click.argument("tags", metavar="[TAG]...", nargs=-1, callback=_drop_empty_arguments)
 LIMITS: Final = click.argument("limits", callback=parse_json_object)
 PATTERNS: Final = tuple(click.argument(each) for each in ("configure", "write", "read"))
 VALUE: Final = click.argument("value", callback=_parse_json)
@@ -101,8 +106,11 @@ EXCHANGE: Final = click.argument("exchange")
 # Passwords.
 
 
-def _password(given: str | None) -> str:
-    """Return the password argument if given, or else read stdin, prompting on a terminal."""
+def _read_password(given: str | None) -> str:
+    """Return the password: `given` if it is not None, or else a line read from stdin.
+
+    If stdin is a terminal, prompt for the password.
+    """
     if given is not None:
         return given
     stdin = standard_input("give the password as an argument")
@@ -128,7 +136,7 @@ def _password_command(name: str, help_text: str, success: str) -> click.Command:
         if password is not None and password_hash is not None:
             raise click.UsageError("give either a password or --pre-hashed-password, not both")
         if password_hash is None:
-            note = request(name, password=_password(password), **given).get("note")
+            note = request(name, password=_read_password(password), **given).get("note")
         else:
             note = request(name, password_hash=password_hash, **given).get("note")
         print_info(success.format_map(given))
@@ -139,7 +147,7 @@ def _password_command(name: str, help_text: str, success: str) -> click.Command:
 
 
 def _authenticate(name: str, password: str | None) -> None:
-    request("authenticate_user", name=name, password=_password(password))
+    request("authenticate_user", name=name, password=_read_password(password))
     print_info(f"the password of user '{name}' is correct")
 
 
@@ -148,7 +156,7 @@ def _hash_password(password: str | None) -> None:
 
     from amqbroker.auth.passwords import SALT_SIZE, hash_password
 
-    given = _password(password)
+    given = _read_password(password)
     if not given:
         raise click.UsageError("the password must not be empty")
     encoded = given.encode("utf-8", "surrogateescape")
@@ -185,26 +193,26 @@ PASSWORD_COMMANDS: Final = (
 )
 
 USER_COMMANDS: Final = (
-    _mutation(
+    _change_command(
         "clear_password",
         "Disable password login for a user.",
         "password of user '{name}' cleared",
         USER,
     ),
-    _mutation(
+    _change_command(
         "delete_user",
         "Delete a user and close their connections.",
         "user '{name}' deleted",
         USER,
     ),
-    _mutation(
+    _change_command(
         "set_user_tags",
         "Replace a user's tags.",
         "tags of user '{name}' set to {tags}",
         USER,
         TAGS,
     ),
-    _mutation(
+    _change_command(
         "set_user_limits",
         "Set a user's connection and channel limits. LIMITS is a JSON object, such as "
         '\'{"max-connections": 10, "max-channels": 100}\'.',
@@ -212,14 +220,14 @@ USER_COMMANDS: Final = (
         USER,
         LIMITS,
     ),
-    _mutation(
+    _change_command(
         "clear_user_limits",
         "Remove one or all of a user's limits.",
         "limits of user '{name}' cleared: {limit}",
         USER,
         click.argument("limit", default="all"),
     ),
-    _mutation(
+    _change_command(
         "set_permissions",
         "Set a user's permissions in a virtual host. CONFIGURE, WRITE and READ are regular "
         "expressions that match queue and exchange names.",
@@ -228,14 +236,14 @@ USER_COMMANDS: Final = (
         USER,
         *PATTERNS,
     ),
-    _mutation(
+    _change_command(
         "clear_permissions",
         "Revoke a user's access to a virtual host.",
         "permissions of user '{name}' cleared in vhost '{vhost}'",
         vhost_option,
         USER,
     ),
-    _mutation(
+    _change_command(
         "set_topic_permissions",
         "Set a user's topic permissions on an exchange. WRITE and READ are regular expressions "
         "that match routing keys.",
@@ -245,7 +253,7 @@ USER_COMMANDS: Final = (
         EXCHANGE,
         *PATTERNS[1:],
     ),
-    _mutation(
+    _change_command(
         "clear_topic_permissions",
         "Remove a user's topic permissions. Without EXCHANGE, this applies to all exchanges in "
         "the virtual host.",
@@ -261,19 +269,19 @@ USER_COMMANDS: Final = (
 
 METADATA: Final = (
     click.option("--description", help="Description of the virtual host."),
-    click.option("--tags", callback=_split, help="Comma-separated tags."),
+    click.option("--tags", callback=_split_on_commas, help="Comma-separated tags."),
     click.option("--default-queue-type", help="classic or quorum."),
 )
 
 VHOST_COMMANDS: Final = (
-    _mutation(
+    _change_command(
         "add_vhost",
         "Add a virtual host. No user has access until you run set_permissions.",
         "vhost '{name}' added",
         *METADATA,
         VHOST,
     ),
-    _mutation(
+    _change_command(
         "update_vhost_metadata",
         "Change a virtual host's metadata. The metadata is its description, tags and default "
         "queue type.",
@@ -281,20 +289,20 @@ VHOST_COMMANDS: Final = (
         *METADATA,
         VHOST,
     ),
-    _mutation(
+    _change_command(
         "set_vhost_tags",
         "Replace a virtual host's tags.",
         "tags of vhost '{name}' set to {tags}",
         VHOST,
         TAGS,
     ),
-    _mutation(
+    _change_command(
         "delete_vhost",
         "Delete a virtual host and everything in it. Its connections are closed.",
         "vhost '{name}' deleted",
         VHOST,
     ),
-    _mutation(
+    _change_command(
         "set_vhost_limits",
         "Set a virtual host's limits. LIMITS is a JSON object, such as "
         '\'{"max-connections": 100, "max-queues": 1000}\'.',
@@ -302,7 +310,7 @@ VHOST_COMMANDS: Final = (
         NAMED_VHOST,
         LIMITS,
     ),
-    _mutation(
+    _change_command(
         "clear_vhost_limits",
         "Remove a virtual host's limits.",
         "limits of vhost '{name}' cleared",
@@ -316,7 +324,7 @@ VHOST_COMMANDS: Final = (
 
 def _policy_commands(kind: str, noun: str, note: str = "") -> tuple[click.Command, click.Command]:
     return (
-        _mutation(
+        _change_command(
             f"set_{kind}",
             f"Set {noun}. PATTERN is a regular expression, and DEFINITION is a JSON object.{note}",
             "policy '{name}' set in vhost '{vhost}'",
@@ -337,7 +345,7 @@ def _policy_commands(kind: str, noun: str, note: str = "") -> tuple[click.Comman
             click.argument("pattern"),
             click.argument("definition", callback=parse_json_object),
         ),
-        _mutation(
+        _change_command(
             f"clear_{kind}",
             f"Remove {noun}.",
             "policy '{name}' removed from vhost '{vhost}'",
@@ -350,7 +358,7 @@ def _policy_commands(kind: str, noun: str, note: str = "") -> tuple[click.Comman
 COMPONENT: Final = click.argument("component")
 
 PARAMETER_COMMANDS: Final = (
-    _mutation(
+    _change_command(
         "set_parameter",
         "Set a virtual host's runtime parameter. VALUE is JSON.",
         "parameter '{name}' of {component} set in vhost '{vhost}'",
@@ -359,7 +367,7 @@ PARAMETER_COMMANDS: Final = (
         NAME,
         VALUE,
     ),
-    _mutation(
+    _change_command(
         "clear_parameter",
         "Remove a virtual host's runtime parameter.",
         "parameter '{name}' of {component} removed from vhost '{vhost}'",
@@ -367,14 +375,14 @@ PARAMETER_COMMANDS: Final = (
         COMPONENT,
         NAME,
     ),
-    _mutation(
+    _change_command(
         "set_global_parameter",
         "Set a global runtime parameter. VALUE is JSON.",
         "global parameter '{name}' set",
         NAME,
         VALUE,
     ),
-    _mutation(
+    _change_command(
         "clear_global_parameter",
         "Remove a global runtime parameter.",
         "global parameter '{name}' removed",
@@ -386,7 +394,7 @@ PARAMETER_COMMANDS: Final = (
 # Per-user lists.
 
 
-def _user_list(command: str, noun: str) -> click.Command:
+def _user_list_command(command: str, noun: str) -> click.Command:
     def callback(name: str) -> None:
         print_rows(*request_rows(command, name=name))
 
@@ -394,7 +402,7 @@ def _user_list(command: str, noun: str) -> click.Command:
 
 
 ACCESS_COMMANDS: Final = (
-    _mutation(
+    _change_command(
         "enable_feature_flag",
         "Enable a RabbitMQ feature flag. NAME can be `all`. This exists for compatibility: "
         "supported flags are always enabled.",
@@ -407,6 +415,6 @@ ACCESS_COMMANDS: Final = (
     *_policy_commands("policy", "a policy"),
     *_policy_commands("operator_policy", "an operator policy", " It can only set limits."),
     *PARAMETER_COMMANDS,
-    _user_list("list_user_permissions", "permissions in all virtual hosts"),
-    _user_list("list_user_topic_permissions", "topic permissions"),
+    _user_list_command("list_user_permissions", "permissions in all virtual hosts"),
+    _user_list_command("list_user_topic_permissions", "topic permissions"),
 )

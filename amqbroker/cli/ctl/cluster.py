@@ -36,7 +36,7 @@ def cluster_status() -> None:
     if not wants_json():
         print_info(f"node '{status['node']}' is {status['state']}")
         if not status["coordinator_answers"]:
-            # Brokers before 0.4.0 do not report the cause.
+            # Brokers before 0.4.0 do not report why ZooKeeper is unavailable.
             cause = status.get("coordinator_error") or "ZooKeeper is unavailable"
             print_info(f"nodes cannot join or leave: {cause}")
     print_rows(list(MEMBER_COLUMNS), rows)
@@ -81,7 +81,7 @@ def rebalance() -> None:
     "--force", is_flag=True, help="Accept the loss of messages that only unavailable nodes have."
 )
 def let_lead(member: str, force: bool) -> None:
-    """Promote a node's replicas after losing the rest.
+    """Promote a node's replicas when all other replicas are lost.
 
     NODE becomes the leader of the replicated queues whose other nodes are permanently lost. If
     messages would be lost, the command lists the queues and does nothing unless --force is given.
@@ -120,7 +120,7 @@ def check_if_node_is_quorum_critical() -> None:
 
     If any cannot, lists them and exits with 69.
     """
-    _check_critical(QUORUM)
+    _check_no_critical_queues(QUORUM)
 
 
 @click.command("check_if_node_is_mirror_sync_critical")
@@ -132,10 +132,10 @@ def check_if_node_is_mirror_sync_critical() -> None:
     If any cannot, lists them and exits with 69. This includes durable queues whose only replica is
     on this node.
     """
-    _check_critical(CLASSIC)
+    _check_no_critical_queues(CLASSIC)
 
 
-def _check_critical(kind: str) -> None:
+def _check_no_critical_queues(kind: str) -> None:
     if is_only_node():
         print_info("this is the only node")
         return

@@ -98,18 +98,20 @@ def import_definitions(vhost: str, strict: bool, file: str) -> None:
     Unsupported settings are reported on standard error. The last lines list the queues where this
     changes which messages are kept or refused.
     """
-    result = request_long("import_definitions", definitions=_read(file), vhost=vhost, strict=strict)
+    result = request_long(
+        "import_definitions", definitions=_read_definitions(file), vhost=vhost, strict=strict
+    )
     if wants_json():
         click.echo(json.dumps(result, ensure_ascii=False))
         return
     imported = result.get("imported")
     counts = imported if isinstance(imported, dict) else {}
-    _warn(result.get("notes"))
+    _print_warnings(result.get("notes"))
     print_info(f"imported: {_format_counts(counts) or 'nothing new'}")
-    _warn(result.get("losses"))
+    _print_warnings(result.get("losses"))
 
 
-def _warn(lines: object) -> None:
+def _print_warnings(lines: object) -> None:
     for line in lines if isinstance(lines, list) else []:
         click.echo(f"amqbroker: {printable(str(line))}", err=True)
 
@@ -120,7 +122,7 @@ def _format_counts(counts: dict[str, int]) -> str:
     return format_counts(counts)
 
 
-def _read(file: str) -> dict[str, object]:
+def _read_definitions(file: str) -> dict[str, object]:
     from amqbroker.management.definitions.export import read_document
 
     try:

@@ -45,10 +45,13 @@ Examples:
 
 
 class CtlGroup(BrokerCommand, SectionedGroup):
-    """A group with sectioned help that accepts hyphenated names, and --vhost before the command."""
+    """The click group for `ctl`.
+
+    It accepts hyphens in command names, and accepts --vhost before the command name.
+    """
 
     def add_command(self, cmd: click.Command, name: str | None = None) -> None:
-        """Add a command, giving it a hidden, ignored --vhost option if it has none of its own."""
+        """Add a command. If the command has no --vhost option, add a hidden one that is ignored."""
         if not any("--vhost" in each.opts for each in cmd.params):
             cmd.params.append(
                 click.Option(["-p", "--vhost", "_vhost"], expose_value=False, hidden=True)
@@ -86,7 +89,9 @@ def ctl(vhost: str | None) -> None:
     """
 
 
-def _command_names(context: click.Context, _option: click.Parameter, incomplete: str) -> list[str]:
+def _complete_command_name(
+    context: click.Context, _option: click.Parameter, incomplete: str
+) -> list[str]:
     """Complete a command name."""
     return [name for name in ctl.list_commands(context) if name.startswith(incomplete)]
 
@@ -94,7 +99,7 @@ def _command_names(context: click.Context, _option: click.Parameter, incomplete:
 @click.command("help")
 @broker_options
 @output_options
-@click.argument("command", required=False, shell_complete=_command_names)
+@click.argument("command", required=False, shell_complete=_complete_command_name)
 @click.pass_context
 def help_(context: click.Context, command: str | None) -> None:
     """List the commands, or describe one."""

@@ -32,7 +32,7 @@ from amqbroker.cli.health import is_reachable, request_healthy
 from amqbroker.cli.output import Row, output_options, print_info, print_rows, wants_json
 from amqbroker.redaction import without_secrets
 
-# Default timeout and polling interval when waiting for startup or shutdown.
+# The default timeout when waiting for startup or shutdown.
 WAIT_TIMEOUT_S: Final = 300.0
 POLL_INTERVAL_S: Final = 0.05
 
@@ -143,7 +143,9 @@ def check_port_connectivity() -> None:
 
     Exits with 69 if one does not.
     """
-    closed = [f"{host}:{port}" for host, port, _ in _listeners() if not is_reachable(host, port)]
+    closed = [
+        f"{host}:{port}" for host, port, _ in _listener_rows() if not is_reachable(host, port)
+    ]
     if closed:
         fail(EXIT_UNAVAILABLE, f"cannot connect to {', '.join(closed)}")
     print_info("clients can connect")
@@ -154,7 +156,7 @@ def check_port_connectivity() -> None:
 @output_options
 def listeners() -> None:
     """List the addresses that the broker listens on."""
-    print_rows(["interface", "port", "protocol"], _listeners())
+    print_rows(["interface", "port", "protocol"], _listener_rows())
 
 
 @click.command("check_port_listener")
@@ -166,20 +168,20 @@ def check_port_listener(port: int) -> None:
 
     Exits with 69 if it does not.
     """
-    ports = [row[1] for row in _listeners()]
+    ports = [row[1] for row in _listener_rows()]
     if port not in ports:
         found = ", ".join(map(str, ports))
         fail(EXIT_UNAVAILABLE, f"the broker is not listening on port {port}; its ports are {found}")
     print_info(f"the broker is listening on port {port}")
 
 
-def _listeners() -> list[list[Any]]:
+def _listener_rows() -> list[list[Any]]:
     found = request("status").get("listeners")
     assert isinstance(found, list), found
     return [[each["host"], each["port"], each["protocol"]] for each in found]
 
 
-def _maintenance(name: str, help_text: str, success: str) -> click.Command:
+def _maintenance_command(name: str, help_text: str, success: str) -> click.Command:
     """Build a command that sends the control socket command of the same name."""
 
     @click.command(name, help=help_text)
@@ -193,20 +195,22 @@ def _maintenance(name: str, help_text: str, success: str) -> click.Command:
 
 
 MAINTENANCE_COMMANDS: Final = (
-    _maintenance(
+    _maintenance_command(
         "suspend_listeners",
         "Stop accepting new connections. Existing connections stay open. Lasts until "
         "resume_listeners or a restart.",
         "listeners suspended",
     ),
-    _maintenance("resume_listeners", "Accept new connections again.", "clients can connect"),
-    _maintenance(
+    _maintenance_command(
+        "resume_listeners", "Accept new connections again.", "clients can connect"
+    ),
+    _maintenance_command(
         "drain",
         "Put the node into maintenance mode. Transfers leadership of its replicated queues, "
         "closes all client connections and refuses new ones, until revive or a restart.",
         "node drained: all connections are closed, and new ones are refused",
     ),
-    _maintenance("revive", "Take the node out of maintenance mode.", "clients can connect"),
+    _maintenance_command("revive", "Take the node out of maintenance mode.", "clients can connect"),
 )
 
 
@@ -240,7 +244,7 @@ def report() -> None:
 
 
 def _redacted_rows(command: str) -> tuple[list[str], list[Row]]:
-    """Fetch a list with passwords redacted. Shovel URIs, for example, contain them."""
+    """Fetch a list command's columns and rows, redacting passwords such as those in shovel URIs."""
     columns, rows = request_rows(command)
     return columns, [[without_secrets(value) for value in row] for row in rows]
 

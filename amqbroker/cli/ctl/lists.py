@@ -46,7 +46,7 @@ columns_argument = click.argument(
 )
 
 
-def _vhost_list(name: str, noun: str) -> click.Command:
+def _vhost_list_command(name: str, noun: str) -> click.Command:
     """Build a list command that defaults to the virtual host `/`."""
 
     @click.command(name, help=f"List {noun}.")
@@ -64,8 +64,8 @@ def _vhost_list(name: str, noun: str) -> click.Command:
 def fetch_queues(columns: list[str], vhost: str) -> tuple[list[str], list[Row]]:
     """Fetch the queue list's columns and rows, sorted by virtual host and name.
 
-    The statistics of queues that are down are None, and a warning on standard error names the node
-    that holds their messages.
+    For a queue that is down, the statistics are None, and a warning on standard error names the
+    node that holds the queue's messages.
     """
     wanted = columns or ["name", "messages"]
     extra = ["vhost", "name", "state", "leader"]
@@ -103,7 +103,7 @@ def list_queues(
     print_rows(names, [] if offline and not (online or local) else rows)
 
 
-def _node_list(name: str, noun: str) -> click.Command:
+def _global_list_command(name: str, noun: str) -> click.Command:
     """Build a list command that defaults to all virtual hosts."""
 
     @click.command(name, help=f"List {noun}.")
@@ -135,24 +135,25 @@ def list_user_limits(user: str, everywhere: bool) -> None:
     print_rows(columns, rows)
 
 
-# Not in LIST_COMMANDS, which `report` prints, because the flags depend only on the version.
-list_feature_flags = _node_list("list_feature_flags", "RabbitMQ's feature flags")
+# `report` prints every list in LIST_COMMANDS. This list is left out, because the feature flags
+# depend only on the broker's version.
+list_feature_flags = _global_list_command("list_feature_flags", "RabbitMQ's feature flags")
 
 LIST_COMMANDS: Final = (
     list_queues,
-    _vhost_list("list_exchanges", "exchanges"),
-    _vhost_list("list_bindings", "bindings"),
-    _vhost_list("list_consumers", "consumers"),
-    _node_list("list_connections", "connections"),
-    _node_list("list_channels", "channels"),
-    _node_list("list_users", "users"),
-    _node_list("list_vhosts", "virtual hosts"),
-    _vhost_list("list_permissions", "permissions"),
-    _vhost_list("list_topic_permissions", "topic permissions"),
+    _vhost_list_command("list_exchanges", "exchanges"),
+    _vhost_list_command("list_bindings", "bindings"),
+    _vhost_list_command("list_consumers", "consumers"),
+    _global_list_command("list_connections", "connections"),
+    _global_list_command("list_channels", "channels"),
+    _global_list_command("list_users", "users"),
+    _global_list_command("list_vhosts", "virtual hosts"),
+    _vhost_list_command("list_permissions", "permissions"),
+    _vhost_list_command("list_topic_permissions", "topic permissions"),
     list_user_limits,
-    _node_list("list_vhost_limits", "virtual host limits"),
-    _vhost_list("list_policies", "policies"),
-    _vhost_list("list_operator_policies", "operator policies"),
-    _vhost_list("list_parameters", "runtime parameters"),
-    _node_list("list_global_parameters", "global runtime parameters"),
+    _global_list_command("list_vhost_limits", "virtual host limits"),
+    _vhost_list_command("list_policies", "policies"),
+    _vhost_list_command("list_operator_policies", "operator policies"),
+    _vhost_list_command("list_parameters", "runtime parameters"),
+    _global_list_command("list_global_parameters", "global runtime parameters"),
 )

@@ -19,7 +19,7 @@ from amqbroker.cli.output import Row, escape_controls, format_cell, print_rows, 
 WIDTH: Final = 100
 LABEL_WIDTH: Final = 18
 DEATHS: Final = "x-death"
-# Headers that only repeat the oldest and the newest entry of x-death.
+# Prefixes of the headers that only repeat the oldest or the newest entry of x-death.
 DEATH_SUMMARIES: Final = ("x-first-death-", "x-last-death-")
 
 Fields = Iterator[tuple[str, object]]
@@ -43,7 +43,7 @@ def print_messages(columns: list[str], rows: list[Row]) -> None:
 def format_message(number: int, message: dict[str, Any]) -> str:
     """Format a message as labelled lines of at most WIDTH characters."""
     lines = [f"Message {number}"]
-    for label, value in _fields(message):
+    for label, value in _message_fields(message):
         text = f"{label:<{LABEL_WIDTH - 1}} {escape_controls(format_cell(value))}"
         lines += textwrap.wrap(
             text,
@@ -55,7 +55,7 @@ def format_message(number: int, message: dict[str, Any]) -> str:
     return "\n".join(lines)
 
 
-def _fields(message: dict[str, Any]) -> Fields:
+def _message_fields(message: dict[str, Any]) -> Fields:
     fields = dict(message)
     payload, encoding = fields.pop("payload"), fields.pop("payload_encoding")
     size = fields.pop("payload_bytes")

@@ -23,12 +23,12 @@ from amqbroker.cli.ctl.message_view import print_messages
 from amqbroker.cli.output import output_options, print_info, wants_json
 from amqbroker.queues.state_names import STATES
 
-# Body size limits: a preview for reading, and much more for JSON output.
+# The number of body bytes shown per message, unless the output is JSON.
 PREVIEW_BODY_BYTES: Final = 100
 JSON_BODY_BYTES: Final = 1024 * 1024
 
 INTEGER_PROPERTIES: Final = ("delivery_mode", "priority", "timestamp")
-# More digits than any 64-bit integer has.
+# The longest digit string that is parsed as an integer. Every 64-bit integer is shorter.
 NUMBER_DIGITS_MAX: Final = 32
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -37,11 +37,13 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 def pairs_option(name: str, parameter: str, text: str) -> Callable[[Command], Command]:
     """Return a repeatable NAME=VALUE option."""
     return click.option(
-        name, parameter, metavar="NAME=VALUE", multiple=True, callback=_split, help=text
+        name, parameter, metavar="NAME=VALUE", multiple=True, callback=_check_pairs, help=text
     )
 
 
-def _split(_context: click.Context, option: click.Parameter, given: tuple[str, ...]) -> list[str]:
+def _check_pairs(
+    _context: click.Context, option: click.Parameter, given: tuple[str, ...]
+) -> list[str]:
     for pair in given:
         if "=" not in pair:
             raise click.BadParameter(f"{pair!r} is not of the form NAME=VALUE")
@@ -86,7 +88,7 @@ def publish(
     Without --exchange, ROUTING_KEY is a queue name. The body comes from BODY, --file or standard
     input. Exits with 69 if the message is unroutable.
     """
-    parsed = _properties(properties, headers)
+    parsed = _parse_properties(properties, headers)
     if persistent:
         parsed["delivery_mode"] = 2
     result = request(
@@ -95,7 +97,7 @@ def publish(
         exchange=exchange,
         routing_key=routing_key,
         properties=parsed,
-        body_base64=b64encode(_body(body, file)).decode(),
+        body_base64=b64encode(_read_body(body, file)).decode(),
         confirm=confirm,
     )
     if not result.get("routed"):
@@ -103,7 +105,7 @@ def publish(
     print_info("published and confirmed" if result.get("confirmed") else "published")
 
 
-def _properties(properties: list[str], headers: list[str]) -> dict[str, object]:
+def _parse_properties(properties: list[str], headers: list[str]) -> dict[str, object]:
     parsed: dict[str, object] = {}
     for pair in properties:
         name, _, value = pair.partition("=")
@@ -136,7 +138,7 @@ def parse_headers(headers: list[str]) -> dict[str, object]:
     return table
 
 
-def _body(body: str | None, file: str | None) -> bytes:
+def _read_body(body: str | None, file: str | None) -> bytes:
     if body is not None and file is not None:
         raise click.UsageError("give either a body or --file, not both")
     if body is not None:

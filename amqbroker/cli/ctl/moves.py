@@ -70,15 +70,15 @@ def move_messages(
             wait=not no_wait,
         )
     except KeyboardInterrupt:
-        _report(request("cancel_move", vhost=vhost, name=name))
+        _print_move_result(request("cancel_move", vhost=vhost, name=name))
         raise
     if no_wait:
         print_info("move started: list_moves shows its progress")
     else:
-        _report(result)
+        _print_move_result(result)
 
 
-def _report(result: Response) -> None:
+def _print_move_result(result: Response) -> None:
     """Print the outcome of a move."""
     moved, skipped = (int(str(result.get(name, 0))) for name in ("messages", "skipped"))
     print_info(f"{format_count(moved, 'message')} moved")
@@ -108,7 +108,7 @@ def cancel_move(vhost: str, name: str) -> None:
 
     Messages that were already moved stay in their new queue.
     """
-    _report(request("cancel_move", vhost=vhost, name=name))
+    _print_move_result(request("cancel_move", vhost=vhost, name=name))
 
 
 MOVE_COMMANDS: Final = (move_messages, list_moves, cancel_move)

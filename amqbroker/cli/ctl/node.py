@@ -1,4 +1,4 @@
-"""`ctl` commands that change a node until it restarts: alarm thresholds, stop_app and start_app."""
+"""`ctl` commands for temporary changes to a node: alarm thresholds, stop_app and start_app."""
 
 from __future__ import annotations
 
@@ -26,31 +26,34 @@ Words = tuple[str, ...]
 def memory_limit(words: Words) -> str:
     """Convert the arguments of `set_vm_memory_high_watermark` to configuration syntax."""
     if len(words) == 2 and words[0] == "absolute":
-        return _size(words[1])
+        return _size_setting(words[1])
     if len(words) != 1 or words[0] == "absolute":
         raise click.UsageError("expected a fraction, or 'absolute' and a size")
-    return _fraction(words[0])
+    return _fraction_setting(words[0])
 
 
 def disk_limit(words: Words) -> str:
     """Convert the arguments of `set_disk_free_limit` to configuration syntax."""
     if len(words) == 2 and words[0] == "mem_relative":
-        return _fraction(words[1])
+        return _fraction_setting(words[1])
     if len(words) != 1 or words[0] == "mem_relative":
         raise click.UsageError("expected a size, or 'mem_relative' and a fraction")
-    return _size(words[0])
+    return _size_setting(words[0])
 
 
-def _size(text: str) -> str:
+def _size_setting(text: str) -> str:
     return f"{text}b" if text.isdigit() else text
 
 
-def _fraction(text: str) -> str:
+def _fraction_setting(text: str) -> str:
     return f"{text}.0" if text.isdigit() else text
 
 
 def stop_app() -> None:
-    """Stop the broker but not its process, and wait until it has stopped. Raises BrokerError."""
+    """Stop the broker and wait until it has stopped. The process keeps running.
+
+    Raises BrokerError.
+    """
     directory, wait_s = data_dir(), timeout_or(WAIT_TIMEOUT_S)
     request("stop_app")
     end = time.monotonic() + wait_s

@@ -28,7 +28,7 @@ def purge_queue(vhost: str, name: str) -> None:
     Deletes ready, blocked and delayed messages. Unacknowledged messages are kept.
     """
     result = request("purge_queue", vhost=vhost, name=name)
-    print_info(f"{_messages(result.get('messages'))} dropped")
+    print_info(f"{_format_message_count(result.get('messages'))} dropped")
 
 
 @click.command("retry_now")
@@ -39,7 +39,7 @@ def purge_queue(vhost: str, name: str) -> None:
 def retry_now(vhost: str, name: str) -> None:
     """Retry a queue's delayed messages immediately."""
     result = request("retry_now", vhost=vhost, name=name)
-    print_info(f"{_messages(result.get('messages'))} released for a retry")
+    print_info(f"{_format_message_count(result.get('messages'))} released for a retry")
 
 
 @click.command("list_blocked_groups")
@@ -107,10 +107,10 @@ def resume_queue(vhost: str, name: str) -> None:
 def delete_queue(vhost: str, if_empty: bool, if_unused: bool, name: str) -> None:
     """Delete a queue with its messages and bindings."""
     result = request("delete_queue", vhost=vhost, name=name, if_empty=if_empty, if_unused=if_unused)
-    print_info(f"queue deleted, with {_messages(result.get('messages'))}")
+    print_info(f"queue deleted, with {_format_message_count(result.get('messages'))}")
 
 
-def _messages(count: object) -> str:
+def _format_message_count(count: object) -> str:
     return format_count(count if isinstance(count, int) else 0, "message")
 
 

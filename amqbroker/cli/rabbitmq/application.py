@@ -1,4 +1,4 @@
-"""Commands that change a node until it restarts: alarm thresholds, stop_app and start_app."""
+"""Commands for temporary changes to a node: alarm thresholds, stop_app and start_app."""
 
 from __future__ import annotations
 
@@ -12,12 +12,13 @@ from amqbroker.cli.rabbitmq.command import Call, Command, ToolError, arguments
 Words = tuple[str, ...]
 
 
-def _limit(
+def _threshold_command(
     name: str, help_text: str, banner: str, units: tuple[str, str], parse: Callable[[Words], str]
 ) -> Command:
-    """Build a threshold command.
+    """Build a command that sets an alarm threshold.
 
-    Its banner ends with `units[0]` if it has one argument, and with `units[1]` if it has two.
+    The command's progress line ends with the threshold and its unit. The unit is `units[0]` if the
+    user gives one argument, and `units[1]` if the user gives two.
     """
 
     def format_banner(words: Words) -> str:
@@ -35,16 +36,16 @@ def _limit(
     return Command(name, help_text, format_banner, run, *arguments("[words...]"))
 
 
-def _stop(_call: Call) -> None:
+def _stop_app(_call: Call) -> None:
     node.stop_app()
 
 
-def _start(_call: Call) -> None:
+def _start_app(_call: Call) -> None:
     node.start_app()
 
 
 APPLICATION: Final = (
-    _limit(
+    _threshold_command(
         "set_vm_memory_high_watermark",
         "Set the memory alarm threshold. Takes a fraction of the machine's memory, or `absolute` "
         "and a size.",
@@ -52,7 +53,7 @@ APPLICATION: Final = (
         ("", " bytes"),
         node.memory_limit,
     ),
-    _limit(
+    _threshold_command(
         "set_disk_free_limit",
         "Set the disk alarm threshold. Takes a size, or `mem_relative` and a multiple of the "
         "machine's memory.",
@@ -64,7 +65,9 @@ APPLICATION: Final = (
         "stop_app",
         "Stop the broker but keep its process running.",
         "Stopping rabbit application on node {node} ...",
-        _stop,
+        _stop_app,
     ),
-    Command("start_app", "Start the broker after stop_app.", "Starting node {node} ...", _start),
+    Command(
+        "start_app", "Start the broker after stop_app.", "Starting node {node} ...", _start_app
+    ),
 )

@@ -31,7 +31,7 @@ USER_ADDED_TEXT: Final = (
 )
 
 
-def _change(
+def _change_command(
     name: str,
     help_text: str,
     banner: Banner,
@@ -69,7 +69,7 @@ def _request(call: Call, command: str, /, **payload: Any) -> dict[str, object]:
 # Users.
 
 
-def _password(given: str | None) -> str:
+def _read_password(given: str | None) -> str:
     if given is not None:
         return given
     text = standard_input("give the password as an argument").readline()
@@ -79,7 +79,7 @@ def _password(given: str | None) -> str:
 
 
 def _add_user(call: Call, name: str, password: str | None, pre_hashed_password: bool) -> Output:
-    secret = _password(password)
+    secret = _read_password(password)
     kind = "password_hash" if pre_hashed_password else "password"
     try:
         _request(call, "add_user", name=name, **{kind: secret} if secret else {"no_password": True})
@@ -95,7 +95,7 @@ def _add_user(call: Call, name: str, password: str | None, pre_hashed_password: 
 def _change_password(
     call: Call, name: str, password: str | None, pre_hashed_password: bool
 ) -> None:
-    secret = _password(password)
+    secret = _read_password(password)
     if not secret:
         _request(call, "clear_password", name=name)
     else:
@@ -113,7 +113,7 @@ def _delete_user(call: Call, name: str) -> None:
 
 def _authenticate_user(_call: Call, name: str, password: str | None) -> str:
     try:
-        request("authenticate_user", name=name, password=_password(password))
+        request("authenticate_user", name=name, password=_read_password(password))
     except BrokerError as error:
         if error.code != "bad-data":
             raise
@@ -153,7 +153,7 @@ USERS: Final = (
         _authenticate_user,
         *arguments("name [password]"),
     ),
-    _change(
+    _change_command(
         "clear_password",
         "Disable password login for a user.",
         'Clearing password for user "{name}" ...',
@@ -166,19 +166,19 @@ USERS: Final = (
         _delete_user,
         *arguments("name"),
     ),
-    _change(
+    _change_command(
         "set_user_tags",
         "Replace a user's tags.",
         'Setting tags for user "{name}" to [{tags}] ...',
         "name [tags...]",
     ),
-    _change(
+    _change_command(
         "set_user_limits",
         "Set a user's limits from a JSON object.",
         'Setting user limits to "{limits}" for user "{name}" ...',
         "name limits",
     ),
-    _change(
+    _change_command(
         "clear_user_limits",
         "Remove one or `all` of a user's limits.",
         lambda limit, **_: (
@@ -204,28 +204,28 @@ PERMISSIONS: Final = (
         _set_permissions_globally,
         *arguments("name configure write read"),
     ),
-    _change(
+    _change_command(
         "set_permissions",
         "Set a user's permissions in a virtual host.",
         'Setting permissions for user "{name}" in vhost "{vhost}" ...',
         "name configure write read",
         vhost_as="vhost",
     ),
-    _change(
+    _change_command(
         "clear_permissions",
         "Revoke a user's access to a virtual host.",
         'Clearing permissions for user "{name}" in vhost "{vhost}" ...',
         "name",
         vhost_as="vhost",
     ),
-    _change(
+    _change_command(
         "set_topic_permissions",
         "Set a user's topic permissions on an exchange.",
         'Setting topic permissions on "{exchange}" for user "{name}" in vhost "{vhost}" ...',
         "name exchange write read",
         vhost_as="vhost",
     ),
-    _change(
+    _change_command(
         "clear_topic_permissions",
         "Remove a user's topic permissions. Without EXCHANGE, this applies to all exchanges.",
         lambda exchange, **_: (
@@ -242,53 +242,59 @@ PERMISSIONS: Final = (
 # Virtual hosts.
 
 
-def _tags(_context: click.Context, _option: click.Parameter, text: str | None) -> list[str] | None:
+def _parse_tags(
+    _context: click.Context, _option: click.Parameter, text: str | None
+) -> list[str] | None:
     return None if text is None else [word.strip() for word in text.split(",") if word.strip()]
 
 
 METADATA: Final = (
     click.Option(["--description"], help="Description of the virtual host."),
-    click.Option(["--tags"], callback=_tags, help="Comma-separated tags."),
+    click.Option(["--tags"], callback=_parse_tags, help="Comma-separated tags."),
     click.Option(["--default-queue-type"], help="classic or quorum."),
 )
 
 VHOSTS: Final = (
-    _change("add_vhost", "Add a virtual host.", 'Adding vhost "{name}" ...', "name", *METADATA),
-    _change(
+    _change_command(
+        "add_vhost", "Add a virtual host.", 'Adding vhost "{name}" ...', "name", *METADATA
+    ),
+    _change_command(
         "update_vhost_metadata",
         "Change a virtual host's metadata.",
         'Updating metadata of vhost "{name}" ...',
         "name",
         *METADATA,
     ),
-    _change("delete_vhost", "Delete a virtual host.", 'Deleting vhost "{name}" ...', "name"),
-    _change(
+    _change_command(
+        "delete_vhost", "Delete a virtual host.", 'Deleting vhost "{name}" ...', "name"
+    ),
+    _change_command(
         "set_vhost_tags",
         "Replace a virtual host's tags.",
         'Setting tags for virtual host "{name}" to [{tags}] ...',
         "name [tags...]",
     ),
-    _change(
+    _change_command(
         "set_vhost_limits",
         "Set a virtual host's limits from a JSON object.",
         'Setting vhost limits to "{limits}" for vhost "{vhost}" ...',
         "limits",
         vhost_as="name",
     ),
-    _change(
+    _change_command(
         "clear_vhost_limits",
         "Remove a virtual host's limits.",
         'Clearing vhost "{vhost}" limits ...',
         vhost_as="name",
     ),
-    _change(
+    _change_command(
         "trace_on",
         "Start tracing to amq.rabbitmq.trace.",
         'Starting tracing for vhost "{vhost}" ...',
         vhost_as="vhost",
         success="Trace enabled for vhost {vhost}",
     ),
-    _change(
+    _change_command(
         "trace_off",
         "Stop tracing.",
         'Stopping tracing for vhost "{vhost}" ...',
@@ -301,9 +307,9 @@ VHOSTS: Final = (
 # Policies and parameters.
 
 
-def _policies(kind: str, noun: str, override: str) -> tuple[Command, Command]:
+def _policy_commands(kind: str, noun: str, override: str) -> tuple[Command, Command]:
     return (
-        _change(
+        _change_command(
             f"set_{kind}",
             f"Set {noun}. DEFINITION is a JSON object.",
             f'Setting {override} "{{name}}" for pattern "{{pattern}}" to "{{definition}}" with '
@@ -322,7 +328,7 @@ def _policies(kind: str, noun: str, override: str) -> tuple[Command, Command]:
             ),
             vhost_as="vhost",
         ),
-        _change(
+        _change_command(
             f"clear_{kind}",
             f"Remove {noun}.",
             f'Clearing {kind.replace("_", " ")} "{{name}}" on vhost "{{vhost}}" ...',
@@ -333,9 +339,9 @@ def _policies(kind: str, noun: str, override: str) -> tuple[Command, Command]:
 
 
 RULES: Final = (
-    *_policies("policy", "a policy", "policy"),
-    *_policies("operator_policy", "an operator policy", "operator policy override"),
-    _change(
+    *_policy_commands("policy", "a policy", "policy"),
+    *_policy_commands("operator_policy", "an operator policy", "operator policy override"),
+    _change_command(
         "set_parameter",
         "Set a runtime parameter. VALUE is JSON.",
         'Setting runtime parameter "{name}" for component "{component}" to "{value}" in vhost '
@@ -343,20 +349,20 @@ RULES: Final = (
         "component name value",
         vhost_as="vhost",
     ),
-    _change(
+    _change_command(
         "clear_parameter",
         "Remove a runtime parameter.",
         'Clearing runtime parameter "{name}" for component "{component}" on vhost "{vhost}" ...',
         "component name",
         vhost_as="vhost",
     ),
-    _change(
+    _change_command(
         "set_global_parameter",
         "Set a global runtime parameter. VALUE is JSON.",
         'Setting global runtime parameter "{name}" to "{value}" ...',
         "name value",
     ),
-    _change(
+    _change_command(
         "clear_global_parameter",
         "Remove a global runtime parameter.",
         'Clearing global runtime parameter "{name}" ...',
@@ -368,7 +374,7 @@ RULES: Final = (
 # Queues and connections.
 
 
-def _deleting_queue(name: str, if_empty: bool, if_unused: bool) -> str:
+def _delete_queue_banner(name: str, if_empty: bool, if_unused: bool) -> str:
     conditions = {"queue is empty": if_empty, "queue is unused": if_unused}
     required = " and ".join(text for text, wanted in conditions.items() if wanted)
     return (
@@ -398,7 +404,7 @@ def _close_user_connections(_call: Call, user: str, reason: str) -> None:
 
 
 OPERATIONS: Final = (
-    _change(
+    _change_command(
         "purge_queue",
         "Delete a queue's waiting messages.",
         "Purging queue '{name}' in vhost '{vhost}' ...",
@@ -408,7 +414,7 @@ OPERATIONS: Final = (
     Command(
         "delete_queue",
         "Delete a queue.",
-        _deleting_queue,
+        _delete_queue_banner,
         _delete_queue,
         *arguments("name"),
         click.Option(
@@ -416,7 +422,7 @@ OPERATIONS: Final = (
         ),
         click.Option(["-u", "--if-unused"], is_flag=True, help="Fail if the queue has consumers."),
     ),
-    _change(
+    _change_command(
         "close_connection",
         "Close a connection. CONNECTION is a pid from list_connections.",
         "Closing connection {connection}, reason: {reason}...",
@@ -439,7 +445,7 @@ OPERATIONS: Final = (
         _close_user_connections,
         *arguments("user reason"),
     ),
-    _change(
+    _change_command(
         "set_log_level",
         "Set the log level. LEVEL is debug, info, warning or error.",
         'Setting log level to "{level}" ...',
@@ -451,11 +457,11 @@ OPERATIONS: Final = (
 # Definitions.
 
 
-def _export(_call: Call, file: str, **_ignored: str) -> None:
+def _export_definitions(_call: Call, file: str, **_ignored: str) -> None:
     click.get_current_context().invoke(export_definitions, file=file)
 
 
-def _import(_call: Call, file: str, **_ignored: str) -> None:
+def _import_definitions(_call: Call, file: str, **_ignored: str) -> None:
     click.get_current_context().invoke(import_definitions, file=file)
 
 
@@ -468,7 +474,7 @@ DEFINITIONS: Final = (
         "export_definitions",
         "Export definitions to a file. Use - for standard output.",
         'Exporting definitions in JSON to a file at "{file}" ...',
-        _export,
+        _export_definitions,
         *arguments("file"),
         FORMAT,
     ),
@@ -476,7 +482,7 @@ DEFINITIONS: Final = (
         "import_definitions",
         "Import definitions from a file. Use - for standard input.",
         'Importing definitions in JSON from a file at "{file}" ...',
-        _import,
+        _import_definitions,
         click.Argument(["file"], default="-"),
         FORMAT,
         click.Option(["--skip-if-unchanged"], is_flag=True, help="Ignored."),

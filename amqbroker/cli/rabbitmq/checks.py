@@ -35,7 +35,7 @@ SINGLE_NODE_COMMAND_TEXT: Final = (
 AWAIT_TIMEOUT_S: Final = 120.0
 
 
-def _failure(text: str) -> ToolError:
+def _failed_check_error(text: str) -> ToolError:
     return ToolError(EXIT_UNAVAILABLE, text)
 
 
@@ -50,11 +50,11 @@ def _running_state(call: Call) -> tuple[bool, str]:
     return running, f"RabbitMQ on node {call.node} {state}"
 
 
-def _running(call: Call) -> str:
+def _check_running(call: Call) -> str:
     request_healthy("ping")
     running, text = _running_state(call)
     if not running:
-        raise _failure(text)
+        raise _failed_check_error(text)
     return text
 
 
@@ -72,7 +72,7 @@ def _is_booting(call: Call) -> Document:
     return Document(text, {"message": text, "result": False})
 
 
-def _alarms(call: Call) -> Document:
+def _list_alarms(call: Call) -> Document:
     alarms = node_alarms(call, request("status"))
     lines = alarm_lines(alarms) or [f"Node {call.node} reported no alarms, local or clusterwide"]
     return Document("\n".join(lines), {"alarms": alarms, "node": call.node, "result": "ok"})
@@ -81,7 +81,7 @@ def _alarms(call: Call) -> Document:
 def _check_alarms(call: Call) -> Document:
     alarms = alarm_lines(node_alarms(call, request_healthy("status")))
     if alarms:
-        raise _failure("\n".join([f"Node {call.node} reported alarms:", "", *alarms]))
+        raise _failed_check_error("\n".join([f"Node {call.node} reported alarms:", "", *alarms]))
     return Document(f"Node {call.node} reported no alarms, local or clusterwide", OK)
 
 
@@ -103,7 +103,7 @@ def _check_virtual_hosts(call: Call) -> Document:
 # Listeners.
 
 
-def _listeners(call: Call) -> Document:
+def _list_listeners(call: Call) -> Document:
     listeners = node_listeners(call, request("status"))
     value = {"listeners": listeners, "node": call.node, "result": "ok"}
     return Document("\n".join(listener_lines(listeners)), value)
@@ -118,7 +118,7 @@ def _check_port_connectivity(call: Call, address: str | None) -> Document:
     ]
     if failed:
         heading = f"Connection to ports of the following listeners on node {call.node} failed: "
-        raise _failure("\n".join([heading, *listener_lines(failed)]))
+        raise _failed_check_error("\n".join([heading, *listener_lines(failed)]))
     ports = ", ".join(str(each["port"]) for each in listeners)
     value = {"listeners": listeners, "node": call.node, "result": "ok"}
     return Document(f"Successfully connected to ports {ports} on node {call.node}.", value)
@@ -128,7 +128,7 @@ def _check_port_listener(call: Call, port: int) -> Document:
     ports = [each["port"] for each in node_listeners(call, request("status"))]
     if port not in ports:
         found = ", ".join(map(str, ports))
-        raise _failure(
+        raise _failed_check_error(
             f"No listener for port {port} is active on node {call.node}. "
             f"Found listeners that use the following ports: {found}"
         )
@@ -141,7 +141,7 @@ def _check_protocol_listener(call: Call, protocol: str) -> Document:
     # RabbitMQ accepts amqps as an alias of amqp/ssl.
     wanted = {"amqps": "amqp/ssl"}.get(protocol, protocol)
     if wanted not in protocols:
-        raise _failure(
+        raise _failed_check_error(
             f"No listener for protocol {protocol} is active on node {call.node}. "
             f"Found listeners for the following protocols: {', '.join(protocols)}"
         )
@@ -152,8 +152,8 @@ def _check_protocol_listener(call: Call, protocol: str) -> Document:
 # Replication checks.
 
 
-def _quorum_critical(call: Call) -> Document:
-    return _critical(
+def _check_quorum_critical(call: Call) -> Document:
+    return _check_no_critical_queues(
         call,
         QUORUM,
         "quorum queues with minimum quorum",
@@ -161,8 +161,8 @@ def _quorum_critical(call: Call) -> Document:
     )
 
 
-def _mirror_sync_critical(call: Call) -> Document:
-    return _critical(
+def _check_mirror_sync_critical(call: Call) -> Document:
+    return _check_no_critical_queues(
         call,
         CLASSIC,
         "classic mirrored queues without online synchronised mirrors",
@@ -170,97 +170,99 @@ def _mirror_sync_critical(call: Call) -> Document:
     )
 
 
-def _critical(call: Call, kind: str, description: str, loss: str) -> Document:
+def _check_no_critical_queues(call: Call, kind: str, description: str, loss: str) -> Document:
     if is_only_node():
         text = SINGLE_NODE_CHECK_TEXT.format(node=call.node)
         return Document(text, {**OK, "message": text})
     queues, _ = find_critical_queues(kind)
     if queues:
         consequence = f"{loss} if node {call.node} is stopped"
-        raise _failure("\n".join(f"{each['readable_name']} {consequence}" for each in queues))
+        raise _failed_check_error(
+            "\n".join(f"{each['readable_name']} {consequence}" for each in queues)
+        )
     return Document(f"Node {call.node} reported no {description}", OK)
 
 
 def _await_quorum(_call: Call) -> str | None:
-    return _await(
+    return _await_replicas(
         QUORUM,
         "time is up, no quorum + 1 online replicas came online for at least some quorum queues",
     )
 
 
 def _await_mirrors(_call: Call) -> str | None:
-    return _await(
+    return _await_replicas(
         CLASSIC,
         "time is up, no synchronised mirror came online for at least some classic mirrored queues",
     )
 
 
-def _await(kind: str, failure: str) -> str | None:
+def _await_replicas(kind: str, failure: str) -> str | None:
     if is_only_node():
         return SINGLE_NODE_COMMAND_TEXT
     if not wait_for_replicas(kind, timeout_or(AWAIT_TIMEOUT_S)):
-        raise _failure(f"Error: {failure}")
+        raise _failed_check_error(f"Error: {failure}")
     return None
 
 
-def _check(name: str, help_text: str, banner: str, run: Run, usage: str = "") -> Command:
+def _health_command(name: str, help_text: str, banner: str, run: Run, usage: str = "") -> Command:
     return Command(name, help_text, banner, run, *arguments(usage))
 
 
 CHECKS: Final = (
-    _check(
+    _health_command(
         "check_running",
         "Check whether the broker is running.",
         "Checking if RabbitMQ is running on node {node} ...",
-        _running,
+        _check_running,
     ),
-    _check(
+    _health_command(
         "is_running",
         "Check whether the broker is running.",
         "Asking node {node} for its status ...",
         _is_running,
     ),
-    _check(
+    _health_command(
         "is_booting",
         "Check whether the broker is starting.",
         "Asking node {node} for its boot status ...",
         _is_booting,
     ),
-    _check(
+    _health_command(
         "alarms",
         "List the active resource alarms.",
         "Asking node {node} to report any known resource alarms ...",
-        _alarms,
+        _list_alarms,
     ),
-    _check(
+    _health_command(
         "check_alarms",
         "Check that no resource alarm is active.",
         "Asking node {node} to report any local resource alarms ...",
         _check_alarms,
     ),
-    _check(
+    _health_command(
         "check_local_alarms",
         "Check that no resource alarm is active.",
         "Asking node {node} to report any local resource alarms ...",
         _check_local_alarms,
     ),
-    _check(
+    _health_command(
         "node_health_check",
         "Check that the broker responds and has no alarms.",
         "Checking health of node {node} ...",
         _health_check,
     ),
-    _check(
+    _health_command(
         "check_virtual_hosts",
         "Check that all virtual hosts are running.",
         "Checking if all vhosts are running on node {node} ...",
         _check_virtual_hosts,
     ),
-    _check(
+    _health_command(
         "listeners",
         "List the addresses that the broker listens on.",
         "Asking node {node} to report its protocol listeners ...",
-        _listeners,
+        _list_listeners,
     ),
     Command(
         "check_port_connectivity",
@@ -279,33 +281,33 @@ CHECKS: Final = (
         _check_port_listener,
         click.Argument(["port"], type=int),
     ),
-    _check(
+    _health_command(
         "check_protocol_listener",
         "Check that a protocol has a listener. PROTOCOL is amqp or amqps, for example.",
         "Asking node {node} if there's an active listener for protocol {protocol} ...",
         _check_protocol_listener,
         "protocol",
     ),
-    _check(
+    _health_command(
         "check_if_node_is_quorum_critical",
         "Check that quorum queues can lose this node.",
         "Checking if node {node} is critical for quorum of any queues/streams ...",
-        _quorum_critical,
+        _check_quorum_critical,
     ),
-    _check(
+    _health_command(
         "check_if_node_is_mirror_sync_critical",
         "Check that classic queues can lose this node.",
         "Checking if node {node} is critical for data safety of any classic mirrored queues ...",
-        _mirror_sync_critical,
+        _check_mirror_sync_critical,
     ),
-    _check(
+    _health_command(
         "await_online_quorum_plus_one",
         "Wait until quorum queues can lose this node.",
         "Will wait for a quorum + 1 of nodes to be online for all quorum queues and streams for "
         "120 seconds...",
         _await_quorum,
     ),
-    _check(
+    _health_command(
         "await_online_synchronized_mirror",
         "Wait until mirrored queues can lose this node.",
         "Will wait for a synchronised mirror be online for all classic mirrored queues for 120 "

@@ -29,13 +29,14 @@ from amqbroker.cli.rabbitmq.output import (
 )
 from amqbroker.redaction import text_without_secrets
 
-# Formats that suppress the banner.
+# Machine-readable output formats, in which the progress line (banner) is not printed.
 MACHINE_FORMATS: Final = (JSON, CSV)
 DEFAULT_VHOST: Final = "/"
 
 Output = str | Rows | Document | None
 Run = Callable[..., Output]
-# A format string over the parameters, `{node}` and `{vhost}`, or a function that returns one.
+# The progress line that a command prints first: a format string, or a function that returns one.
+# The string's fields are the command's parameters, `{node}` and `{vhost}`.
 Banner = str | Callable[..., str]
 
 
@@ -63,7 +64,7 @@ class Call:
 
 
 def node_name(given: str | None, long_names: bool) -> str:
-    """Expand a node name to name@host as RabbitMQ does. It is used only for display."""
+    """Expand a node name to name@host as RabbitMQ does. The result is used only for display."""
     name, _, host = (given or os.environ.get("RABBITMQ_NODENAME") or "rabbit").partition("@")
     if not host:
         host = socket.gethostname()
@@ -80,7 +81,7 @@ class Command(click.Command):
         super().__init__(name, params=list(parameters), help=help_text)
         self.banner = banner
         self._run = run
-        _common_options(self)
+        _add_common_options(self)
         broker_options(self)
         self.context_settings = {"help_option_names": ["-?", "-h", "--help"]}
 
@@ -90,10 +91,10 @@ class Command(click.Command):
         if self.banner and not call.is_quiet and call.form not in MACHINE_FORMATS:
             template = self.banner if isinstance(self.banner, str) else self.banner(**given)
             click.echo(_format_banner(template, call, given))
-        _show(self._run(call, **given), call)
+        _print_output(self._run(call, **given), call)
 
 
-def _common_options(command: click.Command) -> None:
+def _add_common_options(command: click.Command) -> None:
     for option in (
         click.option("-q", "--quiet", is_flag=True, help="Suppress informational messages."),
         click.option(
@@ -120,7 +121,7 @@ def _format_banner(template: str, call: Call, given: dict[str, Any]) -> str:
     return printable(text_without_secrets(line))
 
 
-def _show(output: Output, call: Call) -> None:
+def _print_output(output: Output, call: Call) -> None:
     if isinstance(output, Rows):
         text = rows_text(output, call.form, call.has_headers)
         if text is not None:

@@ -23,7 +23,7 @@ PASSWORD_CHECKS: Final = (
         r'\s*\[\{password,\s*<<"(.*)">>\}\]\s*\)\.\s*'
     ),
 )
-# These patterns apply after whitespace around punctuation has been removed.
+# The patterns below match an expression from which whitespace around punctuation was removed.
 SET_ALARM: Final = re.compile(
     r"rabbit_alarm:set_alarm\(\{\{resource_limit,(memory|disk),node\(\)\},\[\]\}\)\."
 )

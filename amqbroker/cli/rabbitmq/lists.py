@@ -26,12 +26,12 @@ UNTRACKED_COLUMNS: Final = {
     ),
     "list_vhosts": ("cluster_state", "protected_from_deletion"),
 }
-# List-valued columns that RabbitMQ leaves blank, rather than [], if they do not apply to a queue
-# type.
+# List-valued columns that apply only to some queue types. For other types, RabbitMQ prints a blank
+# instead of [].
 TYPE_SPECIFIC_COLUMNS: Final = ("members", "online", "slave_pids", "synchronised_slave_pids")
 
 
-def _columns(words: tuple[str, ...]) -> list[str]:
+def _split_columns(words: tuple[str, ...]) -> list[str]:
     """Split column names on spaces and commas."""
     return [name for word in words for name in word.replace(",", " ").split()]
 
@@ -68,31 +68,31 @@ def _without_empty_lists(columns: list[str], row: list[object]) -> list[object]:
     ]
 
 
-def _list(
+def _list_command(
     name: str, noun: str, banner: str, per_vhost: bool = True, streamed: bool = False
 ) -> Command:
     """Build a list command with selectable columns."""
 
     def run(call: Call, columns: tuple[str, ...], **_ignored: bool) -> Rows:
         vhost = call.vhost if per_vhost else ""
-        return Rows(*fetch_list(name, _columns(columns), vhost=vhost), streamed)
+        return Rows(*fetch_list(name, _split_columns(columns), vhost=vhost), streamed)
 
     return Command(name, f"List {noun}.", banner, run, *arguments("[columns...]"))
 
 
 def _list_queues(call: Call, columns: tuple[str, ...], **flags: bool) -> Rows:
-    names, rows = fetch_list("list_queues", _columns(columns), vhost=call.vhost)
+    names, rows = fetch_list("list_queues", _split_columns(columns), vhost=call.vhost)
     only_offline = flags["offline"] and not (flags["online"] or flags["local"])
     return Rows(names, [] if only_offline else rows, streamed=True)
 
 
 def _list_unresponsive_queues(_call: Call, columns: tuple[str, ...], **_ignored: object) -> Rows:
     request("ping")
-    return Rows(_columns(columns), [], streamed=True)
+    return Rows(_split_columns(columns), [], streamed=True)
 
 
-def _user_list(name: str, noun: str, banner: str, has_headers: bool = True) -> Command:
-    """Build a command that lists the entries of one user."""
+def _user_list_command(name: str, noun: str, banner: str, has_headers: bool = True) -> Command:
+    """Build a command that lists one user's permissions or topic permissions."""
 
     def run(_call: Call, user: str) -> Rows:
         return Rows(*request_rows(name, name=user), has_headers=has_headers)
@@ -106,7 +106,7 @@ def _user_list(name: str, noun: str, banner: str, has_headers: bool = True) -> C
 def _list_user_limits(_call: Call, user: str, everywhere: bool) -> Output:
     columns, rows = request_rows("list_user_limits", user="" if everywhere else user)
     for row in rows:
-        row[1] = dict(sorted(_object(row[1]).items()))
+        row[1] = dict(sorted(_as_dict(row[1]).items()))
     if everywhere:
         return Rows(columns, rows)
     return json_text(rows[0][1])
@@ -115,7 +115,7 @@ def _list_user_limits(_call: Call, user: str, everywhere: bool) -> Output:
 def _list_vhost_limits(call: Call, everywhere: bool) -> Output:
     columns, rows = request_rows("list_vhost_limits", vhost="" if everywhere else call.vhost)
     for row in rows:
-        row[1] = {"max-connections": -1, "max-queues": -1, **_object(row[1])}
+        row[1] = {"max-connections": -1, "max-queues": -1, **_as_dict(row[1])}
     if everywhere:
         return Rows(columns, rows)
     if not rows:
@@ -124,7 +124,7 @@ def _list_vhost_limits(call: Call, everywhere: bool) -> Output:
     return Document(text, {"node": call.node, "result": "ok", "value": text})
 
 
-def _object(value: Any) -> dict[str, object]:
+def _as_dict(value: Any) -> dict[str, object]:
     return dict(value)
 
 
@@ -133,16 +133,20 @@ GLOBAL_OPTION: Final = click.Option(
 )
 
 LISTS: Final = (
-    _list("list_users", "users", "Listing users ...", per_vhost=False),
-    _list("list_vhosts", "virtual hosts", "Listing vhosts ...", per_vhost=False, streamed=True),
-    _list("list_permissions", "permissions", 'Listing permissions for vhost "{vhost}" ...'),
-    _list(
+    _list_command("list_users", "users", "Listing users ...", per_vhost=False),
+    _list_command(
+        "list_vhosts", "virtual hosts", "Listing vhosts ...", per_vhost=False, streamed=True
+    ),
+    _list_command("list_permissions", "permissions", 'Listing permissions for vhost "{vhost}" ...'),
+    _list_command(
         "list_topic_permissions",
         "topic permissions",
         'Listing topic permissions for vhost "{vhost}" ...',
     ),
-    _user_list("list_user_permissions", "permissions", 'Listing permissions for user "{user}" ...'),
-    _user_list(
+    _user_list_command(
+        "list_user_permissions", "permissions", 'Listing permissions for user "{user}" ...'
+    ),
+    _user_list_command(
         "list_user_topic_permissions",
         "topic permissions",
         'Listing topic permissions for user "{user}" ...',
@@ -171,24 +175,24 @@ LISTS: Final = (
         _list_vhost_limits,
         GLOBAL_OPTION,
     ),
-    _list("list_policies", "policies", 'Listing policies for vhost "{vhost}" ...'),
-    _list(
+    _list_command("list_policies", "policies", 'Listing policies for vhost "{vhost}" ...'),
+    _list_command(
         "list_operator_policies",
         "operator policies",
         'Listing operator policy overrides for vhost "{vhost}" ...',
     ),
-    _list(
+    _list_command(
         "list_parameters",
         "runtime parameters",
         'Listing runtime parameters for vhost "{vhost}" ...',
     ),
-    _list(
+    _list_command(
         "list_global_parameters",
         "global runtime parameters",
         "Listing global runtime parameters ...",
         per_vhost=False,
     ),
-    _list(
+    _list_command(
         "list_feature_flags",
         "feature flags",
         "Listing feature flags ...",
@@ -216,11 +220,19 @@ LISTS: Final = (
         click.Option(["--local"], is_flag=True, help="Ignored."),
         click.Option(["--queue-timeout"], type=int, default=0, help="Ignored."),
     ),
-    _list("list_exchanges", "exchanges", "Listing exchanges for vhost {vhost} ...", streamed=True),
-    _list("list_bindings", "bindings", "Listing bindings for vhost {vhost}...", streamed=True),
-    _list("list_consumers", "consumers", "Listing consumers in vhost {vhost} ...", streamed=True),
-    _list(
+    _list_command(
+        "list_exchanges", "exchanges", "Listing exchanges for vhost {vhost} ...", streamed=True
+    ),
+    _list_command(
+        "list_bindings", "bindings", "Listing bindings for vhost {vhost}...", streamed=True
+    ),
+    _list_command(
+        "list_consumers", "consumers", "Listing consumers in vhost {vhost} ...", streamed=True
+    ),
+    _list_command(
         "list_connections", "connections", "Listing connections ...", per_vhost=False, streamed=True
     ),
-    _list("list_channels", "channels", "Listing channels ...", per_vhost=False, streamed=True),
+    _list_command(
+        "list_channels", "channels", "Listing channels ...", per_vhost=False, streamed=True
+    ),
 )

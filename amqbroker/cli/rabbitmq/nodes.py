@@ -62,17 +62,17 @@ def alarm_lines(alarms: list[dict[str, Any]]) -> list[str]:
 def listener_lines(listeners: list[dict[str, Any]], prefix: str = "Interface") -> list[str]:
     """Format listeners, one per line."""
     return [
-        f"{prefix}: {_host(each['interface'])}, port: {each['port']}, "
+        f"{prefix}: {_format_host(each['interface'])}, port: {each['port']}, "
         f"protocol: {each['protocol']}, purpose: {each['purpose']}"
         for each in listeners
     ]
 
 
-def _host(host: object) -> str:
+def _format_host(host: object) -> str:
     return f"[{host}]" if ":" in str(host) else str(host)
 
 
-def _sections(sections: dict[str, list[str]]) -> str:
+def _format_sections(sections: dict[str, list[str]]) -> str:
     return "\n\n".join(
         "\n".join([title, "", *(lines or ["(none)"])]) for title, lines in sections.items()
     )
@@ -86,21 +86,21 @@ def _memory_breakdown(_call: Call, unit: str) -> Document:
         for name, size in sorted(sizes.items(), key=lambda item: -item[1])
     }
     lines = [
-        f"{name}: {_in_units(part['bytes'], unit)} ({part['percentage']}%)"
+        f"{name}: {_format_size(part['bytes'], unit)} ({part['percentage']}%)"
         for name, part in parts.items()
     ]
     return Document("\n".join([*lines, ""]), parts)
 
 
-def _in_units(size: float, unit: str) -> str:
+def _format_size(size: float, unit: str) -> str:
     return f"{round(size / UNITS[unit], 4)} {unit}"
 
 
 def _status(call: Call, unit: str) -> Document:
     status = request("status")
-    value = _status_value(call, status)
+    value = _rabbitmq_status_fields(call, status)
     totals = value["totals"]
-    text = _sections(
+    text = _format_sections(
         {
             "Runtime": [
                 f"OS PID: {value['pid']}",
@@ -118,13 +118,13 @@ def _status(call: Call, unit: str) -> Document:
             "Data directory": [f"Node data directory: {value['data_directory']}"],
             "Alarms": alarm_lines(value["alarms"]),
             "Memory": [
-                f"Total memory used: {_in_units(value['memory']['total']['rss'], unit)}",
+                f"Total memory used: {_format_size(value['memory']['total']['rss'], unit)}",
                 "Memory high watermark setting: computed to: "
-                f"{_in_units(value['vm_memory_high_watermark_limit'], unit)}",
+                f"{_format_size(value['vm_memory_high_watermark_limit'], unit)}",
             ],
             "Free Disk Space": [
-                f"Low free disk space watermark: {_in_units(value['disk_free_limit'], unit)}",
-                f"Free disk space: {_in_units(value['disk_free'], unit)}",
+                f"Low free disk space watermark: {_format_size(value['disk_free_limit'], unit)}",
+                f"Free disk space: {_format_size(value['disk_free'], unit)}",
             ],
             "Totals": [
                 f"Connection count: {totals['connection_count']}",
@@ -137,7 +137,7 @@ def _status(call: Call, unit: str) -> Document:
     return Document(text, value)
 
 
-def _status_value(call: Call, status: Status) -> Status:
+def _rabbitmq_status_fields(call: Call, status: Status) -> Status:
     """Convert the status to RabbitMQ's field names."""
     plugins, file = enabled_plugins()
     return {
@@ -203,7 +203,7 @@ def _cluster_status(call: Call) -> Document:
     ]
     listeners = node_listeners(call, status)
     version = status["rabbitmq_version"]
-    text = _sections(
+    text = _format_sections(
         {
             "Basics": [f"Cluster name: {status['cluster_name']}"],
             "Disk Nodes": names,
@@ -292,7 +292,9 @@ def _post_upgrade(_call: Call) -> None:
     request("ping")
 
 
-def _forwarded(name: str, help_text: str, banner: Banner, *parameters: click.Parameter) -> Command:
+def _forwarding_command(
+    name: str, help_text: str, banner: Banner, *parameters: click.Parameter
+) -> Command:
     """Build a command that sends the broker command of the same name and prints no result."""
 
     def run(_call: Call, **given: Any) -> None:
@@ -302,7 +304,7 @@ def _forwarded(name: str, help_text: str, banner: Banner, *parameters: click.Par
 
 
 def _rebalance(_call: Call, kind: str) -> Rows:
-    """Rebalance all queue types, regardless of `kind`."""
+    """Rebalance the leaders of all replicated queues. The queue type in `kind` is ignored."""
     members: Any = request("cluster_status")["members"]
     if members:
         request("rebalance")
@@ -391,31 +393,31 @@ NODE_COMMANDS: Final = (
         _rebalance,
         click.Argument(["kind"], type=click.Choice(["all", "classic", "quorum"])),
     ),
-    _forwarded(
+    _forwarding_command(
         "drain",
         "Put the node into maintenance mode.",
         "Will put node {node} into maintenance mode. The node will no longer serve any client "
         "traffic!",
     ),
-    _forwarded(
+    _forwarding_command(
         "revive",
         "Take the node out of maintenance mode.",
         "Will put node {node} back into regular operating mode. The node will again serve client "
         "traffic and host primary queue replicas.",
     ),
-    _forwarded(
+    _forwarding_command(
         "suspend_listeners",
         "Stop accepting new connections.",
         "Will suspend client connection listeners on node {node}. The node will no longer accept "
         "client connections!",
     ),
-    _forwarded(
+    _forwarding_command(
         "resume_listeners",
         "Accept new connections again.",
         "Will resume client connection listeners on node {node}. The node will now accept client "
         "connections",
     ),
-    _forwarded(
+    _forwarding_command(
         "enable_feature_flag",
         "Enable a feature flag, or `all`.",
         lambda name: (

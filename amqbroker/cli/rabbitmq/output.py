@@ -27,8 +27,8 @@ TABLE_COLUMNS: Final = ("arguments", "client_properties")
 class Rows:
     """A tabular result.
 
-    `streamed` marks lists that RabbitMQ prints row by row. When empty, these print nothing, while
-    other lists print a blank line.
+    `streamed` is true for lists that RabbitMQ prints row by row. An empty streamed list prints
+    nothing, whereas any other empty list prints a blank line.
     """
 
     def __init__(
@@ -58,14 +58,19 @@ def rows_text(table: Rows, form: str, has_headers: bool) -> str | None:
     columns, rows = table.columns, table.rows
     if form == JSON:
         objects = [json_text(_row_json(columns, row)) for row in rows]
-        return "[]" if not rows and not table.streamed else "\n".join(["[", *_joined(objects), "]"])
+        return (
+            "[]"
+            if not rows and not table.streamed
+            else "\n".join(["[", *_with_leading_commas(objects), "]"])
+        )
     if not rows:
         return None if table.streamed else ""
     if form == ERLANG:
-        terms = ",\n ".join(_row_term(columns, row) for row in rows)
+        terms = ",\n ".join(_row_as_erlang_term(columns, row) for row in rows)
         return f"[{terms}]"
     cells = [
-        [_cell(column, value) for column, value in zip(columns, row, strict=True)] for row in rows
+        [_format_cell(column, value) for column, value in zip(columns, row, strict=True)]
+        for row in rows
     ]
     if form == PRETTY_TABLE:
         return format_rows(list(columns), [list(row) for row in cells], TABLE, has_headers)
@@ -83,7 +88,7 @@ def json_text(value: object) -> str:
     return printable(json.dumps(value, ensure_ascii=False, separators=(",", ":")))
 
 
-def _joined(objects: list[str]) -> list[str]:
+def _with_leading_commas(objects: list[str]) -> list[str]:
     return [text if index == 0 else f",{text}" for index, text in enumerate(objects)]
 
 
@@ -91,7 +96,7 @@ def _row_json(columns: Sequence[str], row: Sequence[object]) -> dict[str, object
     fields: dict[str, object] = {}
     for column, value in zip(columns, row, strict=True):
         if column in TABLE_COLUMNS and isinstance(value, dict):
-            fields[column] = _typed(value)
+            fields[column] = _with_type_tags(value)
         elif isinstance(value, dict) or column == "value":
             fields[column] = json_text(value)
         else:
@@ -99,38 +104,40 @@ def _row_json(columns: Sequence[str], row: Sequence[object]) -> dict[str, object
     return fields
 
 
-def _typed(value: object) -> object:
+def _with_type_tags(value: object) -> object:
     """Convert a field table to nested [name, type, value] lists."""
     if isinstance(value, dict):
-        return [[name, field_type(item), _typed(item)] for name, item in value.items()]
+        return [[name, field_type(item), _with_type_tags(item)] for name, item in value.items()]
     if isinstance(value, list):
-        return [[field_type(item), _typed(item)] for item in value]
+        return [[field_type(item), _with_type_tags(item)] for item in value]
     return value
 
 
-def _row_term(columns: Sequence[str], row: Sequence[object]) -> str:
+def _row_as_erlang_term(columns: Sequence[str], row: Sequence[object]) -> str:
     pairs = [f"{{{column},{json_term(value)}}}" for column, value in zip(columns, row, strict=True)]
     return f"[{','.join(pairs)}]"
 
 
-def _cell(column: str, value: object) -> str:
+def _format_cell(column: str, value: object) -> str:
     """Format a value for a tab-separated cell."""
     if value is None:
         return ""
     if isinstance(value, str) and column != "value":
         return printable(value)
     if column in TABLE_COLUMNS:
-        return _plain_term(value)
+        return _untagged_erlang_term(value)
     if isinstance(value, list) and column != "value":
-        return f"[{', '.join(_cell('', item) for item in value)}]"
+        return f"[{', '.join(_format_cell('', item) for item in value)}]"
     return json_text(value)
 
 
-def _plain_term(value: object) -> str:
+def _untagged_erlang_term(value: object) -> str:
     """Format a field value as RabbitMQ's tools do: an Erlang term without type tags."""
     if isinstance(value, dict):
-        pairs = [f"{{{json_text(name)},{_plain_term(item)}}}" for name, item in value.items()]
+        pairs = [
+            f"{{{json_text(name)},{_untagged_erlang_term(item)}}}" for name, item in value.items()
+        ]
         return f"[{','.join(pairs)}]"
     if isinstance(value, list):
-        return f"[{','.join(map(_plain_term, value))}]"
+        return f"[{','.join(map(_untagged_erlang_term, value))}]"
     return json_text(value)

@@ -32,7 +32,7 @@ def enabled_plugins() -> tuple[list[str], Path]:
         return [], file
 
 
-def _write(names: list[str]) -> None:
+def _save_enabled_plugins(names: list[str]) -> None:
     """Record the enabled plugins, unless the data directory does not exist yet.
 
     Skipping the record is harmless, because built-in plugins are always active.
@@ -55,32 +55,34 @@ def _require_known(plugins: tuple[str, ...]) -> list[str]:
 
 
 def _enable(call: Call, plugins: tuple[str, ...], every: bool, **_ignored: bool) -> Document:
-    return _change(call, [*enabled_plugins()[0], *(PLUGINS if every else _require_known(plugins))])
+    return _update_enabled_plugins(
+        call, [*enabled_plugins()[0], *(PLUGINS if every else _require_known(plugins))]
+    )
 
 
 def _disable(call: Call, plugins: tuple[str, ...], every: bool, **_ignored: bool) -> Document:
     kept = [name for name in enabled_plugins()[0] if not every and name not in plugins]
-    return _change(call, kept)
+    return _update_enabled_plugins(call, kept)
 
 
-def _set(call: Call, plugins: tuple[str, ...], **_ignored: bool) -> Document:
-    return _change(call, _require_known(plugins))
+def _set_plugins(call: Call, plugins: tuple[str, ...], **_ignored: bool) -> Document:
+    return _update_enabled_plugins(call, _require_known(plugins))
 
 
-def _change(call: Call, wanted: list[str]) -> Document:
+def _update_enabled_plugins(call: Call, wanted: list[str]) -> Document:
     """Record the new set of enabled plugins and describe the change."""
     before, after = enabled_plugins()[0], sorted(set(wanted))
     started = [name for name in after if name not in before]
     stopped = [name for name in before if name not in after]
     if started or stopped:
-        _write(after)
+        _save_enabled_plugins(after)
     lines = ["All plugins have been disabled."]
     if after:
-        lines = ["The following plugins have been configured:", *_indented(after)]
+        lines = ["The following plugins have been configured:", *_indent_lines(after)]
     lines.append(f"Applying plugin configuration to {call.node}...")
     for names, verb, done in ((started, "enabled", "started"), (stopped, "disabled", "stopped")):
         if names:
-            lines += [f"The following plugins have been {verb}:", *_indented(names)]
+            lines += [f"The following plugins have been {verb}:", *_indent_lines(names)]
             lines += ["", f"{done} {len(names)} plugins."]
     if not started and not stopped:
         lines.append("Plugin configuration unchanged.")
@@ -88,11 +90,11 @@ def _change(call: Call, wanted: list[str]) -> Document:
     return Document("\n".join(lines), value)
 
 
-def _indented(names: list[str]) -> list[str]:
+def _indent_lines(names: list[str]) -> list[str]:
     return [f"  {name}" for name in names]
 
 
-def _list(
+def _list_plugins(
     call: Call, pattern: str, enabled: bool, explicit: bool, minimal: bool, verbose: bool
 ) -> Document:
     marked = enabled_plugins()[0]
@@ -151,7 +153,7 @@ PLUGIN_COMMANDS: Final = (
         "list",
         "List the built-in plugins.",
         'Listing plugins with pattern "{pattern}" ...',
-        _list,
+        _list_plugins,
         click.Argument(["pattern"], default=".*"),
         click.Option(["-e", "--enabled"], is_flag=True, help="Ignored: all plugins are enabled."),
         click.Option(
@@ -182,7 +184,7 @@ PLUGIN_COMMANDS: Final = (
         "set",
         "Enable these plugins and disable all others.",
         "Enabling plugins on node {node}:\n{plugins}",
-        _set,
+        _set_plugins,
         *arguments("[plugins...]"),
         *MODE_OPTIONS,
     ),

@@ -48,14 +48,15 @@ APP_STOPPED_TEXT: Final = (
     "'rabbitmqctl start_app'."
 )
 UNKNOWN_VHOST_PREFIX: Final = "Virtual host '"
-# RabbitMQ has specific exit codes for an unknown user or virtual host, but the commands in
-# NO_CODE_FOR_USERS and NO_CODE_FOR_VHOSTS exit with EXIT_UNAVAILABLE instead.
+# Commands that exit with EXIT_UNAVAILABLE for an unknown user, instead of EXIT_NO_USER, as in
+# RabbitMQ.
 NO_CODE_FOR_USERS: Final = (
     *("clear_password", "clear_user_limits", "set_user_limits"),
     *("list_user_limits", "list_user_permissions", "list_user_topic_permissions"),
 )
-# Exit codes of these commands for an unknown queue or virtual host.
+# Maps a command name to its exit code when the queue or virtual host does not exist.
 NOT_FOUND_EXIT_CODES: Final = {"delete_queue": EXIT_USAGE, "purge_queue": EXIT_DATA}
+# Commands that exit with EXIT_UNAVAILABLE for an unknown virtual host, instead of EXIT_DATA.
 NO_CODE_FOR_VHOSTS: Final = ("set_permissions", "set_topic_permissions")
 
 
