@@ -19,8 +19,8 @@ from amqbroker.wire.tables import decode_table
 
 # The encoded name of the placement field in a queue definition.
 PLACEMENT_FIELD: Final = b"\x07mirrors"
-# Queue ids carry the controller's epoch above this many bits, so that controllers never assign the
-# same id.
+# A queue id is the controller's epoch shifted left by this many bits, plus a counter. Two
+# controllers therefore never assign the same id.
 EPOCH_BITS: Final = 32
 
 
@@ -35,7 +35,8 @@ class BrokerDefinitions(Definitions):
         self._broker = broker
 
     def apply(self, changes: list[Change]) -> None:
-        """Apply changes without emitting events, which the originating node has already done.
+        """Apply replicated definition changes. No events are emitted, because the originating node
+        has already emitted them.
 
         The journal writes can be deferred because the changes are already on disk as pending.
         """
@@ -77,7 +78,7 @@ class BrokerDefinitions(Definitions):
         self.gateway.awaits_first_snapshot = False
 
     def on_pending(self, changes: list[Change], is_snapshot: bool) -> None:
-        """Stop following the leaders that these pending changes replace."""
+        """Stop mirroring from any queue leader that the pending `changes` will replace."""
         mirrored = self.gateway.mirrored
         if is_snapshot:
             mirrored.forget_pending()
@@ -168,7 +169,11 @@ class BrokerHost(ClusterHost):
         self.gateway.new_leader.serve_ready_queues()
 
     def membership_interrupted(self) -> None:
-        """Mark all messages as redelivered, since other nodes may have nacked their publishes."""
+        """Mark all local messages as redelivered.
+
+        While this node was not a member, other nodes may have nacked the publishes of these
+        messages, and the publishers may have sent them again.
+        """
         for queue in self._broker.queues_by_id.values():
             if queue.role != REMOTE_LEADER:
                 for line in queue.lines():
@@ -180,8 +185,8 @@ class BrokerHost(ClusterHost):
     def resend_requests(self) -> None:
         """Resend all unanswered requests to the new controller.
 
-        If that is this node, first clean up after any nodes that failed along with the previous
-        controller.
+        If this node is the new controller, first delete the transient queues of nodes that failed
+        along with the previous controller.
         """
         if self.gateway.is_controller():
             leaders = {queue.leader: True for queue in self._broker.queues_by_id.values()}

@@ -1,13 +1,14 @@
 """Reports the state of local clients to the leaders of replicated queues.
 
-A new leader (new_leader.py) is told which consumers and messages the clients have, and which
-messages from an earlier leader they settle.
+A claim lists a client's consumer and unsettled messages on one queue. After a failover, each node
+sends its claims to the new leader (new_leader.py), along with the settlements of messages that an
+earlier leader delivered.
 
 A leader that hands a queue over stops accepting settlements, and reports the last position that it
 processed. Later settlements are held for the next leader.
 
-The same messages restore client state after a link reset (clients/reservations.py). This also
-covers unreplicated queues with message groups, whose term is 0.
+Claims and settlements also restore client state after a link reset (clients/reservations.py). In
+that case they are also sent for unreplicated queues with message groups, whose term is 0.
 """
 
 from __future__ import annotations
@@ -31,27 +32,35 @@ from amqbroker.sessions import remote_sessions
 from amqbroker.sessions.leader_changes import Claim, detach
 from amqbroker.sessions.remote_sessions import supports_claims, term_of
 
-# The first release that accepts claims on unreplicated queues.
+# The first release that accepts claims (reports of a client's unsettled messages) for unreplicated
+# queues.
 RESERVATIONS_SINCE: Final = 4
 
 
 @final
 class Claims:
-    """Sends the claims and settlements of local clients, and resends them when a leader changes."""
+    """Reports the consumers, unsettled messages and settlements of local clients to queue leaders.
+
+    The reports are resent when a queue's leader changes.
+    """
 
     def __init__(self, broker: Broker, nodes: Nodes, new_leader: NewLeader) -> None:
         self._broker = broker
         self._nodes = nodes
         self._new_leader = new_leader
-        # Unacknowledged settlements, by the leader that they were sent to.
-        self._unacked: dict[str, deque[Settlement]] = {}
-        # By queue id: the term of a resigning leader, and the settlements that it ignored.
-        self._ignored: dict[int, tuple[int, list[Settlement]]] = {}
+        # The settlements that no leader has acknowledged yet, keyed by the id of the destination
+        # node.
+        self._unacked_settlements: dict[str, deque[Settlement]] = {}
+        # Maps a queue id to the term of the queue's resigning leader and the settlements that this
+        # leader ignored.
+        self._ignored_settlements: dict[int, tuple[int, list[Settlement]]] = {}
         # The peers that have been sent all claims on their current link.
-        self._claims_sent: dict[str, bool] = {}
+        self._peers_with_all_claims: dict[str, bool] = {}
 
     def leader_accepts_claims(self, queue: Queue) -> bool:
-        """Return whether this queue's leader accepts claims on it."""
+        """Return whether the queue's leader lets clients reclaim their consumers and unsettled
+        messages.
+        """
         if queue.placement is not None:
             return True
         return supports_claims(queue) and not self._nodes.unsupported_reason(RESERVATIONS_SINCE)
@@ -63,8 +72,8 @@ class Claims:
         claimed = {
             (int(entry.queue_id), int(entry.index)) for each in claims for entry in each.deliveries
         }
-        for node, settlements in self._unacked.items():
-            self._unacked[node] = deque(
+        for node, settlements in self._unacked_settlements.items():
+            self._unacked_settlements[node] = deque(
                 [each for each in settlements if each.message_key() not in claimed]
             )
         self._new_leader.add_local_claims([each for each in claims if each.queue.leader == own_id])
@@ -79,28 +88,29 @@ class Claims:
             nodes.send(queue.leader, protocol.CLAIM, pack_claim(claim, term_of(queue)))
 
     def announce_complete(self, version: Version, *, is_awaited: bool) -> None:
-        """Resend outstanding settlements, then announce that the claims for `version` are complete.
+        """Resend outstanding settlements, then notify all peers that this node has sent all its
+        claims for definitions version `version`.
 
-        The announcement is urgent (`is_awaited`) only if this version changed the leader of a
-        queue.
+        `is_awaited` is true if that version changed the leader of a queue. Otherwise no leader is
+        waiting, and the notification is deferred to a later packet.
         """
-        for node, settlements in list(self._unacked.items()):
+        for node, settlements in list(self._unacked_settlements.items()):
             to_resend = [each for each in settlements if self._needs_resend(each, node)]
             for each in to_resend:
                 settlements.remove(each)
                 self._send_settlement(each)
-        for queue_id, (term, ignored) in list(self._ignored.items()):
+        for queue_id, (term, ignored) in list(self._ignored_settlements.items()):
             queue = self._broker.queues_by_id.get(queue_id)
             placement = None if queue is None else queue.placement
             if placement is None or placement.term > term:
-                del self._ignored[queue_id]
+                del self._ignored_settlements[queue_id]
                 for each in ignored:
                     self._send_settlement(each)
         packer = Packer()
         version.pack(packer)
         data = packer.take()
         for link in self._nodes.links.values():
-            if link.id not in self._claims_sent:
+            if link.id not in self._peers_with_all_claims:
                 continue
             if is_awaited:
                 link.send(protocol.CLAIMS_COMPLETE, data)
@@ -113,78 +123,87 @@ class Claims:
         """Mark the unacknowledged settlements for `node` as unsent, since they may not have
         arrived.
         """
-        self._claims_sent.pop(node, None)
-        for each in self._unacked.get(node, ()):
+        self._peers_with_all_claims.pop(node, None)
+        for each in self._unacked_settlements.get(node, ()):
             each.position = POSITION_MAX
 
     def link_established(self, node: str) -> None:
         """Resend the settlements that `node` has not acknowledged."""
-        self._claims_sent[node] = True
-        for each in self._unacked.pop(node, ()):
+        self._peers_with_all_claims[node] = True
+        for each in self._unacked_settlements.pop(node, ()):
             self._send_settlement(each)
 
     def acknowledge(self, node: str, position: i64) -> None:
-        """Drop the settlements that `node` has acknowledged, up to our `position`."""
-        settlements = self._unacked.get(node)
+        """Drop the settlements sent to `node` at or before journal `position`, which `node` has
+        acknowledged.
+        """
+        settlements = self._unacked_settlements.get(node)
         while settlements and settlements[0].position <= position:
             settlements.popleft()
 
     def record_settlement(
         self, client_id: int, number: int, entry: QueueEntry, outcome: int
     ) -> None:
-        """Record a client's settlement until it is acknowledged.
+        """Keep a client's settlement until the queue's leader acknowledges it.
 
-        It is sent here only if the current leader has no delivery tag for the message. Otherwise
-        the session has already sent it.
+        This method sends the settlement only if the current leader has no delivery tag for the
+        message. Otherwise the client's remote session has already sent the settlement.
         """
         queue = entry.line.queue
-        position = self._position_for(queue)
+        position = self._send_position_for(queue)
         settlement = Settlement(
             queue.id, client_id, number, outcome, entry.queue_id, entry.index, position
         )
         settlement.term = term_of(queue)
-        if queue.id in self._ignored:
-            self._ignored[queue.id][1].append(settlement)
+        if queue.id in self._ignored_settlements:
+            self._ignored_settlements[queue.id][1].append(settlement)
         elif entry.deliveries == 0:
             self._send_settlement(settlement)
         else:
-            self._unacked.setdefault(queue.leader, deque()).append(settlement)
+            self._unacked_settlements.setdefault(queue.leader, deque()).append(settlement)
 
     def stop_accepting_settlements(self, queue: Queue) -> None:
-        """Notify all peers that this node, which is resigning, ignores a queue's settlements."""
+        """Notify all peers that this node is resigning as the queue's leader and ignores further
+        settlements.
+        """
         for link in self._nodes.links.values():
             send_settlements_ignored(link, queue)
 
     def on_settlements_ignored(self, node: str, unpacker: Unpacker) -> None:
-        """Hold the settlements that a resigning leader ignored, for the next leader."""
+        """Collect the settlements that a resigning leader ignored, so that they can be resent to
+        the next leader.
+        """
         queue_id, last_processed = unpacker.number(), unpacker.number()
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else queue.placement
-        if placement is None or placement.leader != node or queue_id in self._ignored:
+        if placement is None or placement.leader != node or queue_id in self._ignored_settlements:
             return
         # Earlier releases do not send the term.
         if unpacker.has_more() and unpacker.number() < placement.term:
-            # The node leads the queue again in a later term, and everything has been resent to it.
+            # The notice is stale: `node` leads the queue again in a later term, and all settlements
+            # have been resent to it.
             return
         ignored: list[Settlement] = []
         remaining: deque[Settlement] = deque()
-        for each in self._unacked.get(node, ()):
+        for each in self._unacked_settlements.get(node, ()):
             if each.queue_id == queue_id and each.position > last_processed:
                 ignored.append(each)
             else:
                 remaining.append(each)
-        self._unacked[node] = remaining
-        self._ignored[queue_id] = (int(placement.term), ignored)
+        self._unacked_settlements[node] = remaining
+        self._ignored_settlements[queue_id] = (int(placement.term), ignored)
 
     def hold(self, settlement: Settlement) -> None:
         """Hold a settlement until the next leader of its queue is known."""
         settlement.position = POSITION_MAX
-        self._unacked.setdefault(self._nodes.own_id, deque()).append(settlement)
+        self._unacked_settlements.setdefault(self._nodes.own_id, deque()).append(settlement)
 
-    def _position_for(self, queue: Queue) -> i64:
-        """Return this turn's position if the queue's leader is reachable, or else POSITION_MAX.
+    def _send_position_for(self, queue: Queue) -> i64:
+        """Return the current journal position if the queue's leader is reachable, or else
+        POSITION_MAX.
 
-        A leader that has restarted is only a mirror, and counts as unreachable.
+        A leader that has restarted is treated as unreachable, because a restart demotes it to a
+        mirror.
         """
         placement = queue.placement
         incarnation = self._nodes.incarnation_of(queue.leader)
@@ -219,8 +238,8 @@ class Claims:
         if placement is not None and placement.term < settlement.term:
             self.hold(settlement)
             return
-        settlement.position = self._position_for(queue)
+        settlement.position = self._send_position_for(queue)
         if settlement.position != POSITION_MAX:
             settlement.term = term_of(queue)
             self._nodes.send(leader, protocol.SETTLE, settlement.pack(settlement.term))
-        self._unacked.setdefault(leader, deque()).append(settlement)
+        self._unacked_settlements.setdefault(leader, deque()).append(settlement)

@@ -1,8 +1,9 @@
 """The I/O-free core of a cluster node: handshakes, register updates and message dispatch.
 
-The I/O layer opens the links and passes incoming bytes to `received`. It also reads the register
-when the election asks for that, and writes the election's proposals. The node calls `end_turn`
-after each turn, and each peer then gets that turn's messages in one packet (links/packets.py).
+The I/O layer opens the links and passes incoming bytes to `received`. On behalf of the election,
+the I/O layer also reads and writes the register (the membership record in ZooKeeper). The node
+calls `end_turn` after each turn, and each peer then gets that turn's messages in one packet
+(links/packets.py).
 """
 
 from __future__ import annotations
@@ -30,7 +31,8 @@ from amqbroker.store.journal import Journal
 PROTOCOL: Final = 1
 # The maximum interval between packets on a link.
 HEARTBEAT_S: Final = 0.5
-# The name of the node-local record that holds the latest known register.
+# The name of the on-disk record in which this node saves its latest copy of the membership
+# register.
 REGISTER_RECORD: Final = "cluster.register"
 REMOVED_MESSAGE: Final = (
     "this node was removed from the cluster by `amqbroker ctl forget_cluster_node`, or another "
@@ -41,7 +43,8 @@ REMOVED_MESSAGE: Final = (
 CLOCK_WARNING_S: Final = 5.0
 # The first release that answers TIME_REQUEST.
 TIME_REQUESTS_SINCE: Final = 4
-# The membership message types above DELETE_REQUEST. All lower types are also handled here.
+# The membership message types whose values are greater than DELETE_REQUEST. `Cluster` handles these
+# types and all types below DELETE_REQUEST.
 MEMBERSHIP_KINDS: Final = (
     protocol.UNREACHABLE_MEMBERS,
     protocol.REGISTER,
@@ -71,31 +74,32 @@ class Cluster:
         # The reason why this node was refused by the cluster, or an empty string.
         self.refusal = ""
         # The reasons for which this node has refused peers, by peer id.
-        self._refused: dict[str, str] = {}
+        self._refusal_reasons: dict[str, str] = {}
         # Whether this node has just founded the cluster from its own data.
         self.has_founded = False
         self._definitions = definitions
         self._journal = journal
         self._host = host
         # The members that this node last reported as unreachable.
-        self._unreachable: frozenset[str] = frozenset()
-        self._clock = ClockComparison()
+        self._unreachable_members: frozenset[str] = frozenset()
+        self._clock_comparison = ClockComparison()
 
     def is_empty(self) -> bool:
         """Return whether this node has no definitions."""
         return not self._definitions.all()
 
-    # The register.
+    # The membership register.
 
     def register_read(self, register: Register, now: float) -> None:
-        """Process a register that was just read from the coordinator."""
+        """Process the membership register that was just read from the coordinator (ZooKeeper)."""
         before = self.election.register
         self.election.on_register_read(register, now)
         self._apply_register(before)
 
     def _on_register(self, unpacker: Unpacker, now: float) -> None:
-        """Process a register relayed by a peer. It is ignored until this node has read the register
-        itself.
+        """Process a copy of the membership register that a peer relayed.
+
+        Relayed copies are ignored until this node has read the register from the coordinator.
         """
         version = unpacker.number()
         try:
@@ -113,7 +117,9 @@ class Cluster:
             self._apply_register(before)
 
     def _apply_register(self, before: Register | None) -> None:
-        """React to changes between `before` and the newest known register."""
+        """Apply the membership and controller changes between register `before` and the newest
+        known register.
+        """
         register = self.election.register
         assert register is not None
         if before is None or before.count < register.count:
@@ -185,8 +191,8 @@ class Cluster:
         self._host.link_lost(member_id)
 
     def set_socket_full(self, member_id: str, is_full: bool) -> None:
-        """Record whether the socket to a peer is full. While it is, output stays buffered in the
-        link.
+        """Record whether the socket to a peer is full. Output for a full socket stays buffered in
+        the link.
         """
         link = self.links.get(member_id)
         if link is not None:
@@ -210,9 +216,9 @@ class Cluster:
             self.link_closed(member_id, now)
             return
         link.last_received_at = now
-        if member_id not in self._refused:
-            # Traffic from a refused member does not count as a sign of life, so that it gets
-            # removed.
+        if member_id not in self._refusal_reasons:
+            # Ignore traffic from a refused member for failure detection, so that the member times
+            # out and is removed.
             self.election.record_contact(member_id, now)
         for packet in link.reader.receive(data):
             self._process_packet(link, packet, now)
@@ -225,8 +231,8 @@ class Cluster:
                 self._dispatch(link, kind, Unpacker(body), now)
             elif link.handshake_done:
                 self._host.received(link.id, kind, body)
-        # Process acknowledgements last. A mirror that stops following reports it in the same packet
-        # that acknowledges the changes it ignored.
+        # Process acknowledgements last. A single packet can both acknowledge changes and report
+        # that the mirror ignored them, and the report must be handled first.
         link.record_acks(packet)
         if packet.messages:
             link.record_processed(packet, self._journal.barrier_position(), is_awaited=is_awaited)
@@ -255,7 +261,7 @@ class Cluster:
             wall_ms = round(self._host.wall_time() * 1000)
             link.send(protocol.TIME_REPLY, pack_integers(unpacker.number(), wall_ms))
         elif kind == protocol.TIME_REPLY and link.id == self.nodes.followed_controller:
-            self._on_time(unpacker)
+            self._on_time_reply(unpacker)
         elif kind == protocol.CONTROLLER_STALLED and link.id == self.nodes.followed_controller:
             self.election.controller_is_stuck = True
 
@@ -285,7 +291,7 @@ class Cluster:
 
     def _send_unreachable(self, link: Link) -> None:
         packer = Packer()
-        for member_id in sorted(self._unreachable):
+        for member_id in sorted(self._unreachable_members):
             packer.text(member_id)
         link.send(protocol.UNREACHABLE_MEMBERS, packer.take())
 
@@ -320,7 +326,7 @@ class Cluster:
         if reason:
             self._refuse(link, reason)
             return
-        if self._refused.pop(link.id, ""):
+        if self._refusal_reasons.pop(link.id, ""):
             self.election.record_contact(link.id, now)
         if epoch > self.nodes.epoch:
             self.election.request_read()
@@ -366,8 +372,10 @@ class Cluster:
         return ""
 
     def _release_refusal_reason(self, name: str, version: str) -> str:
-        """Return a refusal reason if a peer's release does not support all definitions, or else an
-        empty string.
+        """Return the reason to refuse a peer whose release does not support all current
+        definitions.
+
+        Return an empty string if the peer is acceptable or this node is not the controller.
         """
         release = release_of(version)
         if not self.nodes.is_controller or release >= release_of(self.version):
@@ -385,22 +393,22 @@ class Cluster:
         packer = Packer()
         packer.text(reason)
         link.send(protocol.REFUSED, packer.take())
-        if self._refused.get(link.id) != reason:
+        if self._refusal_reasons.get(link.id) != reason:
             # Log each reason only once, because the peer keeps retrying.
-            self._refused[link.id] = reason
+            self._refusal_reasons[link.id] = reason
             self._host.log(30, f"another node was refused: {reason}")
 
     def _adopt_time(self, name: str, version: str, wall_s: float) -> None:
-        """Adopt the wall-clock time in the controller's HELLO, which all nodes use for message
-        expiry.
+        """Adopt the wall-clock time in the controller's HELLO. All nodes use the controller's time
+        for message expiry.
 
-        A time slightly in the past may only mean that the HELLO was delayed, so it is left for a
-        time request to check.
+        If that time is slightly behind the local clock, the HELLO may just have been delayed. The
+        clock is then left unchanged until a TIME_REQUEST measures the offset.
         """
         offset_s = wall_s - self._host.wall_time()
         supports_time_requests = release_of(version) >= TIME_REQUESTS_SINCE
         if supports_time_requests:
-            self._clock.restart()
+            self._clock_comparison.restart()
         if not supports_time_requests or not -FAILURE_TIMEOUT_S <= offset_s <= 0:
             self._host.set_wall_time(wall_s)
         if abs(offset_s) > CLOCK_WARNING_S:
@@ -414,16 +422,16 @@ class Cluster:
 
     def _request_time(self) -> None:
         link = self.nodes.link_to(self.nodes.followed_controller)
-        if link is not None and self._clock.is_due():
+        if link is not None and self._clock_comparison.is_due():
             link.send(
                 protocol.TIME_REQUEST,
-                pack_integers(self._clock.start_request(self._host.wall_time())),
+                pack_integers(self._clock_comparison.start_request(self._host.wall_time())),
             )
 
-    def _on_time(self, unpacker: Unpacker) -> None:
+    def _on_time_reply(self, unpacker: Unpacker) -> None:
         number, controller_s = unpacker.number(), unpacker.number() / 1000
         own_s = self._host.wall_time()
-        correction_s = self._clock.correction_s(number, controller_s, own_s)
+        correction_s = self._clock_comparison.correction_s(number, controller_s, own_s)
         if correction_s != 0:
             self._host.set_wall_time(own_s + correction_s)
 
@@ -435,8 +443,8 @@ class Cluster:
         self.election.tick(now, self.commits.admissible_nodes())
         self._request_time()
         unreachable = self.election.unreachable_members(now)
-        if unreachable != self._unreachable:
-            self._unreachable = unreachable
+        if unreachable != self._unreachable_members:
+            self._unreachable_members = unreachable
             for link in self.links.values():
                 self._send_unreachable(link)
         for link in self.links.values():
@@ -453,10 +461,10 @@ class Cluster:
             link.advance_acks(self._journal.synced_position, own)
 
     def done_position(self) -> i64:
-        """Return the position up to which our turns are done.
+        """Return the journal position up to which this node's turns are done.
 
-        A turn is done when all required disks have stored it and all members have applied its
-        definition changes.
+        A turn is done when all required disks have stored its writes and all members have applied
+        its definition changes.
         """
         position = min_position(self._journal.synced_position, self._host.confirmed_up_to())
         return min_position(position, self.commits.applied_up_to())
@@ -473,7 +481,8 @@ class Cluster:
                 has_content = has_content or link.writer.size() > 0
                 packets.append((link.id, link.take_packet(position, now)))
         if has_content or self._journal.awaits_turn:
-            # Later output needs a position distinct from that of these packets.
+            # Advance the journal position, so that an acknowledgement of these packets does not
+            # cover later output.
             self._journal.advance_position()
         return packets
 
@@ -490,5 +499,7 @@ def _member_number(register: Register, member_id: str) -> int:
 
 
 def saved_register(records: dict[str, bytes]) -> Register | None:
-    """Return the register saved on disk, or None if this node has never been in a cluster."""
+    """Return the membership register saved on disk, or None if this node has never been in a
+    cluster.
+    """
     return decode(records[REGISTER_RECORD], 0) if REGISTER_RECORD in records else None

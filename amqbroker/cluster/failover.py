@@ -36,7 +36,9 @@ from amqbroker.sessions import leader_changes
 
 @final
 class Failover:
-    """Changes this node's role in each replicated queue as placements change."""
+    """Switches this node between leader, mirror and non-replica for each replicated queue, as the
+    controller reassigns replicas.
+    """
 
     def __init__(
         self,
@@ -50,23 +52,24 @@ class Failover:
     ) -> None:
         self._broker = broker
         self._nodes = nodes
-        self._led = led
-        self._mirrored = mirrored
+        self._queue_leaders = led
+        self._mirrored_queues = mirrored
         self._forwarding = forwarding
         self._new_leader = new_leader
         self._claims = claims
-        # The queues that have entered a new term since the last batch of definitions was applied.
-        self._moved: dict[int, Queue] = {}
+        # The queues that have started a new leader term since the last batch of definitions was
+        # applied, by id.
+        self._queues_in_new_term: dict[int, Queue] = {}
         # Whether a replicated queue has been deleted since the last tick.
-        self._has_deleted = False
+        self._queue_was_deleted = False
 
     # Placement changes.
 
     def apply_placement(self, queue: Queue, leader: str, placement: Placement | None) -> None:
-        """Apply a placement that the controller has decided."""
+        """Apply the controller's choice of leader and replicas for a queue."""
         before = queue.placement
         if placement is None:
-            # The queue is not replicated, so only its node can have changed.
+            # The queue is not replicated, so only the node that hosts it can have changed.
             queue.leader = leader
             return
         if before is not None and before.version >= placement.version:
@@ -75,42 +78,44 @@ class Failover:
         is_new_term = before is not None and placement.term > before.term
         queue.placement = placement
         queue.leader = placement.leader
-        self._persist(queue)
-        led = self._led.queues.get(queue.id)
+        self._persist_definition(queue)
+        led = self._queue_leaders.queues.get(queue.id)
         if before is None:
             self._apply_first_placement(queue, placement)
         elif is_new_term:
-            self._moved[queue.id] = queue
+            self._queues_in_new_term[queue.id] = queue
             if led is not None:
                 self._stop_leading(queue)
             for settlement in self._new_leader.abandon(queue.id, placement.term):
                 self._claims.hold(settlement)
-            if self.is_leader(placement) and not self._mirrored.has_lost_replica(queue):
-                self._led.lead(queue, placement)
+            if self.is_leader(placement) and not self._mirrored_queues.has_lost_replica(queue):
+                self._queue_leaders.lead(queue, placement)
                 is_forced = self._nodes.own_id not in before.in_sync
                 self._new_leader.begin(queue, placement.term, is_forced=is_forced)
         elif led is not None:
             led.update_placement(placement)
         if queue.role == REMOTE_LEADER:
             if not self._has_replica(placement):
-                self._clear(queue)
+                self._clear_replica(queue)
             else:
                 for line in queue.lines():
                     attach(line, queue.replicator)
-        self._mirrored.placement_changed(queue, is_new_term=is_new_term)
+        self._mirrored_queues.placement_changed(queue, is_new_term=is_new_term)
 
     def definitions_applied(self, version: Version) -> None:
-        """Send publishes and claims to the new leaders, after all definitions up to `version` are
-        applied.
+        """Send buffered publishes and client state to each new queue leader, now that all
+        definitions up to `version` are applied.
         """
-        moved, self._moved = self._moved, {}
+        moved, self._queues_in_new_term = self._queues_in_new_term, {}
         if moved:
             self._forwarding.leaders_changed(moved)
             self._claims.claim(leader_changes.collect_claims(self._broker, moved, is_failover=True))
         self._claims.announce_complete(version, is_awaited=bool(moved))
 
     def link_established(self, node: str) -> None:
-        """Resend the claims on queues led by `node`, after its link is restored."""
+        """Report local clients' consumers and unsettled messages to `node` again, after the link to
+        it is restored.
+        """
         queues = {
             int(queue.id): queue
             for queue in self._broker.queues_by_id.values()
@@ -123,22 +128,24 @@ class Failover:
 
     def tick(self) -> None:
         """Cancel the consumers that were waiting for the leader of a deleted queue."""
-        if self._has_deleted:
-            self._has_deleted = False
+        if self._queue_was_deleted:
+            self._queue_was_deleted = False
             leader_changes.cancel_detached(self._broker)
 
     # This node's role.
 
     def is_leader(self, placement: Placement) -> bool:
-        """Return whether the placement names this incarnation of the node as the leader."""
+        """Return whether the placement names this node as the leader, and this node has not
+        restarted since.
+        """
         return (
             placement.leader == self._nodes.own_id
             and placement.incarnation == self._nodes.election.incarnation
         )
 
     def _has_replica(self, placement: Placement) -> bool:
-        """Return whether this node is assigned a replica, or has inherited that of an absent
-        node.
+        """Return whether this node is assigned a replica, or has inherited the data of an absent
+        node that is assigned a replica.
         """
         nodes = self._nodes
         return nodes.own_id in placement.replicas or any(
@@ -155,7 +162,7 @@ class Failover:
         queue.role = REMOTE_LEADER
         self._convert_to_mirror(queue)
         if not self._has_replica(queue.placement):
-            self._clear(queue)
+            self._clear_replica(queue)
 
     def _convert_to_mirror(self, queue: Queue) -> None:
         """Turn the queue's recovered messages into a mirror's replica."""
@@ -171,25 +178,25 @@ class Failover:
             return
         queue.role = LEADER if self.is_leader(placement) else REMOTE_LEADER
         if queue.role == LEADER:
-            self._led.lead(queue, placement)
+            self._queue_leaders.lead(queue, placement)
         elif self._nodes.own_id in placement.replicas:
             for line in queue.lines():
                 attach(line, None)
-        self._mirrored.placement_changed(queue, is_new_term=True)
+        self._mirrored_queues.placement_changed(queue, is_new_term=True)
 
     def queue_deleted(self, queue: Queue) -> None:
-        """Forget a deleted queue."""
-        self._mirrored.forget(queue.id)
+        """Stop leading or mirroring a deleted queue."""
+        self._mirrored_queues.forget(queue.id)
         if queue.placement is None:
             return
-        self._has_deleted = True
-        self._led.stop_leading(queue.id)
+        self._queue_was_deleted = True
+        self._queue_leaders.stop_leading(queue.id)
         self._new_leader.abandon(queue.id, NO_TERM)
         if queue.role == REMOTE_LEADER:
-            self._clear(queue)
+            self._clear_replica(queue)
         queue.replicator = None
 
-    def _persist(self, queue: Queue) -> None:
+    def _persist_definition(self, queue: Queue) -> None:
         assert queue.vhost is not None, queue.name
         key = definitions.queue_key(queue.vhost.name, queue.name)
         self._broker.journal.define(key, definitions.queue_value(queue))
@@ -197,7 +204,8 @@ class Failover:
     def _apply_first_placement(self, queue: Queue, placement: Placement) -> None:
         """Apply the first placement of a previously unreplicated queue.
 
-        Either its node continues as the leader, or a node that inherited its messages takes over.
+        The leader is either the node that already hosts the queue, or a node that inherited the
+        host's data.
         """
         if queue.role == SOLE_REPLICA:
             held = self._held_entries(queue)
@@ -207,16 +215,17 @@ class Failover:
                 )
             if self.is_leader(placement):
                 queue.role = LEADER
-                self._led.lead(queue, placement)
+                self._queue_leaders.lead(queue, placement)
             else:
-                # The placement was decided before this node restarted. Wait for a new term.
+                # The placement was decided before this node restarted, so this node may not lead.
+                # Wait for the controller to appoint a leader.
                 queue.role = REMOTE_LEADER
                 self._forwarding.stop_accepting(queue)
                 self._step_down(queue)
         elif self._has_replica(placement):
             self._convert_to_mirror(queue)
             if self.is_leader(placement):
-                self._led.lead(queue, placement)
+                self._queue_leaders.lead(queue, placement)
                 self._new_leader.begin(queue, placement.term, is_forced=True)
 
     def _held_entries(self, queue: Queue) -> list[QueueEntry]:
@@ -240,11 +249,11 @@ class Failover:
         assert placement is not None, queue.name
         queue.role = REMOTE_LEADER
         queue.replicator = None
-        self._led.stop_leading(queue.id)
+        self._queue_leaders.stop_leading(queue.id)
         self._forwarding.stop_accepting(queue)
         if not self.is_leader(placement):
-            # Skipped if this node leads the next term too, because peers would apply the notice to
-            # that term.
+            # Do not send this notice if this node also leads the next term, because peers would
+            # apply the notice to the new term.
             self._claims.stop_accepting_settlements(queue)
         if was_serving:
             self._step_down(queue)
@@ -259,13 +268,13 @@ class Failover:
             )
 
     def stop_serving(self, queue: Queue) -> None:
-        """Stop serving a queue, but keep replicating it to its mirrors."""
+        """Stop serving a queue's clients, but keep replicating the queue to its mirrors."""
         queue.role = REMOTE_LEADER
         self._forwarding.stop_accepting(queue)
         self._claims.stop_accepting_settlements(queue)
         self._step_down(queue)
 
-    def _clear(self, queue: Queue) -> None:
+    def _clear_replica(self, queue: Queue) -> None:
         """Drop all messages of a queue that should have no replica on this node."""
         for line in queue.lines():
             if line.log is not None and isinstance(line.log.observer, Replica):

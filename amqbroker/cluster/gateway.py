@@ -41,8 +41,8 @@ from amqbroker.sessions.commit_checks import CHECKS_SINCE
 
 @final
 class ControlMessage:
-    """An event for the I/O layer: a control request or response from a peer, or the loss of its
-    link.
+    """An event for the I/O layer: a peer's control request or response, or the loss of the link to
+    a peer.
     """
 
     def __init__(self, node: str, kind: int, body: bytes) -> None:
@@ -58,8 +58,9 @@ class ClusterGateway(ClusterApi):
     def __init__(
         self, broker: Broker, cluster: Cluster, numbers: dict[int, dict[int, int]]
     ) -> None:
-        """Create the components. `numbers` holds the last publish numbers, by queue id and
-        source.
+        """Create the cluster components.
+
+        `numbers` maps each queue id to the last publish number received from each publishing node.
         """
         nodes = cluster.nodes
         super().__init__(nodes.own_id)
@@ -97,11 +98,11 @@ class ClusterGateway(ClusterApi):
             broker, nodes, self.led, self.placements, self.leader_counts, self.failover
         )
         self._reports = ReplicationReports(broker, nodes, self.led)
-        # Whether an administrator is draining this node, so that it should lead no queues.
+        # Whether an administrator is draining this node. A draining node should lead no queues.
         self.is_draining = False
         # True while a snapshot of the definitions is being applied.
         self.is_applying_snapshot = False
-        # True until the first snapshot has been applied.
+        # True until this node has applied its first snapshot of the definitions.
         self.awaits_first_snapshot = True
         self._position_advanced = False
         self._control_messages: list[ControlMessage] = []
@@ -111,7 +112,8 @@ class ClusterGateway(ClusterApi):
 
     def received(self, node: str, kind: int, body: bytes) -> None:
         """Dispatch a message from another node. Raises PacketError."""
-        # Test the types that occur once per client message first.
+        # Check first for the message types that are sent once per client message, because they are
+        # the most frequent.
         if kind == protocol.PUBLISH:
             self.forwarding.on_publish(node, body)
         elif kind == protocol.APPEND:
@@ -188,8 +190,8 @@ class ClusterGateway(ClusterApi):
         return self.nodes.name_of(node)
 
     def is_link_full(self, node: str) -> bool:
-        """Return whether so many bytes are in flight to `node` that publishers to its queues must
-        pause.
+        """Return whether the bytes in flight to `node` exceed the limit at which publishers are
+        paused.
         """
         link = self.nodes.links.get(node)
         return link is not None and link.is_full()
@@ -201,14 +203,16 @@ class ClusterGateway(ClusterApi):
         return self.uncommitted.was_abandoned(position)
 
     def retry_waiting(self) -> None:
-        """Retry all commands that wait for another node, after a node became reachable or left."""
+        """Retry all commands that are waiting for another node. Called when a node becomes
+        reachable or leaves.
+        """
         remote_sessions.retry_waiting(self._broker)
 
     # Queues.
 
     def place(self, client_node: str, queue: Queue) -> None:
-        """Choose the leader and replicas of a new queue. A transient queue is led by its client's
-        node.
+        """Choose the leader and replicas of a new queue. A transient queue is led by the declaring
+        client's node.
         """
         queue.leader = client_node
         if queue.durable:
@@ -223,12 +227,13 @@ class ClusterGateway(ClusterApi):
             and placement is not None
             and self.node_id in placement.in_sync
         ):
-            # This node either lost the queue or never received its first messages.
+            # The snapshot lists this node as in sync, but this node either lost the queue or never
+            # received the queue's first messages.
             self.mirrored.mark_replica_lost(queue)
         if not queue.durable and queue.leader == self.node_id:
-            # Delete the queue if it belonged to this node's previous process and the controller of
-            # that time failed too, or if its owner disconnected before the declaration was
-            # committed.
+            # Delete a transient queue that has been orphaned. Either the queue belonged to this
+            # node's previous process and no controller cleaned it up, or its owner disconnected
+            # before the declaration was committed.
             is_stale = self.is_applying_snapshot and self.awaits_first_snapshot
             if is_stale or (queue.owner != 0 and queue.owner not in self._broker.clients):
                 self.deletions.request(queue)
@@ -236,7 +241,7 @@ class ClusterGateway(ClusterApi):
         self.failover.queue_created(queue)
 
     def queue_deleted(self, queue: Queue) -> None:
-        """Forget a deleted queue."""
+        """Remove a deleted queue from all cluster components."""
         self._broker.queues_by_id.pop(queue.id, None)
         self.leader_counts.leader_changed(queue.leader, "")
         self.forwarding.forget(queue)
@@ -244,11 +249,13 @@ class ClusterGateway(ClusterApi):
         self.failover.queue_deleted(queue)
 
     def decided_settings(self, queue: Queue) -> Settings:
-        """Return a queue's newest settings, even if they are not applied yet. Controller only."""
+        """Return a queue's newest settings, even if they are not applied yet. Called only on the
+        controller.
+        """
         return self.placements.decided_settings(queue)
 
     def change_settings(self, queue: Queue, settings: Settings) -> None:
-        """Replicate new settings for a queue to all nodes. Controller only."""
+        """Replicate new settings for a queue to all nodes. Called only on the controller."""
         self.placements.change_settings(queue, settings)
 
     def place_queue(self, queue: Queue, leader: str, placement: Placement | None) -> None:
@@ -262,7 +269,7 @@ class ClusterGateway(ClusterApi):
             self.leader_counts.leader_changed(before, queue.leader)
 
     def rules_changed(self, queue: Queue) -> None:
-        """Re-evaluate a queue's replication after its policies changed."""
+        """Re-evaluate a queue's replication after a policy change."""
         self.placements.rules_changed(queue)
         led = self.led.queues.get(queue.id)
         if led is not None:
@@ -273,7 +280,7 @@ class ClusterGateway(ClusterApi):
         return self.forwarding.can_have_leader(queue)
 
     def await_mirrors(self, queue: Queue) -> None:
-        """Hold back this turn's position until the queue's mirrors have stored everything sent to
+        """Delay this turn's replies until the queue's mirrors have stored everything sent to
         them.
         """
         led = self.led.queues.get(queue.id)
@@ -303,24 +310,25 @@ class ClusterGateway(ClusterApi):
         return self.forwarding.publish(queue, message, None, 0)
 
     def is_behind(self) -> bool:
-        """Return whether so many forwarded publishes are unacknowledged that publishers must
-        pause.
+        """Return whether the unacknowledged forwarded publishes exceed the limit at which
+        publishers are paused.
         """
         return self.forwarding.is_buffer_full()
 
     def settled(self, client_id: int, number: int, entry: QueueEntry, outcome: int) -> None:
-        """Record that a local client settled a message that a remote leader delivered."""
+        """Record a local client's settlement of a message from a queue with a remote leader."""
         self.claims.record_settlement(client_id, number, entry, outcome)
 
     def needs_capacity_grant(self, queue: Queue) -> bool:
-        """Return whether dead letters for this queue must wait for a capacity check by its
-        leader.
+        """Return whether the queue's leader must confirm free capacity before dead letters are sent
+        to the queue.
         """
         return self.capacity_checks.applies_to(queue)
 
     def capacity_for(self, queue: Queue, messages: list[Message]) -> int:
-        """Return how many of these dead letters may be sent now. If none, start a check with the
-        leader.
+        """Return how many of the dead letters in `messages` may be sent to `queue` now.
+
+        If no batch is approved, return 0 and, when possible, ask the queue's leader to approve one.
         """
         return self.capacity_checks.sendable_count(queue, messages)
 
@@ -339,8 +347,10 @@ class ClusterGateway(ClusterApi):
         self.sessions.revoke_entries(node, client_id, number, entries)
 
     def delay_session(self, node: str, client_id: int, delay_ms: int) -> None:
-        """Tell a proxy how long its client's next command has waited here, or 0 if none is
-        waiting.
+        """Notify a client's proxy on `node` how long the client's next command has been waiting on
+        this node.
+
+        `delay_ms` is 0 if no command is waiting.
         """
         if not self.nodes.unsupported_reason(CHECKS_SINCE):
             packer = Packer()
@@ -383,7 +393,9 @@ class ClusterGateway(ClusterApi):
         return [link.id for link in self.nodes.links.values() if link.handshake_done]
 
     def send_control(self, node: str, kind: int, body: bytes) -> bool:
-        """Send a control message for the I/O layer. Return False if there is no link to `node`."""
+        """Send a control message to `node` on behalf of the I/O layer. Return False if there is no
+        link.
+        """
         link = self.nodes.links.get(node)
         if link is None:
             return False
@@ -409,12 +421,13 @@ class ClusterGateway(ClusterApi):
             # A peer may have closed a session without any other event that would trigger a retry.
             self.retry_waiting()
         if self.acked_position == POSITION_MAX:
-            # A command may have been sent back for a retry after all nodes had already applied the
-            # last change.
+            # Retry the commands that another node bounced back. If a command was bounced after the
+            # last change was acknowledged, no further acknowledgement will trigger its retry.
             remote_sessions.retry_bounced(self._broker)
         if self._broker.awaiting_journal:
-            # A command is sent back only at the next position, so that two nodes cannot bounce it
-            # in a tight loop. Advance the position here in case nothing else is written.
+            # A command is bounced back to its sender only at the next journal position, so that two
+            # nodes cannot exchange it in a tight loop. Advance the position here in case nothing
+            # else is written.
             self.cluster.commits.replicate_changes()
             self._broker.journal.advance_position()
             self._position_advanced = True
@@ -442,8 +455,8 @@ class ClusterGateway(ClusterApi):
         self.sessions.end_turn()
         self.led.end_turn()
         self.cluster.end_turn(self._broker.now)
-        # Lower the limit now, because the local disk may store this turn before the links are next
-        # checked.
+        # Lower `acked_position` now. Otherwise the local disk could store this turn, and release
+        # its confirms, before the peers' acknowledgements are next checked.
         self.acked_position = min(self.acked_position, self._acked_up_to())
 
     def progress(self) -> bool:
@@ -457,7 +470,9 @@ class ClusterGateway(ClusterApi):
         return position_advanced or self.acked_position > before
 
     def _acked_up_to(self) -> i64:
-        """Return the position up to which this node is not waiting for any peer."""
+        """Return the journal position up to which all required acknowledgements from peers have
+        arrived.
+        """
         position = min_position(POSITION_MAX, self.led.confirmed_up_to())
         position = min_position(position, self.forwarding.acked_up_to())
         position = min_position(position, self.deletions.completed_up_to())
@@ -499,5 +514,5 @@ class ClusterGateway(ClusterApi):
         self.sessions.link_lost(node)
         self.statuses.update(node, None)
         self._control_messages.append(ControlMessage(node, protocol.LINK_LOST, b""))
-        # There may be a new controller by now.
+        # Retry waiting commands, because another node may have become the controller.
         self.retry_waiting()

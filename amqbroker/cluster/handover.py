@@ -31,9 +31,10 @@ RESEND_INTERVAL_S: Final = 0.5
 
 @final
 class Handover:
-    """A handover in progress from node `old_leader` to node `leader`.
+    """A leadership transfer in progress from node `old_leader` to node `leader`.
 
-    The request is repeated because the old leader may miss it or have an outdated placement.
+    The controller repeats its RESIGN request, because the old leader may miss the request or have
+    an outdated placement.
     """
 
     __slots__ = ("leader", "old_leader", "queue", "requested_at")
@@ -47,7 +48,9 @@ class Handover:
 
 @final
 class Resignation:
-    """A queue that this node still leads but has stopped serving."""
+    """The old leader's record of a handover: this node still leads the queue but has stopped
+    serving clients.
+    """
 
     def __init__(self, queue: Queue, placement: Placement) -> None:
         self.queue = queue
@@ -58,7 +61,9 @@ class Resignation:
 
 @final
 class Handovers:
-    """Runs the controller's and the leader's side of handovers."""
+    """Runs planned transfers of queue leadership, both on the controller and on the resigning
+    leader.
+    """
 
     def __init__(
         self,
@@ -71,9 +76,9 @@ class Handovers:
     ) -> None:
         self._broker = broker
         self._nodes = nodes
-        self._led = led
+        self._queue_leaders = led
         self._placements = placements
-        self._loads = loads
+        self._leader_counts = loads
         self._failover = failover
         # The handovers that this controller has started, by queue id.
         self._handovers: dict[int, Handover] = {}
@@ -114,7 +119,9 @@ class Handovers:
         return moved
 
     def move(self, queue: Queue, leader: str) -> None:
-        """Start handing a queue over to `leader`, which must be in sync."""
+        """Start transferring a queue's leadership to node `leader`, which must have an in-sync
+        replica.
+        """
         placement = self._placements.latest(queue)
         if placement is None or leader not in placement.in_sync or queue.id in self._handovers:
             return
@@ -144,9 +151,9 @@ class Handovers:
         """Appoint the next leader of a queue whose leader has resigned."""
         if self._nodes.is_controller:
             queue_id = unpacker.number()
-            self._choose_next(node, queue_id, unpacker.number())
+            self._appoint_next_leader(node, queue_id, unpacker.number())
 
-    def _choose_next(self, node: str, queue_id: i64, version: i64) -> None:
+    def _appoint_next_leader(self, node: str, queue_id: i64, version: i64) -> None:
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else self._placements.latest(queue)
         if queue is None or placement is None or placement.version != version:
@@ -158,7 +165,7 @@ class Handovers:
         handover = self._handovers.pop(queue_id, None)
         successor = "" if handover is None else handover.leader
         if successor not in eligible:
-            loads = self._loads.of(self._nodes.members())
+            loads = self._leader_counts.of(self._nodes.members())
             successor = self._placements.next_leader(eligible, node, loads)
         self._placements.propose(
             queue,
@@ -185,7 +192,7 @@ class Handovers:
         ):
             return
         self._failover.stop_serving(queue)
-        self._led.queues[queue.id].flush_for_handover()
+        self._queue_leaders.queues[queue.id].flush_for_handover()
         self._resignations[queue.id] = Resignation(queue, placement)
 
     def tick(self, now: float) -> None:
@@ -196,7 +203,7 @@ class Handovers:
             self._request_resignation(handover, now)
         for queue_id, resignation in list(self._resignations.items()):
             placement = resignation.queue.placement
-            led = self._led.queues.get(queue_id)
+            led = self._queue_leaders.queues.get(queue_id)
             if led is None or placement is None or placement.version != resignation.version:
                 del self._resignations[queue_id]
                 if led is not None and led.placement.term == resignation.term:
@@ -210,7 +217,7 @@ class Handovers:
 
     def _send_resigned(self, queue_id: i64, version: i64) -> None:
         if self._nodes.is_controller:
-            self._choose_next(self._nodes.own_id, queue_id, version)
+            self._appoint_next_leader(self._nodes.own_id, queue_id, version)
             return
         packer = Packer()
         packer.number(queue_id)

@@ -25,7 +25,9 @@ TICK_S: Final = 0.1
 
 @final
 class Identity:
-    """The local node's member record and incarnation number."""
+    """The local node's member record and its incarnation number, which is unique to this run of the
+    process.
+    """
 
     def __init__(self, member: Member, incarnation: int) -> None:
         self.member = member
@@ -53,10 +55,11 @@ def join(
 ) -> tuple[Cluster, ClusterGateway]:
     """Turn a recovered broker into a cluster node.
 
-    `numbers` holds the last publish numbers recovered from disk, by queue id and source.
+    `numbers` maps each queue id to the last publish number received from each publishing node, as
+    recovered from disk.
     """
     broker_definitions, host = BrokerDefinitions(broker), BrokerHost(broker)
-    records = _records(broker)
+    records = _local_records(broker)
     log = DefinitionLog.recover(broker_definitions, records)
     election = Election(identity.member, identity.incarnation, saved_register(records), broker.now)
     election.former_ids = former_ids(
@@ -76,7 +79,7 @@ def join(
     return cluster, gateway
 
 
-def _records(broker: Broker) -> dict[str, bytes]:
+def _local_records(broker: Broker) -> dict[str, bytes]:
     """Return the node-local records in the journal, by name."""
     return {
         KeyReader(key).name(): value

@@ -1,8 +1,9 @@
 """Takes over the leadership of a replicated queue in a new term.
 
 The new leader accepts publishes immediately, but delivers nothing until every node has sent its
-claims (claims.py). These list the consumers, the messages that clients hold, and the settlements
-that the previous leader may not have replicated. All unclaimed messages become ready again.
+claims (claims.py). The claims list the consumers, the messages that clients hold, and the
+settlements that the previous leader may not have replicated. All unclaimed messages become ready
+again.
 """
 
 from __future__ import annotations
@@ -38,9 +39,9 @@ from amqbroker.sessions.leader_changes import Claim
 from amqbroker.sessions.transaction_buffer import ACK, FAIL, REJECT, REQUEUE
 from amqbroker.wire.tables import decode_table
 
-# Stands in for the term if the queue is deleted or the term is unknown.
+# A sentinel leader term, used when the queue is deleted or the term is unknown.
 NO_TERM: Final = 1 << 62
-# Flags for the optional parts of a claim. Earlier releases know only the first.
+# Flags for the optional fields of a CLAIM message. Earlier releases know only HAS_CONSUMER.
 HAS_CONSUMER: Final = 1
 HAS_KEYS: Final = 2
 
@@ -76,9 +77,10 @@ class Settlement:
         self.outcome = outcome
         self.line_id: i64 = line_id
         self.index: i64 = index
-        # Our journal position when the settlement was sent.
+        # The local journal position at which the settlement was sent.
         self.position: i64 = position
-        # The term in which it was sent. It must not be sent to a leader of an earlier term.
+        # The leader term in which the settlement was sent. A leader of an earlier term must never
+        # receive the settlement.
         self.term: i64 = 0
 
     def message_key(self) -> tuple[int, int]:
@@ -105,14 +107,16 @@ def is_requeue(settlement: Settlement) -> bool:
 
 
 def read_settlement(unpacker: Unpacker) -> Settlement:
-    """Decode a settlement, up to but excluding the term. Raises PacketError."""
+    """Decode all fields of a SETTLE message except the final term field. Raises PacketError."""
     numbers = [unpacker.number() for _ in range(6)]
     outcome = FAIL if unpacker.has_more() and unpacker.number() else numbers[3]
     return Settlement(numbers[0], numbers[1], numbers[2], outcome, numbers[4], numbers[5], 0)
 
 
 def send_settlements_ignored(link: Link, queue: Queue) -> None:
-    """Notify a peer that settlements for this queue after its last seen position are ignored."""
+    """Notify a peer that this node ignores any settlements for `queue` that it has not already
+    processed.
+    """
     assert queue.placement is not None, queue.name
     link.send(
         protocol.SETTLEMENTS_IGNORED, pack_integers(queue.id, link.seen, queue.placement.term)
@@ -142,7 +146,9 @@ def pack_claim(claim: Claim, term: i64) -> Packer:
 
 @final
 class RemoteClaim:
-    """The consumer and the messages that a client of another node claims."""
+    """The consumer and unsettled messages of a client on another node, as reported to a new queue
+    leader.
+    """
 
     __slots__ = (
         "arguments",
@@ -156,12 +162,14 @@ class RemoteClaim:
     )
 
     def __init__(self, node: str, unpacker: Unpacker) -> None:
-        """Decode the part of a CLAIM that follows the queue and the term. Raises PacketError."""
+        """Decode the fields of a CLAIM message that follow the queue id and the term. Raises
+        PacketError.
+        """
         self.node = node
         self.client_id = unpacker.number()
         self.channel_number = unpacker.number()
         self.tag: str | None = None
-        # no_ack, exclusive, priority, prefetch
+        # The consumer's settings, in the order no_ack, exclusive, priority, prefetch.
         self.flags: list[int] = []
         self.arguments: Table = {}
         parts = unpacker.number()
@@ -181,19 +189,24 @@ class RemoteClaim:
 
 @final
 class Takeover:
-    """A queue that this node leads but cannot serve until all claims have arrived."""
+    """A queue that this node has started to lead, but cannot serve until all nodes have reported
+    their clients' state.
+    """
 
     def __init__(self, queue: Queue, term: i64, now: float) -> None:
         self.queue = queue
         self.term: i64 = term
-        # The definitions version that names this leader, or None while it is being applied.
+        # The definitions version that made this node the leader, or None while that version is
+        # still being applied.
         self.version: Version | None = None
         self.began_at = now
 
 
 @final
 class NewLeader:
-    """Collects claims for the queues that this node is taking over, then starts serving them."""
+    """Collects client state (claims) for the queues that this node is taking over, then starts
+    serving those queues.
+    """
 
     def __init__(
         self,
@@ -205,15 +218,15 @@ class NewLeader:
     ) -> None:
         self._broker = broker
         self._nodes = nodes
-        self._led = led
+        self._queue_leaders = led
         self._forwarding = forwarding
         self._sessions = sessions
         self.starting: dict[int, Takeover] = {}
         # The definitions version up to which each peer has sent all claims on its current link.
-        self._claims_complete: dict[str, Version] = {}
-        # Keyed by (queue id, term), because claims can arrive before this node knows that it is the
-        # leader.
-        self._claims: dict[tuple[int, int], list[RemoteClaim]] = {}
+        self._claimed_versions: dict[str, Version] = {}
+        # The claims of remote clients, keyed by (queue id, term). The term is needed because a
+        # claim can arrive before this node learns that it is the leader.
+        self._remote_claims: dict[tuple[int, int], list[RemoteClaim]] = {}
         self._local_claims: dict[int, list[Claim]] = {}
         self._settlements: dict[int, list[Settlement]] = {}
 
@@ -230,7 +243,7 @@ class NewLeader:
             replica.begin_term(term)
             replica.replicator = queue.replicator
         self.starting[queue.id] = Takeover(queue, term, self._broker.now)
-        self._led.queues[queue.id].is_starting = True
+        self._queue_leaders.queues[queue.id].is_starting = True
 
     def abandon(self, queue_id: i64, term: i64) -> list[Settlement]:
         """Abandon a takeover because a new term has begun or the queue is deleted (NO_TERM).
@@ -240,11 +253,11 @@ class NewLeader:
         self.starting.pop(queue_id, None)
         for own in self._local_claims.pop(queue_id, []):
             leader_changes.detach(own)
-        for key in list(self._claims):
+        for key in list(self._remote_claims):
             if key[0] == queue_id and key[1] < term:
-                for claim in self._claims.pop(key):
+                for claim in self._remote_claims.pop(key):
                     if term == NO_TERM:
-                        self._cancel(claim)
+                        self._cancel_claimed_consumer(claim)
         return self._settlements.pop(queue_id, [])
 
     # Claims and settlements.
@@ -275,9 +288,10 @@ class NewLeader:
             queue.wake()
             return
         if queue_id in self.starting or term > own_term:
-            # In all other cases this node has restarted or is handing the queue over, and the claim
-            # will be resent to the next leader.
-            self._claims.setdefault((queue_id, term), []).append(claim)
+            # Hold the claim until this node serves the queue. A claim that is not held here,
+            # because this node has restarted or is handing the queue over, will be resent to the
+            # next leader.
+            self._remote_claims.setdefault((queue_id, term), []).append(claim)
 
     def on_settle(self, node: str, unpacker: Unpacker) -> None:
         """Settle a message on behalf of a remote client."""
@@ -296,7 +310,8 @@ class NewLeader:
                 settlement.term = 0 if term == NO_TERM else term
                 self._settlements.setdefault(int(settlement.queue_id), []).append(settlement)
             else:
-                # The peer does not know the next leader yet, and must resend the settlement to it.
+                # This node no longer serves the queue. The peer must resend the settlement once it
+                # learns of the next leader.
                 send_settlements_ignored(self._nodes.links[node], queue)
             return
         proxy = self._sessions.proxy(node, settlement.client_id)
@@ -308,7 +323,8 @@ class NewLeader:
             if entry is not None:
                 settling.apply_outcome(channel, [entry], settlement.outcome)
             return
-        # The link broke after the client settled the message.
+        # The proxy channel does not hold the message, because the link broke after the client
+        # settled it.
         found = self._reclaim(queue, node, settlement.client_id, settlement.channel_number, [key])
         for entry in found.values():
             _apply_outcome(queue, entry, settlement.outcome)
@@ -321,18 +337,20 @@ class NewLeader:
         number: int,
         message_keys: list[tuple[int, int]],
     ) -> dict[tuple[int, int], QueueEntry]:
-        """Take back the messages that a channel held when its link broke.
+        """Take back the messages that a remote client's channel held when the link to its node
+        broke.
 
-        If the reservation has expired, they are ready again or have been delivered to other
-        consumers.
+        If their reservation has expired, the messages were requeued. Only messages that have not
+        been delivered again can then be taken back.
         """
         found = self._sessions.reservations.take(node, client_id, number, message_keys)
-        # A queue without terms may have reused an index after a restart.
+        # Match by index only in replicated queues. An unreplicated queue has no leader terms, so it
+        # may reuse an index after a restart.
         if queue.placement is not None:
             found.update(_take_available(queue, [key for key in message_keys if key not in found]))
         return found
 
-    def _cancel(self, claim: RemoteClaim) -> None:
+    def _cancel_claimed_consumer(self, claim: RemoteClaim) -> None:
         """Cancel the consumer of a claim whose queue was deleted."""
         proxy = self._sessions.proxy(claim.node, claim.client_id)
         channel = None if proxy is None else proxy.channels.get(claim.channel_number)
@@ -344,16 +362,20 @@ class NewLeader:
     def on_claims_complete(self, node: str, unpacker: Unpacker) -> None:
         """Record that a peer has sent all its claims for a version of the definitions."""
         if self._nodes.link_to(node) is not None:
-            self._claims_complete[node] = read_version(unpacker)
+            self._claimed_versions[node] = read_version(unpacker)
             self._sessions.reservations.release(node)
             self.serve_ready_queues()
 
     def link_changed(self, node: str) -> None:
-        """Require a peer to resend its claims, because its link was lost or replaced."""
-        self._claims_complete.pop(node, None)
+        """Require a peer to report its clients' state again, because the link to the peer was lost
+        or replaced.
+        """
+        self._claimed_versions.pop(node, None)
 
     def applied(self, version: Version) -> None:
-        """Record the just-applied definitions version for the takeovers that it started."""
+        """Assign the just-applied definitions `version` to each takeover that has no version
+        yet.
+        """
         for takeover in self.starting.values():
             if takeover.version is None:
                 takeover.version = version
@@ -365,7 +387,8 @@ class NewLeader:
                 self._serve(takeover)
 
     def _has_all_claims(self, takeover: Takeover, version: Version) -> bool:
-        # If only one worker may process a message, wait as long as a reservation would last.
+        # With message groups or a single active consumer, only one worker may hold a message. Wait
+        # longer for an unreachable node then, until it has closed its client connections.
         is_exclusive = takeover.queue.groups is not None or takeover.queue.consumers.single_active
         timeout_s = RESERVATION_TIMEOUT_S if is_exclusive else FAILURE_TIMEOUT_S
         for node in self._nodes.members():
@@ -375,7 +398,7 @@ class NewLeader:
                 # Wait only a limited time for an unreachable node.
                 if self._broker.now - takeover.began_at < timeout_s:
                     return False
-            elif self._claims_complete.get(node, NONE).is_before(version):
+            elif self._claimed_versions.get(node, NONE).is_before(version):
                 return False
         return True
 
@@ -383,11 +406,11 @@ class NewLeader:
         queue = takeover.queue
         assert queue.role == REMOTE_LEADER, "the queue is already being served"
         del self.starting[queue.id]
-        self._led.queues[queue.id].is_starting = False
-        claims = self._claims.pop((int(queue.id), int(takeover.term)), [])
+        self._queue_leaders.queues[queue.id].is_starting = False
+        claims = self._remote_claims.pop((int(queue.id), int(takeover.term)), [])
         own = self._local_claims.pop(int(queue.id), [])
-        # If one client requeued a message and another finished it, the requeue came first. Let the
-        # final outcome win.
+        # If one client requeued a message and another acked or rejected it, the requeue happened
+        # first. Sort requeues last, so that the ack or reject takes effect.
         settlements = sorted(self._settlements.pop(int(queue.id), []), key=is_requeue)
         _remove_settled(own, claims, settlements)
         held: dict[int, list[int]] = {}
@@ -407,12 +430,13 @@ class NewLeader:
             for index, entry in found.items():
                 entries[(int(line.id), index)] = entry
         queue.role = LEADER
-        self._led.queues[queue.id].commit_inherited()
+        self._queue_leaders.queues[queue.id].commit_inherited()
         for claim in own:
             leader_changes.restore_claim(claim, entries)
         for remote in claims:
             self._apply_remote_claim(queue, remote, entries)
-        # An entry is None if another client has claimed the message since.
+        # An entry is None if the message is no longer available, for example because another client
+        # has claimed it.
         done = [entries.pop(each.message_key(), None) for each in settlements]
         _restore_active_consumer(queue)
         for entry in entries.values():
@@ -481,7 +505,9 @@ class NewLeader:
 
 
 def _revoke_ungranted(claim: Claim) -> None:
-    """Revoke the deliveries of a local claim that were not granted."""
+    """Revoke the deliveries that a local client tried to reclaim after a failover but did not get
+    back.
+    """
     tags = {int(entry.delivery_tag) for entry in claim.deliveries}
     remote = [entry for entry in claim.channel.held() if entry.file == ON_REMOTE_NODE]
     revoked.drop_deliveries(
@@ -492,7 +518,7 @@ def _revoke_ungranted(claim: Claim) -> None:
 def _remove_settled(
     own: list[Claim], claims: list[RemoteClaim], settlements: list[Settlement]
 ) -> None:
-    """Remove from the claims all messages that the same clients have since settled."""
+    """Remove from each claim the messages that the claiming client has since settled."""
     done = {(each.client_id, each.channel_number, each.message_key()) for each in settlements}
     for claim in own:
         client_id, number = int(claim.channel.client.id), int(claim.channel.number)
@@ -512,7 +538,7 @@ def _remove_settled(
 def _take_available(
     queue: Queue, message_keys: list[tuple[int, int]]
 ) -> dict[tuple[int, int], QueueEntry]:
-    """Remove and return those of the given messages that are ready or waiting for a retry."""
+    """Remove and return the messages in `message_keys` that are ready or waiting for a retry."""
     found: dict[tuple[int, int], QueueEntry] = {}
     retries = queue.retries
     if retries is not None:
@@ -541,7 +567,9 @@ def _apply_outcome(queue: Queue, entry: QueueEntry, outcome: int) -> None:
 
 
 def _restore_active_consumer(queue: Queue) -> None:
-    """Keep the single active consumer active. It is the consumer with unacknowledged messages."""
+    """Restore the single active consumer after a failover, by choosing the consumer that has
+    unacknowledged messages.
+    """
     consumers = queue.consumers
     if consumers.single_active:
         for consumer in consumers.all:

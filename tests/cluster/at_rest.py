@@ -140,7 +140,7 @@ def check_nothing_is_under_way(cluster):
             "queues that lack messages on a mirror": others.led.incomplete,
             "queues that have more to settle": others.led.settling,
             "leaders that are to come": others.mirrored._pending_terms,
-            "lost copies": others.mirrored._lost,
+            "lost copies": others.mirrored._lost_replicas,
             "copies that are read": others.mirrored._readers,
             "queues that take publishes later": others.forwarding._deferred_queues,
         }

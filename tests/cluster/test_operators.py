@@ -123,7 +123,7 @@ def test_another_node_leads_when_the_leader_has_lost_its_messages():
     cluster = MemoryCluster(front="c")
     ch = declared(cluster, "b")
     ch.publish(b"m", key="q", properties=PERSISTENT)
-    broker(cluster, "a").cluster.placements._decide_lost("b", queue(cluster, "a").id)
+    broker(cluster, "a").cluster.placements._handle_lost_replica("b", queue(cluster, "a").id)
     cluster.advance(1.0)
     assert queue(cluster, "b").leader == "a"
     assert channel(cluster, "c").get_bodies("q") == [b"m"]

@@ -77,7 +77,7 @@ def _leader_twice(patch):
         queue.role = LEADER
         for line in queue.lines():
             replica.attach(line, None).start_replicating([])
-        self._led.lead(queue, placement)
+        self._queue_leaders.lead(queue, placement)
 
     patch(failover.Failover, "queue_recovered", lead_on)
 
@@ -168,8 +168,8 @@ def _take_gaps(patch):
 
 def _forget_numbers(patch):
     def forget(self, queue_id, source, number, *, is_old):
-        if queue_id in self._partial and is_old:
-            self._partial[queue_id][int(source), int(number)] = True
+        if queue_id in self._catch_up_publishes and is_old:
+            self._catch_up_publishes[queue_id][int(source), int(number)] = True
 
     patch(publish_numbers.PublishNumbers, "record_replicated", forget)
 
@@ -209,7 +209,7 @@ def _any_answer(patch):
 
 
 def _plan_outlives(patch):
-    patch(log.DefinitionLog, "_cancel_planned", lambda self, ended: None)
+    patch(log.DefinitionLog, "_cancel_pending_changes", lambda self, ended: None)
 
 
 def _settle_early(patch):
@@ -257,7 +257,7 @@ def _lose_a_turn(patch):
 
 def _forget_settings(patch):
     """A new placement of a queue brings back the settings before those that are decided."""
-    decide = placement.Placements._decide
+    decide = placement.Placements._record_decision
 
     def forget(self, queue, decided):
         known, self._settings = self._settings, {}
@@ -265,7 +265,7 @@ def _forget_settings(patch):
         self._settings = known
         return change
 
-    patch(placement.Placements, "_decide", forget)
+    patch(placement.Placements, "_record_decision", forget)
 
 
 def _expire_anywhere(patch):

@@ -27,14 +27,15 @@ from amqbroker.releases import release_of
 from amqbroker.sessions.commit_checks import CHECKS_SINCE
 from amqbroker.sessions.transaction_buffer import ACCEPTED, QUEUE_FULL
 
-# Replies are discarded after this time.
+# A leader's reply to a capacity check is discarded after this many seconds.
 REPLY_LIFETIME_S: Final = 2.0
 
 
 @final
 class CapacityCheck(Committer):
-    """A capacity check for the first dead letters waiting for a queue. `verdict` is None until the
-    reply arrives.
+    """A request that asks a queue's leader whether the queue can accept a batch of dead letters.
+
+    `verdict` is None until the reply arrives.
     """
 
     def __init__(self, broker: Broker, part: CommitPart) -> None:
@@ -46,10 +47,10 @@ class CapacityCheck(Committer):
         self.answered_at = 0.0
 
     def on_verdict(self, verdict: int) -> None:
-        """Record the verdict, and wake the dead letters if they can be sent or a smaller batch can
-        be tried.
+        """Record the leader's verdict on the batch.
 
-        Otherwise their retry timer repeats the check.
+        If the batch was accepted, or a smaller batch can be tried, the waiting dead letters are
+        retried at once. Otherwise the dead-letter retry timer repeats the check.
         """
         self.verdict = verdict
         self.answered_at = self._broker.now
@@ -66,21 +67,23 @@ class CapacityCheck(Committer):
 
 @final
 class CapacityChecks:
-    """This node's capacity checks."""
+    """Asks remote leaders whether their `reject-publish` queues can accept dead letters from this
+    node.
+    """
 
     def __init__(
         self, broker: Broker, nodes: Nodes, checks: CommitChecks, forwarding: Forwarding
     ) -> None:
         self._broker = broker
         self._nodes = nodes
-        self._checks = checks
+        self._commit_checks = checks
         self._forwarding = forwarding
         # The latest check for each queue id.
-        self._last: dict[int, CapacityCheck] = {}
+        self._latest_checks: dict[int, CapacityCheck] = {}
 
     def applies_to(self, queue: Queue) -> bool:
         """Return whether the queue has a `reject-publish` limit and a remote leader that supports
-        checks.
+        capacity checks.
         """
         rules = queue.rules
         if queue.role != REMOTE_LEADER or rules.overflow != REJECT_PUBLISH:
@@ -91,10 +94,11 @@ class CapacityChecks:
         return leader is None or leader.version == "" or release_of(leader.version) >= CHECKS_SINCE
 
     def sendable_count(self, queue: Queue, messages: list[Message]) -> int:
-        """Return how many of these dead letters may be sent now. If none, start a check with the
-        leader.
+        """Return how many of the dead letters in `messages` may be sent to `queue` now.
+
+        If no batch is approved, return 0 and, when possible, ask the queue's leader to approve one.
         """
-        last = self._last.get(queue.id)
+        last = self._latest_checks.get(queue.id)
         if last is not None:
             if last.verdict is None:
                 return 0
@@ -106,12 +110,12 @@ class CapacityChecks:
             part = CommitPart(queue)
             part.messages = messages if last is None else messages[: last.next_batch_size()]
             check = CapacityCheck(self._broker, part)
-            self._last[queue.id] = check
-            self._checks.request(check, [part])
+            self._latest_checks[queue.id] = check
+            self._commit_checks.request(check, [part])
         return 0
 
     def tick(self, now: float) -> None:
-        """Discard old replies."""
-        for queue_id, check in list(self._last.items()):
+        """Discard capacity checks that were answered more than `REPLY_LIFETIME_S` ago."""
+        for queue_id, check in list(self._latest_checks.items()):
             if check.verdict is not None and now - check.answered_at > REPLY_LIFETIME_S:
-                del self._last[queue_id]
+                del self._latest_checks[queue_id]

@@ -30,10 +30,10 @@ from amqbroker.sessions.transaction_buffer import ACCEPTED, DELIVERY_REVOKED, QU
 
 @final
 class PendingCheck:
-    """A commit that is waiting for verdicts.
+    """A transaction commit that is waiting for the approval of the leaders of its queues.
 
-    `leaders` pairs each queue with the node that was asked, and `awaited` holds the nodes that have
-    not replied.
+    `leaders` pairs each queue with the node that was asked. `awaited` holds the nodes that have not
+    replied.
     """
 
     def __init__(self, committer: Committer, parts: list[CommitPart]) -> None:
@@ -43,7 +43,9 @@ class PendingCheck:
         self.must_retry = False
 
     def is_outdated(self) -> bool:
-        """Return whether the replies may never arrive or would come from former leaders."""
+        """Return whether the check must be repeated because a reply may never arrive, a queue was
+        deleted or a leader changed.
+        """
         return self.must_retry or any(
             queue.deleted or queue.leader != node for queue, node in self.leaders
         )
@@ -51,62 +53,71 @@ class PendingCheck:
 
 @final
 class CommitChecks:
-    """Sends commit checks for local clients and answers those of other nodes."""
+    """Asks queue leaders whether a local client's transaction can be committed, and answers the
+    same request from other nodes.
+    """
 
     def __init__(self, broker: Broker, nodes: Nodes, sessions: RemoteSessions) -> None:
         self._broker = broker
         self._nodes = nodes
         self._sessions = sessions
-        self._checks: dict[int, PendingCheck] = {}
-        self._number = 0
+        self._pending_checks: dict[int, PendingCheck] = {}
+        self._last_request_number = 0
 
     # Commits of local clients.
 
     def request(self, committer: Committer, parts: list[CommitPart]) -> None:
-        """Send each leader the checks for its queues. If there are none, retry the commit at the
-        next tick.
+        """Ask the leader of each queue in `parts` whether the transaction can be committed.
+
+        If `parts` is empty or a leader is unreachable, the commit is retried at the next tick.
         """
-        self._number += 1
+        self._last_request_number += 1
         check = PendingCheck(committer, parts)
-        self._checks[self._number] = check
+        self._pending_checks[self._last_request_number] = check
         if not parts or any(self._nodes.link_to(node) is None for node in check.awaited):
             check.must_retry = True
             return
         for node in check.awaited:
             packer = Packer()
-            for number in (self._number, committer.client_id, committer.channel_number):
+            for number in (
+                self._last_request_number,
+                committer.client_id,
+                committer.channel_number,
+            ):
                 packer.number(number)
             for part in parts:
                 if part.queue.leader == node:
-                    _pack(packer, part)
+                    _pack_commit_part(packer, part)
             self._nodes.send(node, protocol.CHECK_COMMIT, packer)
 
     def on_checked(self, node: str, unpacker: Unpacker) -> None:
-        """Process one leader's verdict. Raises PacketError."""
+        """Process a leader's reply to a commit check. Raises PacketError if the reply is
+        malformed.
+        """
         number, verdict = unpacker.number(), unpacker.number()
         if verdict not in (UNDECIDED, ACCEPTED, QUEUE_FULL, DELIVERY_REVOKED):
             raise PacketError(f"unknown commit verdict {verdict}")
-        check = self._checks.get(number)
+        check = self._pending_checks.get(number)
         if check is None:
             return
         check.awaited.pop(node, None)
         if verdict == UNDECIDED:
             check.must_retry = True
         elif verdict != ACCEPTED or not (check.awaited or check.is_outdated()):
-            del self._checks[number]
+            del self._pending_checks[number]
             check.committer.on_verdict(verdict)
 
     def link_lost(self, node: str) -> None:
         """Mark all checks that involve `node` for retry."""
-        for check in self._checks.values():
+        for check in self._pending_checks.values():
             if any(leader == node for _, leader in check.leaders):
                 check.must_retry = True
 
     def tick(self) -> None:
         """Retry the commits whose checks can no longer complete."""
-        for number, check in list(self._checks.items()):
+        for number, check in list(self._pending_checks.items()):
             if check.is_outdated():
-                del self._checks[number]
+                del self._pending_checks[number]
                 check.committer.on_verdict(UNDECIDED)
 
     # Commits of remote clients.
@@ -118,11 +129,11 @@ class CommitChecks:
         proxy = self._sessions.proxy(node, unpacker.number())
         number = unpacker.number()
         packer.number(
-            self._evaluate(unpacker, None if proxy is None else proxy.channels.get(number))
+            self._decide_verdict(unpacker, None if proxy is None else proxy.channels.get(number))
         )
         self._nodes.send(node, protocol.COMMIT_CHECKED, packer)
 
-    def _evaluate(self, unpacker: Unpacker, channel: Channel | None) -> int:
+    def _decide_verdict(self, unpacker: Unpacker, channel: Channel | None) -> int:
         tags: list[int] = []
         while unpacker.has_more():
             queue = self._broker.queues_by_id.get(unpacker.number())
@@ -137,7 +148,7 @@ class CommitChecks:
         return ACCEPTED if is_held else DELIVERY_REVOKED
 
 
-def _pack(packer: Packer, part: CommitPart) -> None:
+def _pack_commit_part(packer: Packer, part: CommitPart) -> None:
     queue = part.queue
     packer.number(queue.id)
     packer.number(term_of(queue))
@@ -153,10 +164,10 @@ def _pack(packer: Packer, part: CommitPart) -> None:
 
 
 def _read_tags(unpacker: Unpacker, channel: Channel | None) -> list[int]:
-    """Read a list of deliveries, and return their tags on the proxy's channel.
+    """Read a list of deliveries, and return their delivery tags on the proxy's channel.
 
-    A delivery from an earlier leader has the tag assigned to its claim, or 0 if the claim was not
-    granted.
+    A message that an earlier leader delivered was given a new tag when the client reclaimed it. If
+    the client could not reclaim the message, its tag is 0.
     """
     tags: list[int] = []
     for _ in range(unpacker.number()):

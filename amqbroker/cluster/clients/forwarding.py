@@ -46,38 +46,41 @@ DUPLICATE: Final = -3
 
 @final
 class IncomingPublishes:
-    """The state of the publishes arriving from one peer on its current link."""
+    """The state of the publishes that one peer forwards to this node over the current link."""
 
     def __init__(self, source: i64) -> None:
         self.source: i64 = source
-        # The last message received, for SAME_MESSAGE.
+        # The last message received. A publish with the SAME_MESSAGE flag reuses this message.
         self.last_message: Message | None = None
-        # The queues for which the peer has sent its OLDEST publish. The value is False if the queue
-        # has refused a publish since.
+        # The ids of the queues for which the peer has sent a publish flagged OLDEST, which starts a
+        # sequence. The value becomes False when the queue refuses a publish.
         self.started_queues: dict[int, bool] = {}
 
 
 @final
 class Forwarding(ReplicaCountListener):
-    """Handles both directions of publish forwarding on one node."""
+    """Forwards local publishes to queue leaders, and admits publishes that other nodes forward to
+    this node.
+    """
 
     def __init__(
         self, broker: Broker, nodes: Nodes, led: QueueLeaders, numbers: PublishNumbers
     ) -> None:
         self._broker = broker
         self._nodes = nodes
-        self._led = led
-        self._numbers = numbers
-        # The source id of this node's publishes.
-        self._own_source: i64 = source_id(nodes.own_id, nodes.election.incarnation)
+        self._queue_leaders = led
+        self._publish_numbers = numbers
+        # The id that identifies this process as the origin of a publish, for duplicate detection.
+        self._own_source_id: i64 = source_id(nodes.own_id, nodes.election.incarnation)
         # The buffered publishes for each leader, including this node.
         self._buffers: dict[str, PublishBuffer] = {}
-        self._number: i64 = 0
-        # The locally led queues with deferred local publishes, which new ones must not overtake.
+        self._last_publish_number: i64 = 0
+        # The ids of the locally led queues that have deferred publishes from local clients. New
+        # publishes must not overtake the deferred publishes.
         self._deferred_queues: dict[int, bool] = {}
         # Whether any publish has to be resent at the next tick.
         self._needs_resend = False
-        self._incoming: dict[str, IncomingPublishes] = {}
+        self._incoming_by_node: dict[str, IncomingPublishes] = {}
 
     # Outgoing publishes.
 
@@ -90,14 +93,16 @@ class Forwarding(ReplicaCountListener):
         if not self.can_have_leader(queue):
             return REFUSED
         position = self._broker.journal.position
-        self._number += 1
+        self._last_publish_number += 1
         turn = self._broker.turn
         flags: i64 = IGNORE_LIMITS if publisher is None and not turn.may_be_refused else 0
         if turn.may_be_duplicate:
             flags |= RESENT
         if turn.limits_checked:
             flags |= CAPACITY_CHECKED
-        pending = PendingPublish(self._number, queue, message, flags, position, publisher, sequence)
+        pending = PendingPublish(
+            self._last_publish_number, queue, message, flags, position, publisher, sequence
+        )
         buffer = self._buffer_for(queue.leader)
         if queue.leader != self._nodes.own_id:
             buffer.add(self._nodes.link_to(queue.leader), pending, position)
@@ -110,14 +115,14 @@ class Forwarding(ReplicaCountListener):
             if result == REFUSED:
                 return REFUSED
             if result == DUPLICATE and not self._broker.journal.awaits_turn:
-                # No mirror is involved, and the current position may stay unwritten for a long
-                # time.
+                # The confirm waits for no mirror. Return the position of the latest write, because
+                # the current position may stay unwritten for a long time.
                 return self._broker.journal.barrier_position()
             buffer.add(None, pending, position)
         return position
 
     def _admit_local(self, pending: PendingPublish, position: i64) -> i64:
-        source = self._own_source
+        source = self._own_source_id
         publisher = NO_PUBLISHER if pending.publisher is None else pending.publisher.client_id
         result = self._admit(
             pending.queue, pending.message, source, pending.number, pending.flags, publisher
@@ -151,11 +156,11 @@ class Forwarding(ReplicaCountListener):
             self.resend(node)
 
     def forget(self, queue: Queue) -> None:
-        """Forget a deleted queue, and release its publishes that were waiting for more replicas."""
+        """Discard the forwarding state of a deleted queue, and stop holding back its confirms."""
         for node, buffer in self._buffers.items():
             self.set_too_few_replicas(node, queue.id, has_few=False)
             buffer.forget(queue.id)
-        for incoming in self._incoming.values():
+        for incoming in self._incoming_by_node.values():
             incoming.started_queues.pop(queue.id, None)
 
     def resend(self, node: str) -> None:
@@ -176,7 +181,7 @@ class Forwarding(ReplicaCountListener):
                     if self._admit_local(pending, position) == REFUSED:
                         pending.is_refused = True
                         self._refuse(pending)
-                    elif self._led.has_too_few_replicas(pending.queue):
+                    elif self._queue_leaders.has_too_few_replicas(pending.queue):
                         self.set_too_few_replicas(node, pending.queue.id, has_few=True)
             return
         link = self._nodes.link_to(node)
@@ -184,8 +189,8 @@ class Forwarding(ReplicaCountListener):
             buffer.resend(link, position)
 
     def tick(self, now: float) -> None:
-        """Resend publishes that leaders did not accept, and refuse those whose queues cannot get a
-        leader.
+        """Resend the publishes that a leader did not accept. Refuse publishes to queues for which
+        no member can become the leader.
         """
         for buffer in self._buffers.values():
             buffer.check_progress(now)
@@ -207,20 +212,24 @@ class Forwarding(ReplicaCountListener):
             )
 
     def acknowledge(self, node: str, position: i64) -> None:
-        """Drop the publishes that `node` has acknowledged, up to our `position`."""
+        """Drop the publishes sent to `node` at or before journal `position`, which `node` has
+        acknowledged.
+        """
         buffer = self._buffers.get(node)
         if buffer is not None:
             buffer.acknowledge(position)
 
     def resume(self, link: Link) -> None:
-        """Resume the queues that a refusal paused, once the leader has seen the pause position."""
+        """Resume forwarding to queues that refused a publish, once their leader has processed the
+        publishes that were in flight.
+        """
         buffer = self._buffers.get(link.id)
         if buffer is not None:
             buffer.resume(link, self._broker.journal.position)
 
     def acked_up_to(self) -> i64:
-        """Return the position up to which leaders have acknowledged all publishes, or -1 for no
-        limit.
+        """Return the journal position up to which leaders have acknowledged all publishes, or -1 if
+        no publish is delaying confirms.
         """
         limit: i64 = -1
         for buffer in self._buffers.values():
@@ -234,7 +243,7 @@ class Forwarding(ReplicaCountListener):
         return self._buffer_for(queue.leader).has_unsent(queue.id)
 
     def is_buffer_full(self) -> bool:
-        """Return whether so many publishes are buffered that publishers must pause."""
+        """Return whether the unacknowledged publishes for any leader exceed the buffer limit."""
         return any(buffer.bytes > BUFFERED_BYTES_MAX for buffer in self._buffers.values())
 
     def on_publish_refused(self, node: str, unpacker: Unpacker) -> None:
@@ -248,20 +257,24 @@ class Forwarding(ReplicaCountListener):
                 self._refuse(pending)
 
     def on_resend_required(self, node: str, unpacker: Unpacker) -> None:
-        """Mark a queue's publishes for resending, because `node` is not, or not yet, its leader."""
+        """Mark a queue's publishes for resending, because `node` replied that it cannot accept them
+        now.
+        """
         buffer = self._buffers.get(node)
         if buffer is not None:
             buffer.mark_for_resend(unpacker.number())
             self._needs_resend = True
 
     def on_too_few_replicas(self, node: str, unpacker: Unpacker) -> None:
-        """Handle a leader's report that a queue has too few in-sync replicas, or enough again."""
+        """Handle a leader's report on whether a queue has too few in-sync replicas to confirm
+        publishes.
+        """
         queue_id = unpacker.number()
         self.set_too_few_replicas(node, queue_id, has_few=unpacker.number() != 0)
 
     def set_too_few_replicas(self, node: str, queue_id: i64, *, has_few: bool) -> None:
-        """Hold back or release the confirms for a queue, depending on whether it has too few
-        replicas.
+        """Hold back a queue's publisher confirms if `has_few` is true, or release them if it is
+        false.
         """
         buffer = self._buffers.get(node)
         if buffer is not None:
@@ -278,9 +291,10 @@ class Forwarding(ReplicaCountListener):
     # Leaders.
 
     def can_have_leader(self, queue: Queue) -> bool:
-        """Return whether some member has all of the queue's messages.
+        """Return whether some cluster member has all of the queue's messages and so could lead the
+        queue.
 
-        A node that has not read the register yet assumes so.
+        Return True if this node has not read the member list yet.
         """
         if self._nodes.election.register is None:
             return True
@@ -292,19 +306,21 @@ class Forwarding(ReplicaCountListener):
         """Return whether this node accepts publishes for the queue."""
         if queue.role != REMOTE_LEADER:
             return queue.leader == self._nodes.own_id
-        led = self._led.queues.get(queue.id)
+        led = self._queue_leaders.queues.get(queue.id)
         return led is not None and led.is_starting
 
-    def _source_of(self, node: str) -> int:
-        """Return the source id of a peer's current incarnation."""
+    def _source_id_of(self, node: str) -> int:
+        """Return the id that identifies a peer's current process as the origin of publishes."""
         found = self._nodes.election.neighbours.get(node)
         return source_id(node, 0 if found is None else found.incarnation)
 
     # Links.
 
     def link_lost(self, node: str) -> None:
-        """Discard the state of publishes from `node`, and mark those sent to it for resending."""
-        self._incoming.pop(node, None)
+        """Discard the state of publishes received from `node`, and mark the publishes sent to
+        `node` for resending.
+        """
+        self._incoming_by_node.pop(node, None)
         buffer = self._buffers.get(node)
         if buffer is not None:
             buffer.link_lost()
@@ -314,10 +330,10 @@ class Forwarding(ReplicaCountListener):
 
     def on_publish(self, node: str, body: bytes) -> None:
         """Handle a publish forwarded by another node. Raises PacketError."""
-        incoming = self._incoming.get(node)
+        incoming = self._incoming_by_node.get(node)
         if incoming is None:
-            incoming = IncomingPublishes(self._source_of(node))
-            self._incoming[node] = incoming
+            incoming = IncomingPublishes(self._source_id_of(node))
+            self._incoming_by_node[node] = incoming
         publish = read_publish(body, incoming.last_message)
         incoming.last_message = publish.message
         queue = self._broker.queues_by_id.get(publish.queue_id)
@@ -334,28 +350,28 @@ class Forwarding(ReplicaCountListener):
         elif (
             publish.queue_id in started and publish.flags & (IGNORE_LIMITS | CAPACITY_CHECKED) == 0
         ):
-            self._send(node, protocol.PUBLISH_REFUSED, publish.number, queue.id)
+            self._send_integers(node, protocol.PUBLISH_REFUSED, publish.number, queue.id)
         else:
-            self._send(node, protocol.RESEND_REQUIRED, queue.id)
+            self._send_integers(node, protocol.RESEND_REQUIRED, queue.id)
 
     def replica_count_changed(self, queue: Queue, *, has_few: bool) -> None:
-        """Notify all nodes, including this one, whether a locally led queue has too few replicas to
-        confirm.
+        """Notify all nodes, including the local node, whether a locally led queue has too few
+        in-sync replicas to confirm publishes.
         """
         self.set_too_few_replicas(self._nodes.own_id, queue.id, has_few=has_few)
         for link in self._nodes.links.values():
-            self._send(link.id, protocol.TOO_FEW_REPLICAS, queue.id, i64(has_few))
+            self._send_integers(link.id, protocol.TOO_FEW_REPLICAS, queue.id, i64(has_few))
 
     def stop_accepting(self, queue: Queue) -> None:
         """Stop accepting publishes for a queue that is moving to another leader.
 
-        Senders are asked to resend. Otherwise they would consider publishes complete that the next
-        leader does not have.
+        The forwarding nodes are asked to resend. Otherwise they would confirm publishes that the
+        next leader does not have.
         """
-        for node, incoming in self._incoming.items():
+        for node, incoming in self._incoming_by_node.items():
             if queue.id in incoming.started_queues:
                 del incoming.started_queues[queue.id]
-                self._send(node, protocol.RESEND_REQUIRED, queue.id)
+                self._send_integers(node, protocol.RESEND_REQUIRED, queue.id)
 
     def _admit_remote(
         self, node: str, incoming: IncomingPublishes, queue: Queue, publish: ForwardedPublish
@@ -370,13 +386,13 @@ class Forwarding(ReplicaCountListener):
         result = self._admit(queue, message, source, number, publish.flags, NO_PUBLISHER)
         if result == REFUSED:
             incoming.started_queues[publish.queue_id] = False
-            self._send(node, protocol.PUBLISH_REFUSED, publish.number, queue.id)
+            self._send_integers(node, protocol.PUBLISH_REFUSED, publish.number, queue.id)
         elif result == DEFERRED:
             del incoming.started_queues[publish.queue_id]
-            self._send(node, protocol.RESEND_REQUIRED, queue.id)
-        elif publish.flags & RESENT != 0 and self._led.has_too_few_replicas(queue):
+            self._send_integers(node, protocol.RESEND_REQUIRED, queue.id)
+        elif publish.flags & RESENT != 0 and self._queue_leaders.has_too_few_replicas(queue):
             # This is a resend, so the sender may have missed the report of too few replicas.
-            self._send(node, protocol.TOO_FEW_REPLICAS, queue.id, 1)
+            self._send_integers(node, protocol.TOO_FEW_REPLICAS, queue.id, 1)
 
     def _admit(
         self, queue: Queue, message: Message, source: i64, number: i64, flags: i64, publisher: int
@@ -387,9 +403,9 @@ class Forwarding(ReplicaCountListener):
         """
         # A first attempt from a local client cannot be a duplicate.
         is_new = publisher != NO_PUBLISHER and flags & RESENT == 0
-        led = self._led.queues.get(queue.id)
-        if not is_new and self._numbers.has(queue.id, source, number):
-            return _duplicate(led)
+        led = self._queue_leaders.queues.get(queue.id)
+        if not is_new and self._publish_numbers.has(queue.id, source, number):
+            return _handle_duplicate(led)
         ignore_limits = flags & IGNORE_LIMITS != 0
         if led is not None and not ignore_limits:
             if (
@@ -397,21 +413,22 @@ class Forwarding(ReplicaCountListener):
                 and led.has_lagging_replica
                 and (led.is_below_min_in_sync or queue.refuses(message))
             ):
-                # Do not refuse yet: a mirror that could lead next may have it from the previous
-                # leader.
+                # Do not refuse the resent publish yet. A mirror that could become the next leader
+                # may have received the message from the previous leader.
                 return DEFERRED
             if led.is_below_min_in_sync:
-                # Refuse duplicates too, because the original may have fewer replicas than a confirm
-                # promises.
+                # Refuse even a duplicate, because the original message may be on fewer replicas
+                # than a confirm guarantees.
                 return REFUSED
         if queue.deduplication is not None and queue.deduplication.drop_if_duplicate(message):
-            return _duplicate(led)
-        self._led.source = source
-        self._led.number = number
+            return _handle_duplicate(led)
+        self._queue_leaders.source = source
+        self._queue_leaders.number = number
         limits_were_checked = queue.turn.limits_checked
         queue.turn.limits_checked = flags & CAPACITY_CHECKED != 0
         if queue.role == REMOTE_LEADER:
-            # The queue is not being served yet, because claims are still outstanding.
+            # This node is a new leader that is still waiting for peers to report their clients'
+            # state, so the message is only stored.
             assert led is not None, queue.name
             position = led.store(message)
         elif ignore_limits:
@@ -423,21 +440,23 @@ class Forwarding(ReplicaCountListener):
         if position != REFUSED and flags & RESENT != 0 and queue.role != REMOTE_LEADER:
             queue.mark_redelivered(message)
         queue.turn.limits_checked = limits_were_checked
-        self._led.source = 0
-        self._led.number = 0
+        self._queue_leaders.source = 0
+        self._queue_leaders.number = 0
         if position != REFUSED:
-            self._numbers.record(queue.id, source, number)
+            self._publish_numbers.record(queue.id, source, number)
         return position
 
-    def _send(self, node: str, kind: int, *numbers: i64) -> None:
+    def _send_integers(self, node: str, kind: int, *numbers: i64) -> None:
         packer = Packer()
         for number in numbers:
             packer.number(number)
         self._nodes.send(node, kind, packer)
 
 
-def _duplicate(led: QueueLeader | None) -> i64:
-    """Return DUPLICATE, and delay the confirm until all in-sync replicas have the original."""
+def _handle_duplicate(led: QueueLeader | None) -> i64:
+    """Return DUPLICATE, and delay the confirm until all in-sync replicas have the original
+    message.
+    """
     if led is not None:
         led.await_mirrors()
     return DUPLICATE

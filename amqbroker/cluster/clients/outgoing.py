@@ -40,11 +40,12 @@ SAME_MESSAGE: Final = 4
 # The queue must accept the message regardless of its limits. Used for dead letters and delayed
 # messages.
 IGNORE_LIMITS: Final = 8
-# This is the sender's oldest buffered publish for the queue.
+# Flag: this publish is the oldest one that the sender has buffered for the queue.
 OLDEST: Final = 16
-# An administrator is moving the message. Older nodes have no queues that this flag affects.
+# Flag: an administrator is moving the message. Older releases can safely ignore this flag.
 IS_MOVED: Final = 32
-# The leader has already confirmed capacity to the transaction, so the length limit is not checked.
+# Flag: skip the queue's length limit, because the leader has already approved the transaction that
+# contains this publish.
 CAPACITY_CHECKED: Final = 64
 
 FIXED_BYTES: Final = 17
@@ -58,7 +59,7 @@ UNSENT: Final = 1 << 62
 
 @final
 class PendingPublish:
-    """A buffered publish that its leader has not acknowledged yet."""
+    """A buffered publish that the queue's leader has not acknowledged yet."""
 
     __slots__ = (
         "flags",
@@ -88,23 +89,23 @@ class PendingPublish:
         self.queue = queue
         self.message = message
         self.flags: i64 = flags
-        # The position of the original publish, which its confirm waits for, and the position at
-        # which it was last sent.
+        # The journal position of the original publish. The confirm waits for this position.
         self.position: i64 = position
+        # The journal position at which the publish was last sent.
         self.sent_at: i64 = UNSENT
-        # The publisher, and the confirm sequence number on its channel (0 if no confirm is
-        # expected).
         self.publisher = publisher
+        # The confirm sequence number on the publisher's channel, or 0 if no confirm is expected.
         self.sequence: i64 = sequence
         self.is_refused = False
-        # Whether it is confirmed individually, and whether it has reached its leader but too few
-        # replicas.
+        # Whether this publish is confirmed individually instead of by cumulative position.
         self.is_detached = False
+        # Whether the publish has reached the leader but is on too few replicas to be confirmed.
         self.has_too_few_replicas = False
 
     def detach(self) -> bool:
-        """Switch to confirming this publish individually. Return False if it is already detached or
-        cannot be.
+        """Switch to confirming this publish individually, and return whether the switch was made.
+
+        Return False if the publish is already detached, was refused or expects no confirm.
         """
         publisher = self.publisher
         if publisher is None or self.sequence == 0 or self.is_detached or self.is_refused:
@@ -115,7 +116,9 @@ class PendingPublish:
 
 
 def number_of(publish: PendingPublish) -> int:
-    """Return the sort key of a publish. Numbers and positions increase in the same order."""
+    """Return the publish number, as a sort key. Sorting by number also sorts by journal
+    position.
+    """
     return publish.number
 
 
@@ -126,21 +129,23 @@ class PublishBuffer:
     def __init__(self) -> None:
         self.pending: deque[PendingPublish] = deque()
         self.bytes: i64 = 0
-        # The number of detached publishes, and the cached position of the first attached one (0 if
-        # there is none, -1 if it must be recomputed).
+        # The number of publishes that are confirmed individually (detached).
         self._detached_count: i64 = 0
+        # The cached journal position of the first publish that is not detached. It is 0 if all
+        # publishes are detached, and -1 if it must be recomputed.
         self._first_attached_position: i64 = -1
-        # The last observed acknowledged position, and when it last changed.
-        self._last_progress: i64 = -1
+        # The acknowledged journal position at the last stall check.
+        self._last_acked_position: i64 = -1
         self._last_progress_at = 0.0
         # The queues for which the OLDEST flag has been sent on the current link.
         self._started_queues: dict[int, bool] = {}
         # The queues with unsent publishes, which new publishes must not overtake.
-        self._held_back: dict[int, bool] = {}
-        # The queues that refused a publish, each with our position at that time. Sending resumes
-        # once the leader has seen that position.
-        self._refused_at: dict[int, int] = {}
-        # The last message sent on the link, for SAME_MESSAGE.
+        self._held_back_queues: dict[int, bool] = {}
+        # Maps the id of each queue that refused a publish to the local journal position at the
+        # refusal. Sending resumes once the leader has processed that position.
+        self._refusal_positions: dict[int, int] = {}
+        # The last message sent on the link. A repeat of this message is sent as just the
+        # SAME_MESSAGE flag.
         self._last_message: Message | None = None
 
     def add(self, link: Link | None, publish: PendingPublish, position: i64) -> None:
@@ -153,10 +158,10 @@ class PublishBuffer:
         assert not self.pending or self.pending[-1].position <= position, position
         self.pending.append(publish)
         self.bytes += publish.message.cost
-        if link is not None and publish.queue.id not in self._held_back:
+        if link is not None and publish.queue.id not in self._held_back_queues:
             self._send(link, publish, 0, position)
         elif publish.sent_at == UNSENT:
-            self._held_back[publish.queue.id] = True
+            self._held_back_queues[publish.queue.id] = True
             self._detach(publish)
         if self._first_attached_position == 0 and not publish.is_detached:
             self._first_attached_position = publish.position
@@ -170,7 +175,7 @@ class PublishBuffer:
         """Mark all publishes for resending, because it is unknown which of them arrived."""
         self._last_message = None
         self._started_queues = {}
-        self._refused_at = {}
+        self._refusal_positions = {}
         for publish in self.pending:
             self._hold_back(publish)
 
@@ -179,14 +184,14 @@ class PublishBuffer:
             publish.flags |= RESENT
         publish.sent_at = UNSENT
         publish.has_too_few_replicas = False
-        self._held_back[publish.queue.id] = True
+        self._held_back_queues[publish.queue.id] = True
         self._detach(publish)
 
     def set_too_few_replicas(self, queue_id: i64, has_few: bool) -> list[PendingPublish]:
         """Record whether a queue has too few replicas to confirm the publishes already sent to it.
 
-        Return the publishes that must be refused because they cannot be detached, such as those of
-        transactions.
+        Return the publishes that must be refused because their confirms cannot be delayed
+        individually, such as publishes in a transaction.
         """
         refused: list[PendingPublish] = []
         for publish in self.pending:
@@ -195,7 +200,7 @@ class PublishBuffer:
             if has_few:
                 self._detach(publish)
             publish.has_too_few_replicas = has_few and publish.is_detached
-            # Dead letters, which have no publisher, make do with the available replicas.
+            # A dead letter has no publisher, and is accepted even with too few replicas.
             if has_few and not publish.is_detached and publish.publisher is not None:
                 publish.is_refused = True
                 refused.append(publish)
@@ -203,22 +208,22 @@ class PublishBuffer:
 
     def resend(self, link: Link, position: i64) -> None:
         """Send all unsent publishes, oldest first."""
-        self._held_back = dict.fromkeys(self._refused_at, True)
+        self._held_back_queues = dict.fromkeys(self._refusal_positions, True)
         for publish in self.pending:
-            is_due = publish.sent_at == UNSENT and publish.queue.id not in self._refused_at
+            is_due = publish.sent_at == UNSENT and publish.queue.id not in self._refusal_positions
             if is_due and not publish.is_refused:
                 self._send(link, publish, RESENT, position)
 
     def has_unsent(self, queue_id: i64) -> bool:
         """Return whether a publish to this queue is still unsent."""
-        return queue_id in self._held_back and any(
+        return queue_id in self._held_back_queues and any(
             publish.queue.id == queue_id and publish.sent_at == UNSENT and not publish.is_refused
             for publish in self.pending
         )
 
     def mark_for_resend(self, queue_id: i64) -> None:
-        """Mark a queue's publishes for resending, because the peer is not, or not yet, its
-        leader.
+        """Mark a queue's publishes for resending, because the peer replied that it cannot accept
+        them now.
         """
         self._started_queues.pop(queue_id, None)
         for publish in self.pending:
@@ -257,9 +262,9 @@ class PublishBuffer:
 
         Return the publish, or None if it is no longer pending.
         """
-        if queue_id not in self._refused_at:
-            self._refused_at[queue_id] = int(position)
-            self._held_back[queue_id] = True
+        if queue_id not in self._refusal_positions:
+            self._refusal_positions[queue_id] = int(position)
+            self._held_back_queues[queue_id] = True
             link.send(protocol.STORAGE_ACK_REQUEST, b"")
         found: PendingPublish | None = None
         for publish in self.pending:
@@ -279,11 +284,11 @@ class PublishBuffer:
         """Resume sending to queues that refused a publish, once the leader has seen everything that
         was in flight.
         """
-        for queue_id, refused_at in list(self._refused_at.items()):
-            if refused_at > link.peer_seen:
+        for queue_id, refusal_position in list(self._refusal_positions.items()):
+            if refusal_position > link.peer_seen:
                 continue
-            del self._refused_at[queue_id]
-            self._held_back.pop(queue_id, None)
+            del self._refusal_positions[queue_id]
+            self._held_back_queues.pop(queue_id, None)
             self._started_queues.pop(queue_id, None)
             for publish in self.pending:
                 if (
@@ -294,20 +299,22 @@ class PublishBuffer:
                     self._send(link, publish, 0, position)
 
     def check_progress(self, now: float) -> None:
-        """Detach all publishes if the leader has stalled, so that they do not delay other
-        confirms.
+        """Switch all publishes to individual confirms if the leader has stalled, so that they do
+        not delay the confirms for other leaders.
         """
         acked = self.acked_up_to()
-        if acked != self._last_progress:
-            self._last_progress = acked
+        if acked != self._last_acked_position:
+            self._last_acked_position = acked
             self._last_progress_at = now
         elif acked >= 0 and now - self._last_progress_at >= STALL_TIMEOUT_S:
             for publish in self.pending:
                 self._detach(publish)
 
     def acked_up_to(self) -> i64:
-        """Return the position up to which all attached publishes are acknowledged, or -1 for no
-        limit.
+        """Return the journal position up to which the leader has acknowledged all publishes, or -1
+        if no publish is outstanding.
+
+        Publishes that are confirmed individually are ignored.
         """
         if self._detached_count == 0:
             return self.pending[0].position - 1 if self.pending else -1
@@ -320,7 +327,7 @@ class PublishBuffer:
         return self._first_attached_position - 1
 
     def forget(self, queue_id: i64) -> None:
-        """Forget a deleted queue."""
+        """Discard the sending state of a deleted queue."""
         self._started_queues.pop(queue_id, None)
 
     def take(self, queues: dict[int, Queue]) -> list[PendingPublish]:
@@ -330,7 +337,7 @@ class PublishBuffer:
         for publish in self.pending:
             if publish.queue.id in queues:
                 self._started_queues.pop(publish.queue.id, None)
-                self._refused_at.pop(publish.queue.id, None)
+                self._refusal_positions.pop(publish.queue.id, None)
                 self.bytes -= publish.message.cost
                 if publish.is_detached:
                     self._detached_count -= 1
@@ -349,7 +356,7 @@ class PublishBuffer:
         """Add publishes whose queues have moved to this buffer's leader."""
         for publish in publishes:
             self.bytes += publish.message.cost
-            self._held_back[publish.queue.id] = True
+            self._held_back_queues[publish.queue.id] = True
             if publish.is_detached:
                 self._detached_count += 1
             self._first_attached_position = -1
@@ -395,7 +402,11 @@ class ForwardedPublish:
 
 
 def read_publish(body: bytes, previous: Message | None) -> ForwardedPublish:
-    """Decode a PUBLISH. `previous` is the message of the previous one. Raises PacketError."""
+    """Decode a PUBLISH body. Raises PacketError if the body is malformed.
+
+    `previous` is the client message of the preceding PUBLISH, which is reused if SAME_MESSAGE is
+    set.
+    """
     if len(body) < FIXED_BYTES:
         raise PacketError("truncated PUBLISH message")
     flags = i64(body[16])

@@ -1,6 +1,7 @@
-"""The inter-node messages of remote sessions, in which a proxy runs a remote client's commands.
+"""Sends and handles the inter-node messages of remote sessions.
 
-The proxy side is in sessions/proxies.py, and the client side in sessions/remote_sessions.py.
+In a remote session, a proxy on a queue's leader runs commands for a client of another node. The
+proxy side is in sessions/proxies.py, and the client side in sessions/remote_sessions.py.
 
 SESSION opens a session and identifies the client. SESSION_BYTES carries frames in both directions,
 SESSION_CREDIT grants credit for the bytes that the client has consumed, and SESSION_END closes the
@@ -29,7 +30,9 @@ from amqbroker.sessions.reply_to import deliver_reply
 
 @final
 class RemoteSessions:
-    """Sends and receives session messages, and tracks this node's proxies by client node."""
+    """Sends and receives remote-session messages, and tracks the local proxies that act for clients
+    of other nodes.
+    """
 
     def __init__(self, broker: Broker, nodes: Nodes) -> None:
         self._broker = broker
@@ -83,7 +86,8 @@ class RemoteSessions:
         deliveries: list[tuple[int, int, int]] = []
         for entry in entries:
             tag, message_key = int(entry.delivery_tag), (int(entry.queue_id), int(entry.index))
-            # The client's node does not know the tags assigned to claimed messages.
+            # The client's node does not know the tag of a message reclaimed after a failover, so
+            # send 0.
             is_claimed = channel.claimed.get(message_key) == tag
             deliveries.append((0 if is_claimed else tag, message_key[0], message_key[1]))
         self.revoke(node, client_id, number, entries[0].line.queue, deliveries)
@@ -96,9 +100,10 @@ class RemoteSessions:
         queue: Queue,
         deliveries: list[tuple[int, int, int]],
     ) -> None:
-        """Revoke deliveries, given as (tag, line, index).
+        """Notify a client's node that `deliveries`, given as (tag, line id, index), are revoked.
 
-        This bypasses the session's frames, which stall while the client is not reading.
+        The notice is sent separately from the session's AMQP frames, which stall while the client
+        is not reading.
         """
         packer = Packer()
         for field in (client_id, number, int(queue.id), remote_sessions.term_of(queue)):
@@ -109,7 +114,9 @@ class RemoteSessions:
         self._nodes.send(node, protocol.REVOKED, packer)
 
     def end_turn(self) -> None:
-        """Send this turn's output of each proxy to its client's node."""
+        """Send the frames that each proxy produced in this turn to the node of the proxy's
+        client.
+        """
         outputs = self._broker.outputs
         if any(client.proxy_for for client in outputs):
             self._broker.outputs = [client for client in outputs if not client.proxy_for]
@@ -161,7 +168,9 @@ class RemoteSessions:
             proxies.grant_credit(proxy, unpacker.number())
 
     def on_revoked(self, node: str, unpacker: Unpacker) -> None:
-        """Forget deliveries that their leader has revoked. Raises PacketError."""
+        """Discard deliveries that the queue's leader has revoked. Raises PacketError if the packet
+        is malformed.
+        """
         client = self._broker.clients.get(unpacker.number())
         number = unpacker.number()
         queue = self._broker.queues_by_id.get(unpacker.number())
@@ -172,7 +181,8 @@ class RemoteSessions:
         if client is None or queue is None:
             return
         if queue.leader != node or remote_sessions.term_of(queue) > term:
-            # The deliveries have already been claimed from the next leader, which now decides.
+            # The revocation comes from a former leader. The deliveries have been reported to the
+            # new leader, and only that leader can revoke them.
             return
         session, channel = client.remote_sessions.get(node), client.channels.get(number)
         if session is not None and channel is not None and number not in session.closing:
@@ -180,14 +190,14 @@ class RemoteSessions:
 
     def on_session_end(self, node: str, unpacker: Unpacker) -> None:
         """Close a proxy, or the remote session of a local client."""
-        self._end(node, unpacker.number())
+        self._close_local_end(node, unpacker.number())
 
     def abort_proxy(self, proxy: Client) -> None:
-        """Close a proxy, which makes its client's node retry all unanswered commands."""
+        """Close a proxy. The client's node then retries all unanswered commands."""
         self.end(proxy.proxy_for, proxy.id)
-        self._end(proxy.proxy_for, proxy.id)
+        self._close_local_end(proxy.proxy_for, proxy.id)
 
-    def _end(self, node: str, client_id: int) -> None:
+    def _close_local_end(self, node: str, client_id: int) -> None:
         proxy = self._proxies.get(node, {}).pop(client_id, None)
         if proxy is not None:
             del self._broker.clients[client_id]
@@ -208,6 +218,6 @@ class RemoteSessions:
         """Close all sessions with `node`, and reserve the messages and consumers of its clients."""
         self.reservations.reserve(node, list(self._proxies.get(node, {}).values()))
         for client_id in list(self._proxies.get(node, {})):
-            self._end(node, client_id)
+            self._close_local_end(node, client_id)
         for client in list(self._broker.clients.values()):
             remote_sessions.on_session_lost(client, node)

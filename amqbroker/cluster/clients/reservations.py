@@ -1,12 +1,14 @@
-"""Reserves the messages and consumers of another node's clients while the link to it is down.
+"""Reserves the messages and consumers of another node's clients while the link to that node is
+down.
 
-Those clients are unaware of the broken link and keep working. If their messages were requeued, a
-second worker would get the same message, or the next one in its group. The messages therefore stay
-unacknowledged, and a placeholder stands in for each consumer, so that a single active consumer
+The clients are unaware of the broken link and keep working. If their messages were requeued, a
+second worker would get the same message, or the next message in its group. The messages therefore
+stay unacknowledged, and a placeholder stands in for each consumer, so that a single active consumer
 stays active and an auto-delete queue is not deleted.
 
-When the link is restored, the node claims what its clients still hold (claims.py). The rest is
-released at that point, or when the node leaves the cluster.
+When the link is restored, the node claims the messages and consumers that its clients still hold
+(claims.py), and anything unclaimed is released. The whole reservation is released if the node
+leaves the cluster.
 """
 
 from __future__ import annotations
@@ -24,8 +26,9 @@ from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.remote_sessions import supports_claims
 
-# Reservations need a timeout because no node can be removed while ZooKeeper is down. By this time,
-# a node that is cut off has closed its client connections.
+# How long messages stay reserved for the clients of an unreachable node. After this time, an
+# isolated node has closed its client connections. The timeout is needed because no node can be
+# removed from the cluster while ZooKeeper is down.
 RESERVATION_TIMEOUT_S: Final = CUT_OFF_S
 
 
@@ -39,7 +42,7 @@ class Placeholder(Consumer):
         return False
 
     def became_blocked(self) -> None:
-        """Stay blocked."""
+        """Do nothing, because a placeholder never accepts messages."""
 
     def rules_changed(self) -> None:
         """Ignore the change, because the real consumer gets the new rules when it returns."""
@@ -50,7 +53,7 @@ class Placeholder(Consumer):
 
 @final
 class Reservation(ExternalHolder):
-    """The messages and consumers reserved for one node's clients."""
+    """The unacknowledged messages and consumers kept for the clients of one unreachable node."""
 
     def __init__(self) -> None:
         self.expires_at = 0.0
@@ -81,7 +84,7 @@ class Reservation(ExternalHolder):
                     consumer.arguments,
                 )
                 queue.consumers.add(placeholder)
-                _transfer_active(consumer, placeholder)
+                _transfer_active_role(consumer, placeholder)
                 self.placeholders[(client_id, number, tag)] = placeholder
 
     def held(self) -> list[QueueEntry]:
@@ -104,21 +107,23 @@ class Reservation(ExternalHolder):
 
 @final
 class Reservations:
-    """The reservations held on this node, one for each disconnected peer."""
+    """Keeps the unacknowledged messages and consumers of remote clients while their nodes are
+    unreachable.
+    """
 
     def __init__(self, broker: Broker, nodes: Nodes) -> None:
         self._broker = broker
         self._nodes = nodes
-        self._by_node: dict[str, Reservation] = {}
+        self._reservations_by_node: dict[str, Reservation] = {}
 
     def reserve(self, node: str, proxies: list[Client]) -> None:
         """Reserve the messages and consumers of proxies whose link was lost."""
         if not proxies or not self._nodes.is_member(node):
             return
-        reservation = self._by_node.get(node)
+        reservation = self._reservations_by_node.get(node)
         if reservation is None:
             reservation = Reservation()
-            self._by_node[node] = reservation
+            self._reservations_by_node[node] = reservation
             self._broker.external_holders.append(reservation)
         reservation.expires_at = self._broker.now + RESERVATION_TIMEOUT_S
         for proxy in proxies:
@@ -128,12 +133,13 @@ class Reservations:
     def take(
         self, node: str, client_id: int, number: int, message_keys: list[tuple[int, int]]
     ) -> dict[tuple[int, int], QueueEntry]:
-        """Remove the given messages from a channel's reservation, and return them by (line, index).
+        """Remove the given messages from a channel's reservation, and return them by (line id,
+        index).
 
-        They no longer count as unacknowledged.
+        The messages are also removed from their queue's unacknowledged messages.
         """
         found: dict[tuple[int, int], QueueEntry] = {}
-        reservation = self._by_node.get(node)
+        reservation = self._reservations_by_node.get(node)
         if reservation is not None:
             for line_id, index in message_keys:
                 entry = reservation.entries.pop((client_id, number, line_id, index), None)
@@ -144,23 +150,23 @@ class Reservations:
 
     def resume(self, node: str, client_id: int, number: int, consumer: Consumer) -> None:
         """Replace a placeholder with the consumer that has just rejoined its queue."""
-        reservation = self._by_node.get(node)
+        reservation = self._reservations_by_node.get(node)
         key = (client_id, number, consumer.tag)
         placeholder = None if reservation is None else reservation.placeholders.get(key)
         if reservation is not None and placeholder and placeholder.queue is consumer.queue:
             del reservation.placeholders[key]
-            _transfer_active(placeholder, consumer)
+            _transfer_active_role(placeholder, consumer)
             consumer.queue.consumers.remove(placeholder)
 
     def tick(self, now: float) -> None:
         """Release reservations that have expired or whose nodes have left the cluster."""
-        for node, reservation in list(self._by_node.items()):
+        for node, reservation in list(self._reservations_by_node.items()):
             if now >= reservation.expires_at or not self._nodes.is_member(node):
                 self.release(node)
 
     def release(self, node: str) -> None:
-        """Cancel the consumers and requeue the messages that `node` has not claimed."""
-        reservation = self._by_node.pop(node, None)
+        """Cancel the consumers and requeue the messages that are still reserved for `node`."""
+        reservation = self._reservations_by_node.pop(node, None)
         if reservation is None:
             return
         broker = self._broker
@@ -179,7 +185,7 @@ class Reservations:
             entries[0].line.queue.requeue(entries, True)
 
 
-def _transfer_active(old: Consumer, new: Consumer) -> None:
+def _transfer_active_role(old: Consumer, new: Consumer) -> None:
     """Make `new` the queue's active consumer if `old` currently is."""
     consumers = old.queue.consumers
     if consumers.active is old:

@@ -17,23 +17,26 @@ from amqbroker.sessions.client import Client
 
 @final
 class UncommittedChanges:
-    """The range of journal positions of the most recently abandoned changes."""
+    """Tracks the definition changes that were uncommitted when this node last lost the controller
+    role.
+    """
 
     def __init__(self, broker: Broker, sessions: RemoteSessions) -> None:
         self._broker = broker
         self._sessions = sessions
-        self._first: i64 = 0
-        self._last: i64 = -1
+        self._first_position: i64 = 0
+        self._last_position: i64 = -1
 
     def abandon(self, first: i64) -> None:
-        """Close the clients that are waiting for changes from position `first` onward.
+        """Close the clients that are waiting for definition changes at journal position `first` or
+        later.
 
-        Clients of other nodes retry with the new controller instead, unless closing their proxies
-        would lose consumers or messages.
+        A client of another node instead retries with the new controller, unless closing its local
+        proxy would lose consumers or messages.
         """
         broker = self._broker
-        self._first = first
-        self._last = broker.journal.position
+        self._first_position = first
+        self._last_position = broker.journal.position
         for channel in [each for each in broker.awaiting_journal if each.waiting_position >= first]:
             client = channel.client
             if client.proxy_for and not _is_consuming(client):
@@ -42,8 +45,10 @@ class UncommittedChanges:
                 client.force_close(CONTROLLER_CHANGED)
 
     def was_abandoned(self, position: i64) -> bool:
-        """Return whether the change at this position was abandoned."""
-        return self._first <= position <= self._last
+        """Return whether the definition change at journal `position` was uncommitted when this node
+        lost the controller role.
+        """
+        return self._first_position <= position <= self._last_position
 
 
 def _is_consuming(client: Client) -> bool:

@@ -31,7 +31,9 @@ from amqbroker.store.journal import Journal
 
 @final
 class MemberProgress:
-    """The latest versions that one member has stored, has applied and has been sent."""
+    """One member's replication progress: the latest definitions versions sent to, stored by and
+    applied by the member.
+    """
 
     def __init__(self, stored: Version, applied: Version) -> None:
         self.stored = stored
@@ -77,8 +79,8 @@ class ControllerState:
             self.waiting.popleft()
 
     def applied_up_to(self) -> i64:
-        """Return the position up to which all members have applied all changes, or -1 for no
-        limit.
+        """Return the journal position up to which all members have applied all definition changes,
+        or -1 if no change is outstanding.
         """
         return self.waiting[0][1] - 1 if self.waiting else -1
 
@@ -97,11 +99,11 @@ class CommitProtocol:
         # Set only while this node is the controller.
         self.controller: ControllerState | None = None
         # (journal position, version) of each version that is being written to the local disk.
-        self._storing: deque[tuple[int, Version]] = deque()
+        self._versions_being_stored: deque[tuple[int, Version]] = deque()
         # The newest version on the local disk, or NONE while this node needs a snapshot.
         self.stored = NONE
 
-    # Controller changes.
+    # Role changes after an election.
 
     def become_follower(self) -> None:
         """Become a follower of a new controller."""
@@ -116,13 +118,13 @@ class CommitProtocol:
             # No other node has these changes, so they must be rolled back.
             self.log.mark_diverged()
             self.stored = NONE
-            self._storing.clear()
+            self._versions_being_stored.clear()
         if before.waiting or unreplicated:
             first = before.waiting[0][1] if before.waiting else int(self._journal.position)
             self._host.changes_abandoned(first)
 
     def become_controller(self, epoch: int, *, is_alone: bool) -> bool:
-        """Become the controller, and return whether this founded a new cluster."""
+        """Become the controller, and return whether doing so founded a new cluster."""
         position = int(self._journal.position)
         unreplicated: list[Change] = []
         if self.controller is not None:
@@ -143,36 +145,36 @@ class CommitProtocol:
         self.controller.waiting.append((self.log.newest, position))
         self._nodes.is_ready = True
         if unreplicated:
-            self._announce(self.log.log_applied(unreplicated))
+            self._replicate_entry(self.log.log_applied(unreplicated))
         self._host.definitions_applied()
         return has_founded
 
     # Controller side.
 
     def propose(self, changes: list[Change]) -> None:
-        """Replicate changes that every node, including the controller, applies only once they are
-        committed.
+        """Replicate `changes` without applying them yet. Every node, including the controller,
+        applies them after the commit.
         """
         if self.controller is not None:
             self.replicate_changes()
-            self._announce(self.log.propose(changes))
+            self._replicate_entry(self.log.propose(changes))
 
     def replicate_changes(self) -> None:
         """Replicate the changes that the controller has applied locally since the last call."""
         changes = [] if self.controller is None else self._host.take_changes()
         if changes:
-            self._announce(self.log.log_applied(changes))
+            self._replicate_entry(self.log.log_applied(changes))
 
-    def _announce(self, entry: LogEntry) -> None:
+    def _replicate_entry(self, entry: LogEntry) -> None:
         assert self.controller is not None
         position = int(self._journal.position)
         self.controller.waiting.append((entry.version, position))
         self._await_stored(position, entry.version)
         for link in self._nodes.links.values():
-            self._send_missing(link)
+            self._send_missing_changes(link)
         self._journal.advance_position()
 
-    def _send_missing(self, link: Link) -> None:
+    def _send_missing_changes(self, link: Link) -> None:
         """Send a member the definition changes that it is missing."""
         # If a snapshot is sent, its version must cover the changes made so far in this turn.
         self.replicate_changes()
@@ -196,9 +198,10 @@ class CommitProtocol:
         """Bring a newly connected node up to date, if this node is the controller."""
         if self.controller is not None:
             self.controller.members[link.id] = MemberProgress(stored, applied)
-            self._send_missing(link)
+            self._send_missing_changes(link)
             if self.controller.committed.is_same(applied):
-                # The node is up to date, but does not know it yet.
+                # The node is up to date, but waits for a COMMITTED message before it serves
+                # clients.
                 _send_version(link, protocol.COMMITTED, applied)
 
     def link_lost(self, node: str) -> None:
@@ -209,7 +212,7 @@ class CommitProtocol:
     def admissible_nodes(self) -> dict[str, Member]:
         """Return the nodes that can be admitted as members.
 
-        They must have stored all changes and applied all committed ones.
+        A node qualifies if it has stored all definition changes and applied all committed changes.
         """
         found: dict[str, Member] = {}
         controller = self.controller
@@ -232,7 +235,7 @@ class CommitProtocol:
         if progress.stored.epoch != controller.epoch:
             # The member rejected the change and needs a snapshot.
             progress.sent = progress.stored
-            self._send_missing(link)
+            self._send_missing_changes(link)
         self.commit()
 
     def on_applied(self, link: Link, unpacker: Unpacker) -> None:
@@ -245,7 +248,8 @@ class CommitProtocol:
 
     def commit(self) -> None:
         """Commit the newest version that all in-sync members have stored, and announce it."""
-        # Log this turn's deletions first, so that an earlier planned change cannot undo them.
+        # Log this turn's deletions first, so that committing an earlier pending change cannot
+        # recreate a deleted definition.
         self.replicate_changes()
         controller, in_sync = self.controller, self._nodes.election.in_sync
         if controller is None or in_sync is None:
@@ -264,8 +268,8 @@ class CommitProtocol:
         controller.drop_applied(in_sync.all())
 
     def applied_up_to(self) -> i64:
-        """Return the position up to which all members have applied this controller's changes, or -1
-        for no limit.
+        """Return the journal position up to which all members have applied this controller's
+        changes, or -1 if no change is outstanding.
         """
         return -1 if self.controller is None else self.controller.applied_up_to()
 
@@ -282,8 +286,9 @@ class CommitProtocol:
         is_snapshot = unpacker.number() == 1
         position = self.log.append(before, LogEntry(version, unpacker.blob(), is_snapshot))
         if position < 0:
-            # The change is a duplicate or follows a gap. Report our version once it is on disk.
-            position = self._storing[-1][0] if self._storing else 0
+            # The change is a duplicate or follows a gap. Report this node's newest version to the
+            # controller once that version is on disk.
+            position = self._versions_being_stored[-1][0] if self._versions_being_stored else 0
         self._await_stored(position, self.log.known_version())
 
     def on_committed(self, link: Link, unpacker: Unpacker) -> None:
@@ -304,18 +309,21 @@ class CommitProtocol:
     # Local storage, in both roles.
 
     def _await_stored(self, position: i64, version: Version) -> None:
-        self._storing.append((int(position), version))
+        self._versions_being_stored.append((int(position), version))
         self.report_stored()
 
     def has_stored_all(self) -> bool:
         """Return whether all definitions known to this node are on its disk."""
-        return not self._storing
+        return not self._versions_being_stored
 
     def report_stored(self) -> None:
         """Report newly stored versions to the controller."""
         version: Version | None = None
-        while self._storing and self._storing[0][0] <= self._journal.synced_position:
-            version = self._storing.popleft()[1]
+        while (
+            self._versions_being_stored
+            and self._versions_being_stored[0][0] <= self._journal.synced_position
+        ):
+            version = self._versions_being_stored.popleft()[1]
         if version is None:
             return
         self.stored = version

@@ -17,7 +17,7 @@ from amqbroker.queues.queue import Queue
 
 @final
 class DeletionRequest:
-    """A pending request to delete a queue. `link` is the link it was sent on, if any."""
+    """A pending request to delete a queue. `link` is the link that carried the request, or None."""
 
     __slots__ = ("link", "position", "queue_id", "sent_at")
 
@@ -30,10 +30,11 @@ class DeletionRequest:
 
 @final
 class Deletions:
-    """Sends deletion requests to the controller, and executes them if this node is the controller.
+    """Sends queue deletion requests to the controller, and executes them if this node is the
+    controller.
 
-    A request is complete only when it has been acknowledged on the link it was sent on and the
-    queue is gone locally. An acknowledgement alone proves nothing, because a node that is not the
+    A request is complete only when the peer has acknowledged it on the same link and the queue has
+    been deleted locally. An acknowledgement alone proves nothing, because a node that is not the
     controller also acknowledges the packet.
     """
 
@@ -81,8 +82,8 @@ class Deletions:
             self._send(each)
 
     def tick(self) -> None:
-        """Resend requests that were lost with a link, or reached a node before it knew that it is
-        the controller.
+        """Resend deletion requests that were lost with a link, or that arrived before the receiver
+        knew it was the controller.
         """
         if not self._requests:
             return

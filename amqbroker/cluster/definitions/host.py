@@ -23,9 +23,10 @@ class ClusterHost:
         raise NotImplementedError
 
     def changes_abandoned(self, first: i64) -> None:
-        """Make sure that no client is told that the changes from position `first` onward succeeded.
+        """Ensure that no client gets a success reply for definition changes at journal position
+        `first` or later.
 
-        Another node has become the controller and may not have them.
+        Another node has become the controller and may not have these changes.
         """
         raise NotImplementedError
 
@@ -76,8 +77,8 @@ class ClusterHost:
         raise NotImplementedError
 
     def confirmed_up_to(self) -> i64:
-        """Return the position up to which all in-sync replicas have stored all messages, or -1 for
-        no limit.
+        """Return the journal position up to which all in-sync replicas have stored all messages, or
+        -1 if no message is outstanding.
         """
         raise NotImplementedError
 

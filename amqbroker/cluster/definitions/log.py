@@ -64,8 +64,8 @@ class Version:
 
 
 NONE: Final = Version(0, 0)
-# The version of a node whose definitions have diverged. Unlike NONE, it does not indicate a new
-# node.
+# A sentinel version for a node whose definitions have diverged from the cluster's. It differs from
+# NONE so that the node is not mistaken for a new node.
 DIVERGED: Final = Version(0, 1)
 
 
@@ -118,7 +118,9 @@ def read_changes(data: bytes) -> list[Change]:
 
 @final
 class LogEntry:
-    """Encoded changes to apply once their version is committed: a delta, or a full snapshot."""
+    """A log entry: an encoded delta or full snapshot of the definitions, applied once its version
+    is committed.
+    """
 
     __slots__ = ("changes", "is_snapshot", "version")
 
@@ -132,8 +134,8 @@ class LogEntry:
 class Definitions:
     """The broker's definitions, as seen by the log."""
 
-    # Whether the changes being applied are known to be committed. A new controller cannot know this
-    # for its pending changes, so it applies only those that it can undo.
+    # Whether the changes being applied are known to be committed. False while a new controller
+    # applies its pending changes, when only reversible changes may take effect.
     is_committed = True
 
     def apply(self, changes: list[Change]) -> None:
@@ -157,7 +159,8 @@ class Definitions:
         raise NotImplementedError
 
     def on_pending(self, changes: list[Change], is_snapshot: bool) -> None:
-        """React to pending changes, which will be applied unless the controller fails.
+        """React to changes that are stored but not committed. They will be applied unless the
+        controller fails.
 
         A snapshot supersedes all earlier pending changes.
         """
@@ -176,7 +179,8 @@ class DefinitionLog:
         self.newest = applied
         if pending and applied.is_before(pending[-1].version):
             self.newest = pending[-1].version
-        # Whether an operator forced this controller to take over, abandoning any newer definitions.
+        # Whether an operator forced this node to become the controller, abandoning any newer
+        # definitions on other nodes.
         self.was_forced = False
         # The controller's recent changes, each paired with its preceding version.
         self.tail: deque[tuple[Version, LogEntry]] = deque()
@@ -191,7 +195,7 @@ class DefinitionLog:
                 version = read_version(unpacker)
                 is_snapshot = unpacker.number() == 1
                 changes = read_changes(unpacker.blob())
-                # Transient definitions ended with the previous process.
+                # Drop transient definitions, which do not survive a restart.
                 durable = pack_changes([each for each in changes if not each.is_transient])
                 pending.append(LogEntry(version, durable, is_snapshot))
         pending.sort(key=_version_key)
@@ -266,7 +270,9 @@ class DefinitionLog:
     # Operations of the controller.
 
     def begin_epoch(self, epoch: int) -> None:
-        """Start an epoch as the controller. This node's newest definitions become the cluster's."""
+        """Start an epoch as the controller. This node's newest definitions become authoritative for
+        the cluster.
+        """
         before = self.newest
         assert before.epoch < epoch, "the epoch did not increase"
         self.was_forced = epoch - before.epoch >= TAKEOVER_EPOCH_SKIP
@@ -275,22 +281,24 @@ class DefinitionLog:
         self._definitions.is_committed = True
         self.tail.clear()
         # If this node lacks the transient definitions, force a snapshot so that all members drop
-        # them too.
+        # their transient definitions too.
         after = NONE if self._needs_snapshot else before
         self._needs_snapshot = False
-        self._add(after, Version(epoch, before.number + 1), b"")
+        self._add_applied_entry(after, Version(epoch, before.number + 1), b"")
 
     def log_applied(self, changes: list[Change]) -> LogEntry:
         """Log changes that the controller has already applied, and return the log entry."""
         deleted_keys = [change.key for change in changes if change.value is None]
         if deleted_keys and self.pending:
-            self._cancel_planned(deleted_keys)
+            self._cancel_pending_changes(deleted_keys)
         before = self.newest
-        return self._add(before, Version(before.epoch, before.number + 1), pack_changes(changes))
+        return self._add_applied_entry(
+            before, Version(before.epoch, before.number + 1), pack_changes(changes)
+        )
 
-    def _cancel_planned(self, deleted_keys: list[bytes]) -> None:
-        """Remove pending changes to definitions that were just deleted, so that they are not
-        recreated.
+    def _cancel_pending_changes(self, deleted_keys: list[bytes]) -> None:
+        """Remove the pending changes to `deleted_keys`, so that committing them cannot recreate the
+        deleted definitions.
         """
         deleted = dict.fromkeys(deleted_keys, True)
         pending, self.pending = self.pending, deque()
@@ -303,9 +311,10 @@ class DefinitionLog:
             self.pending.append(each)
 
     def propose(self, changes: list[Change]) -> LogEntry:
-        """Log changes that the controller, like every member, applies only once they are committed.
+        """Log changes that the controller, like every member, applies only after the commit.
 
-        The only other way in which these definitions can change is deletion.
+        While the changes are pending, the affected definitions may only be deleted or changed by
+        another proposal.
         """
         before = self.newest
         pending = LogEntry(Version(before.epoch, before.number + 1), pack_changes(changes), False)
@@ -331,7 +340,7 @@ class DefinitionLog:
     def since(self, version: Version) -> list[tuple[Version, LogEntry]]:
         """Return the changes after `version` as (preceding version, change) pairs.
 
-        Return a snapshot instead if these changes are no longer in the log.
+        Return a snapshot instead if the log no longer reaches back to `version`.
         """
         if version.is_same(self.newest):
             return []
@@ -352,7 +361,7 @@ class DefinitionLog:
         return first_unsupported_definition(found, release)
 
     def _snapshot(self) -> list[Change]:
-        """Return all definitions, with the pending changes to them applied."""
+        """Return all current definitions, updated with any pending changes."""
         found = {change.key: change for change in self._definitions.all()}
         for pending in self.pending:
             for change in read_changes(pending.changes):
@@ -360,7 +369,7 @@ class DefinitionLog:
                     found[change.key] = change
         return list(found.values())
 
-    def _add(self, before: Version, version: Version, changes: bytes) -> LogEntry:
+    def _add_applied_entry(self, before: Version, version: Version, changes: bytes) -> LogEntry:
         pending = LogEntry(version, changes, False)
         self.newest = version
         self.applied = version

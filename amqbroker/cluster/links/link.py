@@ -1,11 +1,11 @@
 """The state of a link to a peer: buffered output and acknowledged positions in both directions.
 
-Positions are journal positions, which advance by one with every turn that sends something. This
+Positions are journal positions, which advance by one with every turn that sends something. The link
 state is lost when the link breaks, so the peer may or may not have processed the messages in
 flight.
 
-A packet costs both nodes more CPU time than most messages do. Messages that are not urgent are
-therefore deferred until the next packet or the next tick.
+The overhead of a packet costs both nodes more CPU time than a typical message does. Messages that
+are not urgent are therefore deferred until the next packet or the next tick.
 """
 
 from __future__ import annotations
@@ -39,25 +39,30 @@ class Link:
         # Whether the peer's HELLO has been accepted.
         self.handshake_done = False
         self.sent_at = -1.0
-        # (position, size) of each packet that the peer has not acknowledged, and their total size.
+        # (journal position, size) of each packet that the peer has not acknowledged.
         self._in_flight: deque[tuple[int, int]] = deque()
         self._in_flight_bytes: i64 = 0
-        # Our positions that the peer has acknowledged (see packets.py for the three levels).
+        # The latest local journal position that the peer has processed.
         self.peer_seen: i64 = 0
+        # The latest local journal position whose effects are on the peer's disk.
         self.peer_stored: i64 = 0
+        # The latest local journal position whose effects the peer has stored and replicated.
         self.peer_done: i64 = 0
-        # Our latest position with messages that the peer must store before they are confirmed.
+        # The local journal position that the peer must store before publishes can be confirmed.
         self.required_position: i64 = 0
-        # The peer's positions that we have acknowledged. `pending_acks` holds a (peer position, our
-        # position) pair for each packet that is processed but not yet done.
+        # The latest peer position that this node has processed.
         self.seen: i64 = 0
+        # The latest peer position whose effects are on the local disk.
         self.stored: i64 = 0
+        # The latest peer position whose effects this node has stored and replicated.
         self.done: i64 = 0
+        # (peer position, local position) of each processed packet whose effects are not yet stored
+        # and replicated.
         self.pending_acks: deque[tuple[int, int]] = deque()
         self.ack_due = False
-        # The latest peer position that needs a prompt acknowledgement, and the bytes received since
-        # we last sent a packet.
+        # The latest peer position that needs a prompt acknowledgement.
         self._awaited_position: i64 = 0
+        # The number of bytes received since this node last sent a packet.
         self._unacked_bytes: i64 = 0
         # The size of the deferred messages at the start of the buffered packet.
         self._deferred_bytes: i64 = 0
@@ -93,13 +98,13 @@ class Link:
         return self._in_flight_bytes + self.writer.size()
 
     def is_full(self) -> bool:
-        """Return whether so many bytes are in flight that publishers must pause."""
+        """Return whether the bytes in flight exceed the limit at which publishers are paused."""
         return self.bytes_in_flight() > IN_FLIGHT_BYTES_MAX
 
     def record_processed(self, packet: Packet, own_position: i64, *, is_awaited: bool) -> None:
-        """Record that we processed a packet at `own_position`.
+        """Record that this node processed a peer's packet at local journal position `own_position`.
 
-        If `is_awaited`, the packet is acknowledged as soon as that position is stored.
+        If `is_awaited`, the packet is acknowledged as soon as `own_position` is on disk.
         """
         self.seen = packet.position
         self.pending_acks.append((int(packet.position), int(own_position)))
@@ -110,8 +115,10 @@ class Link:
             self.ack_due = True
 
     def advance_acks(self, stored: i64, done: i64) -> None:
-        """Advance our acknowledgements, given the positions up to which our own turns are stored
-        locally and done.
+        """Advance the positions that this node acknowledges to the peer.
+
+        `stored` is the local journal position that is on this node's disk. `done` is the local
+        position that is also on all other nodes that need it.
         """
         pending = self.pending_acks
         while pending and pending[0][1] <= done:

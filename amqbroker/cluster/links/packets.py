@@ -28,7 +28,7 @@ HEADER_BYTES: Final = 36
 MESSAGE_HEADER_BYTES: Final = 5
 # A write buffer that has grown beyond this size is discarded instead of reused.
 BUFFER_BYTES_MAX: Final = 1024 * 1024
-# Large enough for the largest client message plus the rest of a turn's output.
+# The maximum packet size, which fits the largest client message plus a turn's other output.
 PACKET_BYTES_MAX: Final = 1 << 30
 
 
@@ -49,7 +49,7 @@ class Packet:
 
 @final
 class PacketWriter:
-    """Collects one turn's messages for one peer."""
+    """Builds one packet from the messages that a turn sends to one peer."""
 
     def __init__(self) -> None:
         self._out = _new_buffer()
@@ -108,27 +108,27 @@ class PacketReader:
 
     def __init__(self) -> None:
         self._chunks: list[bytes] = []
-        self._size: i64 = 0
+        self._buffered_bytes: i64 = 0
 
     def receive(self, data: bytes) -> list[Packet]:
         """Add received bytes and return the complete packets. Raises PacketError if malformed."""
         self._chunks.append(data)
-        self._size += len(data)
+        self._buffered_bytes += len(data)
         packets: list[Packet] = []
-        if self._size < HEADER_BYTES or self._size < self._next_packet_size():
+        if self._buffered_bytes < HEADER_BYTES or self._buffered_bytes < self._next_packet_size():
             return packets
         data = self._chunks[0] if len(self._chunks) == 1 else b"".join(self._chunks)
         offset: i64 = 0
         end: i64 = len(data)
         while end - offset >= HEADER_BYTES:
-            size = _size(data, offset)
+            size = _packet_size_at(data, offset)
             if end - offset < size:
                 break
             packets.append(_decode_packet(data, offset, offset + size))
             offset += size
         rest = data[offset:]
         self._chunks = [rest] if rest else []
-        self._size = len(rest)
+        self._buffered_bytes = len(rest)
         return packets
 
     def _next_packet_size(self) -> i64:
@@ -137,10 +137,10 @@ class PacketReader:
         if len(first) < 4:
             first = b"".join(self._chunks)
             self._chunks = [first]
-        return _size(first, 0)
+        return _packet_size_at(first, 0)
 
 
-def _size(data: bytes, offset: i64) -> i64:
+def _packet_size_at(data: bytes, offset: i64) -> i64:
     """Return the size of the packet that starts at `offset`."""
     size = 4 + i64(read_i32_be(data, offset))
     if size < HEADER_BYTES or size > PACKET_BYTES_MAX:

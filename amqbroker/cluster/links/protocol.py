@@ -1,10 +1,8 @@
 """The inter-node message types and their fields. The numeric values are part of the protocol.
 
-The comment above each type lists its fields.
-
 A node is never sent a type that its release does not know, unless the message is safe to ignore.
-Integers are 8 bytes; strings and byte strings are length-prefixed (packing.py). Fields in braces
-can repeat. A definitions version is an epoch and a number (definitions/log.py).
+Integers are 8 bytes; strings and byte strings are length-prefixed (packing.py). A definitions
+version is an epoch and a number (definitions/log.py).
 """
 
 from __future__ import annotations
@@ -13,38 +11,41 @@ from typing import Final
 
 # Membership (cluster.py).
 
-# protocol version, broker version, cluster id, name, address, incarnation, wall-clock time, epoch,
-# stored version, applied version, whether it has all definitions, {former id}
+# Fields: protocol version, broker version, cluster id, name, address, incarnation, wall-clock time,
+# epoch, stored version, applied version, whether the sender has all definitions, repeated former
+# node ids.
 HELLO: Final = 1
-# reason why the receiver may not join the cluster
+# Refuses a peer. Field: the reason why the receiver may not join the cluster.
 REFUSED: Final = 2
-# no fields: the controller is unable to update the register
+# Reports that the controller is unable to update the membership register. No fields.
 CONTROLLER_STALLED: Final = 7
-# {member that the sender cannot reach}
+# Lists the ids of the members that the sender cannot reach.
 UNREACHABLE_MEMBERS: Final = 11
-# version, register: for nodes that cannot reach ZooKeeper
+# Relays the membership register, for nodes that cannot reach ZooKeeper. Fields: version, encoded
+# register.
 REGISTER: Final = 12
-# member → controller: request number. Ignored by older nodes
+# Asks the controller for its wall-clock time. Field: request number. Ignored by older nodes.
 TIME_REQUEST: Final = 13
-# request number, wall-clock time
+# Answers TIME_REQUEST. Fields: request number, wall-clock time in milliseconds.
 TIME_REPLY: Final = 14
 
 # Definitions (definitions/commit.py).
 
-# controller → member: previous version, version, is snapshot, changes
+# Sends a definition change to a member. Fields: previous version, new version, snapshot flag,
+# changes.
 CHANGE: Final = 3
-# member → controller: version
+# Notifies the controller that a member has stored a change. Field: definitions version.
 STORED: Final = 4
-# controller → member: version
+# Notifies a member that a change is committed. Field: definitions version.
 COMMITTED: Final = 5
-# member → controller: version
+# Notifies the controller that a member has applied a change. Field: definitions version.
 APPLIED: Final = 6
-# → controller: queue (definitions/deletions.py)
+# Asks the controller to delete a queue (definitions/deletions.py). Field: queue id.
 DELETE_REQUEST: Final = 8
 
 # Node status, broadcast without involving the controller (membership/status.py).
 
-# alarms, queue counts and connection counts
+# Reports the sender's alarms, queue counts and connection counts.
 STATUS: Final = 9
 
 # No fields. Requests an acknowledgement once everything sent so far is stored.
@@ -52,88 +53,96 @@ STORAGE_ACK_REQUEST: Final = 10
 
 # Sessions of clients whose commands run on another node (clients/remote_sessions.py).
 
-# client, its name, host, user and virtual host
+# Opens a session. Fields: client id, connection name, host, user, virtual host.
 SESSION: Final = 16
-# client, AMQP frames; sent in both directions
+# Carries a session's frames in either direction. Fields: client id, AMQP frames.
 SESSION_BYTES: Final = 17
-# client, number of bytes that it has consumed
+# Grants flow-control credit. Fields: client id, number of bytes that the client has consumed.
 SESSION_CREDIT: Final = 18
-# client
+# Closes a session. Field: client id.
 SESSION_END: Final = 19
-# client, milliseconds that its next command has waited (since 0.4)
+# Fields: client id, milliseconds that the client's next command has waited. Since 0.4.
 SESSION_DELAY: Final = 20
-# client, channel, queue, term, {tag, line, index}: deliveries that the client no longer holds
-# (sessions/revoked.py). Ignored by older nodes
+# Revokes a client's deliveries (sessions/revoked.py). Fields: client id, channel, queue id, term,
+# repeated (tag, line id, index). Ignored by older nodes.
 REVOKED: Final = 23
-# key, address, header, body: a direct reply to a requester
+# Carries a direct reply to a requester. Fields: reply key, address, header, body.
 REPLY: Final = 34
 
 # Forwarded publishes (clients/outgoing.py).
 
-# number, queue, flags, message
+# Forwards a publish to the queue's leader. Fields: publish number, queue id, flags, message.
 PUBLISH: Final = 32
-# number, queue: the queue refused this publish
+# Reports that the queue refused a publish. Fields: publish number, queue id.
 PUBLISH_REFUSED: Final = 33
-# queue: the sender is not its leader, or needs a resend from the oldest
+# Asks the receiver to resend all its buffered publishes for a queue, oldest first. Field: queue id.
 RESEND_REQUIRED: Final = 35
-# queue, whether it has too few in-sync replicas to confirm the receiver's publishes. Older nodes
-# ignore this and confirm them anyway
+# Fields: queue id, whether the queue has too few in-sync replicas to confirm publishes. Older nodes
+# ignore this message and confirm the publishes anyway.
 TOO_FEW_REPLICAS: Final = 52
 
 # Checks that precede a transaction commit (clients/commit_checks.py), since 0.4.
 
-# number, client, channel, {queue, term, deliveries, messages}
+# Asks whether a transaction can be committed. Fields: request number, client id, channel, repeated
+# (queue id, term, deliveries, messages).
 CHECK_COMMIT: Final = 21
-# number, verdict
+# Answers CHECK_COMMIT. Fields: request number, verdict.
 COMMIT_CHECKED: Final = 22
 
 # Client state reported to a queue's new leader (claims.py).
 
-# queue, term, client, channel, consumer, {line, index of a held message}
+# Reports a client's consumer and unsettled messages. Fields: queue id, term, client id, channel,
+# consumer, repeated (line id, index).
 CLAIM: Final = 36
-# queue, client, channel, outcome, line, index, whether it failed, term
+# Settles a message that an earlier leader delivered. Fields: queue id, client id, channel, outcome,
+# line id, index, failure flag, term.
 SETTLE: Final = 37
-# version: all claims have been sent for this version of the definitions
+# Reports that the sender has sent all CLAIM messages for a definitions version. Field: that
+# version.
 CLAIMS_COMPLETE: Final = 38
-# queue, position, term: the sender ignores settlements after this position
+# Reports that a resigning leader ignores settlements sent after a journal position. Fields: queue
+# id, position, term.
 SETTLEMENTS_IGNORED: Final = 51
 
 # Updates to a queue's in-sync set, sent to the controller (replication/placement.py).
 
-# queue, placement version, {node}
+# Proposes a queue's in-sync set. Fields: queue id, placement version, repeated node ids.
 IN_SYNC: Final = 39
-# queue: the sender has lost its replica
+# Reports that the sender has lost its replica of a queue. Field: queue id.
 REPLICA_LOST: Final = 40
 
 # Replication between a queue's leader and its mirrors (replication/leader.py, mirror.py).
 
-# leader → mirror: queue, term. Requests the mirror's index ranges
+# Asks a mirror which message indexes it has. Fields: queue id, term.
 FOLLOW: Final = 41
-# mirror → leader: queue, term, {priority, range count, index ranges}
+# Answers FOLLOW. Fields: queue id, term, repeated (priority, range count, index ranges).
 MIRROR_RANGES: Final = 42
-# mirror → leader: queue. The sender is not following this leader
+# Notifies a leader that the sender is not mirroring its queue. Field: queue id.
 NOT_FOLLOWING: Final = 43
-# queue, whether the mirror has caught up, {source, last publish number}
+# Sends a mirror the last publish number from each publishing node. Fields: queue id, whether the
+# mirror has caught up, repeated (source id, publish number).
 PUBLISH_NUMBERS: Final = 44
-# a message (replication/append.py)
+# Replicates one client message to a mirror. The fields are listed in replication/append.py.
 APPEND: Final = 45
-# queue, priority, {index range}
+# Notifies a mirror of settled messages. Fields: queue id, priority, repeated index ranges.
 SETTLED: Final = 46
-# queue, priority, index, delivery count
+# Updates a message's delivery count on a mirror. Fields: queue id, priority, index, delivery count.
 DELIVERY_COUNT: Final = 47
-# queue, deduplication records (queues/deduplication.py)
+# Sends deduplication ids to a mirror (queues/deduplication.py). Fields: queue id, encoded records.
 DEDUPLICATION_IDS: Final = 53
-# queue, priority, {index range}: drop these messages and their deduplication ids, which the leader
-# does not know. `SETTLED` follows. Ignored by older nodes
+# Makes a mirror drop messages that the leader has no record of, along with their deduplication ids.
+# Fields: queue id, priority, repeated index ranges. Older nodes ignore this message and rely on the
+# SETTLED that follows.
 WITHDRAWN: Final = 54
-# queue, priority, index: earlier messages will follow in order; 0 if none
+# Announces that missing messages below an index will be sent in order. Fields: queue id, priority,
+# that index (0 if no messages are missing).
 CATCH_UP_LIMIT: Final = 48
 
 # Leadership handover, between the controller and a leader (handover.py).
 
-# queue, placement version
+# Asks a queue's leader to resign. Fields: queue id, placement version.
 RESIGN: Final = 49
-# queue, placement version
+# Notifies the controller that the leader has resigned. Fields: queue id, placement version.
 RESIGNED: Final = 50
 
 # Control commands, handled by the I/O layer. LINK_LOST is a local event, never sent.

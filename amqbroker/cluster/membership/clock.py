@@ -1,9 +1,9 @@
 """Estimates the controller's wall-clock time, which all nodes use for message expiry.
 
 A timestamp from the controller is already old when it arrives, and a busy machine may read it much
-later. A node therefore requests the time and records its own clock at the request and at the
-response. The controller's reading must lie between the two. If it does not, the node adjusts its
-clock by the smallest amount that makes it so. Clocks that agree are never adjusted, and others
+later. A node therefore requests the time and reads its own clock at the request and at the
+response. If the controller's timestamp lies outside this interval, the node adjusts its clock just
+enough to bring the timestamp inside. Clocks that agree are never adjusted. Clocks that differ
 converge to within the shortest round-trip time.
 """
 
@@ -11,8 +11,7 @@ from __future__ import annotations
 
 from typing import Final, final
 
-# Polling stops when a round trip this short needs no correction, or after the maximum number of
-# requests.
+# A node stops requesting the time once a round trip at most this long shows no clock offset.
 GOOD_ROUND_TRIP_S: Final = 0.01
 REQUESTS_MAX: Final = 50
 
@@ -23,12 +22,11 @@ class ClockComparison:
 
     def __init__(self) -> None:
         self._requests_left = 0
-        # The number of the latest request, and the local wall-clock time at which it was sent.
-        self._number = 0
+        self._last_request_number = 0
         self._requested_at: float | None = None
 
     def restart(self) -> None:
-        """Restart the measurement for a new controller or a new link to it."""
+        """Restart the measurement after the controller has changed or reconnected."""
         self._requests_left = REQUESTS_MAX
         self._requested_at = None
 
@@ -39,14 +37,14 @@ class ClockComparison:
     def start_request(self, own_s: float) -> int:
         """Record a request sent at local time `own_s`, and return its number."""
         self._requests_left -= 1
-        self._number += 1
+        self._last_request_number += 1
         self._requested_at = own_s
-        return self._number
+        return self._last_request_number
 
     def correction_s(self, number: int, controller_s: float, own_s: float) -> float:
         """Process a response, and return the number of seconds to add to the local clock."""
         requested_at = self._requested_at
-        if requested_at is None or number != self._number:
+        if requested_at is None or number != self._last_request_number:
             return 0.0
         self._requested_at = None
         correction_s = controller_s - min(max(controller_s, requested_at), own_s)

@@ -33,15 +33,18 @@ from amqbroker.cluster.membership.register import (
 CONTACT_TIMEOUT_S: Final = 2.0
 # A member or controller that is silent for this long is considered failed.
 FAILURE_TIMEOUT_S: Final = 3.0
-# A node that is cut off for this long closes its client connections. If the failed machine also ran
-# the ZooKeeper leader, ZooKeeper needs 11 s with its default settings to elect another.
+# A node that has no contact with the controller for this long closes its client connections. The
+# value allows for a ZooKeeper leader election, which takes 11 s with the default settings.
 CUT_OFF_S: Final = 20.0
-# Polling intervals for the register: normally, and while a node is waiting to join.
+# The normal interval between reads of the membership register.
 POLL_INTERVAL_S: Final = 1.0
+# The interval between reads of the membership register while a node is waiting to join.
 FAST_POLL_INTERVAL_S: Final = 0.1
-# Candidates are staggered by this delay per rank, so that their writes rarely conflict.
+# The election delay per position in the sorted member list. Staggering the candidates makes their
+# register writes unlikely to conflict.
 RANK_DELAY_S: Final = 0.1
-# Extra election delay for a newly started node, which favors nodes that have all definitions.
+# Extra election delay for a newly started node, so that a node with all definitions is elected
+# first.
 STARTUP_DELAY_S: Final = 1.0
 # Extra delay for a node that reaches only a minority of members, so that the majority acts first.
 MINORITY_DELAY_S: Final = 1.5
@@ -51,24 +54,24 @@ PROPOSAL_TIMEOUT_S: Final = 0.5
 
 @final
 class Neighbour:
-    """What this node knows about a peer from their link."""
+    """A peer's liveness and version, as observed on the link to that peer."""
 
     def __init__(self, member: Member, now: float) -> None:
         self.member = member
         self.is_linked = False
-        # Whether its port refuses connections, which indicates a dead process or a firewall.
+        # Whether the peer's port refuses connections, which indicates a dead process or a firewall.
         self.is_refused = False
-        # Whether it responds but its disk has stopped completing writes.
+        # Whether the peer responds but its disk has stopped completing writes.
         self.disk_hangs = False
-        # Whether it had all definitions when the link was established.
+        # Whether the peer had all definitions when the link was established.
         self.has_definitions = False
         self.last_received_at = now
         self.incarnation = 0
-        # The broker version that it last reported.
+        # The broker version that the peer last reported.
         self.version = ""
-        # The ids of the nodes whose data it has inherited (replication/replacements.py).
+        # The ids of the nodes whose data the peer has inherited (replication/replacements.py).
         self.former_ids: list[str] = []
-        # The members that it reports as unreachable.
+        # The members that the peer reports as unreachable.
         self.unreachable_members: frozenset[str] = frozenset()
 
     def has_failed(self, now: float) -> bool:
@@ -103,8 +106,8 @@ class Election:
         self.neighbours: dict[str, Neighbour] = {}
         # The in-sync members. Set only while this node is the controller.
         self.in_sync: InSyncSet | None = None
-        # The register value that this node proposes. The I/O layer rereads the register, then
-        # writes it.
+        # The next value of the membership register that this node wants to write, if any. The I/O
+        # layer rereads the register before writing this value.
         self.proposal: Register | None = None
         # Whether this node is the controller and is unable to make a required register update.
         self.is_stuck = False
@@ -116,14 +119,14 @@ class Election:
         self.lacks_definitions = False
         # The nodes that are to be removed permanently and must not be readmitted.
         self.leaving: dict[str, bool] = {}
-        self._read_at = -POLL_INTERVAL_S
-        self._verified_at = now
-        # The maximum of `last_controller_contact` so far. That value can decrease when this node is
-        # removed or changes role.
+        self._register_read_at = -POLL_INTERVAL_S
+        self._controller_verified_at = now
+        # The highest value that `last_controller_contact` has returned. It is kept because that
+        # method's result can decrease when this node is removed or changes role.
         self._last_contact_at = now
         self._proposed_at = now
-        self._vacant_since = -1.0
-        self._join_pending = True
+        self._controller_vacant_since = -1.0
+        self._is_join_pending = True
 
     # Queries.
 
@@ -168,16 +171,16 @@ class Election:
         return [] if neighbour is None else neighbour.former_ids
 
     def last_controller_contact(self, now: float) -> float:
-        """Return the last time at which this node was certain who the controller is."""
+        """Return the last time at which this node was certain of the controller's identity."""
         register = self.register
         if register is None or not self.is_member():
-            return self._verified_at
+            return self._controller_verified_at
         if self.in_sync is None:
             neighbour = self.neighbours.get(register.controller)
-            return self._verified_at if neighbour is None else neighbour.last_received_at
+            return self._controller_verified_at if neighbour is None else neighbour.last_received_at
         if all(not self._is_silent(member, now) for member in self.in_sync.all()):
             return now
-        return self._verified_at
+        return self._controller_verified_at
 
     def is_cut_off(self, now: float) -> bool:
         """Return whether clients must wait because the cluster may have continued without this
@@ -186,18 +189,20 @@ class Election:
         return not self.is_member() or now - self.last_controller_contact(now) > CONTACT_TIMEOUT_S
 
     def must_close_clients(self, now: float) -> bool:
-        """Return whether this node has been cut off for long enough to close client connections."""
+        """Return whether this node has been out of contact with the controller for long enough to
+        close client connections.
+        """
         return now - max(self.last_controller_contact(now), self._last_contact_at) > CUT_OFF_S
 
     def wants_read(self, now: float) -> bool:
         """Return whether it is time to read the register."""
-        return now - self._read_at >= (
-            FAST_POLL_INTERVAL_S if self._join_pending else POLL_INTERVAL_S
+        return now - self._register_read_at >= (
+            FAST_POLL_INTERVAL_S if self._is_join_pending else POLL_INTERVAL_S
         )
 
     def request_read(self) -> None:
         """Request an immediate read of the register, because the local copy may be stale."""
-        self._read_at = -POLL_INTERVAL_S
+        self._register_read_at = -POLL_INTERVAL_S
 
     # Link events.
 
@@ -231,14 +236,15 @@ class Election:
     def connection_refused(self, member_id: str, now: float) -> None:
         """Record a refused connection, which usually means that the peer's process has just died.
 
-        A refusal after a long silence is ignored because it may come from a firewall.
+        If the peer has already timed out, the refusal is ignored because it may come from a
+        firewall.
         """
         neighbour = self.neighbours.get(member_id)
         if neighbour is not None and not neighbour.is_linked and not neighbour.is_silent(now):
             neighbour.is_refused = True
 
     def unreachable_members(self, now: float) -> frozenset[str]:
-        """Return the members that have timed out as seen from this node."""
+        """Return the ids of the members that have timed out on their links to this node."""
         register = self.register
         if register is None:
             return frozenset()
@@ -255,13 +261,13 @@ class Election:
 
     def on_register_read(self, register: Register, now: float) -> None:
         """Process a register that was just read from the coordinator."""
-        self._read_at = now
+        self._register_read_at = now
         self.update_register(register, now)
         if self.in_sync is not None and self.register is register:
-            self._verified_at = now
+            self._controller_verified_at = now
 
     def update_register(self, register: Register, now: float) -> None:
-        """Process a register that may already be out of date."""
+        """Adopt a copy of the membership register, unless this node already has a newer copy."""
         before = self.register
         if before is not None and register.count < before.count:
             return
@@ -294,7 +300,7 @@ class Election:
         A pending proposal based on the lost register is dropped, because it could overwrite the
         register of a newly created cluster.
         """
-        self._read_at = now
+        self._register_read_at = now
         if self.proposal is not None and self.proposal.version > 1:
             self.proposal = None
 
@@ -321,9 +327,9 @@ class Election:
         self._propose(proposal, now)
 
     def take_over(self, now: float) -> None:
-        """Propose this node as the only member, at an operator's request.
+        """Propose this node as the controller and only member, at an operator's request.
 
-        Nodes with newer definitions are assumed not to return.
+        Nodes with newer definitions are assumed to be permanently lost.
         """
         register = self.register
         assert register is not None
@@ -335,21 +341,21 @@ class Election:
     # Decisions.
 
     def tick(self, now: float, ready: dict[str, Member]) -> None:
-        """Propose any due change of members or controller.
+        """Propose a membership change or a controller election if either is needed.
 
         `ready` holds the nodes that have all definitions and can be admitted.
         """
         self._last_contact_at = max(self._last_contact_at, self.last_controller_contact(now))
         register = self.register
         if register is None or not self.is_member():
-            self._join_pending = True
+            self._is_join_pending = True
             return
-        self._join_pending = any(
+        self._is_join_pending = any(
             known.is_linked and known.member.id not in register.members
             for known in self.neighbours.values()
         )
         if self.disk_hangs:
-            # Another node must take over, because this one cannot store changes.
+            # This node cannot store changes. If it is the controller, another node must take over.
             self.is_stuck = self.in_sync is not None
             return
         self.is_stuck = self.is_stuck and self.proposal is not None
@@ -367,7 +373,8 @@ class Election:
     ) -> None:
         members = dict(register.members)
         reachable, silent = self._count_reachable(register, now)
-        # If this node is the isolated one, give the majority time to remove it first.
+        # If this node reaches only a minority, it may be isolated. Give the majority time to remove
+        # this node before it removes other members.
         since = now - MINORITY_DELAY_S if silent > reachable else now
         for member_id in list(members):
             if member_id != self.me.id and (
@@ -384,7 +391,8 @@ class Election:
                 and not self.neighbours[member.id].disk_hangs
                 and not self._count_partitioned(member.id, members, now)
             ):
-                # Commits must wait for this node from now on, even if the register write fails.
+                # Commits must wait for the new member from now on, even if the register write
+                # fails.
                 members[member.id] = Member(member.id, member.name, member.address, number)
                 number += 1
         is_forgotten = any(member_id in self.leaving for member_id in register.absent)
@@ -393,9 +401,10 @@ class Election:
             self._propose(register.next(members, forgotten=self.leaving), now)
 
     def _resolve_partitions(self, members: dict[str, Member], now: float) -> None:
-        """Remove members until the rest can all reach each other.
+        """Remove entries from `members` until the remaining members can all reach each other.
 
-        The worst-connected member is removed first, and the newer member in a tie.
+        The member with the most broken links is removed first. In a tie, the newer member is
+        removed.
         """
         while True:
             partitioned = [
@@ -423,7 +432,9 @@ class Election:
         return count
 
     def _update_addresses(self, members: dict[str, Member]) -> bool:
-        """Update names and addresses that changed in a restart, and return whether any did."""
+        """Update the names and addresses of members that restarted with new ones. Return whether
+        any member was updated.
+        """
         has_moved = False
         for known in list(members.values()):
             current = self.me if known.id == self.me.id else self.neighbours[known.id].member
@@ -445,10 +456,10 @@ class Election:
             or self.controller_is_stuck
         )
         if not is_vacant:
-            self._vacant_since = -1.0
+            self._controller_vacant_since = -1.0
             return False
-        if self._vacant_since < 0:
-            self._vacant_since = now
+        if self._controller_vacant_since < 0:
+            self._controller_vacant_since = now
         delay = sorted(register.members).index(self.me.id) * RANK_DELAY_S
         reachable, silent = self._count_reachable(register, now)
         if silent >= reachable:
@@ -457,20 +468,24 @@ class Election:
             self._may_have_definitions(member_id, now) for member_id in register.members
         ):
             delay += STARTUP_DELAY_S
-        return now - self._vacant_since >= delay
+        return now - self._controller_vacant_since >= delay
 
     def _may_have_definitions(self, member_id: str, now: float) -> bool:
-        """Return whether a peer has all definitions, or is alive and has not reported yet."""
+        """Return whether a peer has all definitions, or is alive but has not completed its
+        handshake.
+        """
         if member_id == self.me.id:
             return False
         neighbour = self.neighbours[member_id]
         return neighbour.has_definitions if neighbour.is_linked else not neighbour.has_failed(now)
 
     def _count_reachable(self, register: Register, now: float) -> tuple[int, int]:
-        """Return the numbers of reachable members (including this node) and of silent members.
+        """Return the number of reachable members (including this node) and the number of silent
+        members.
 
-        A single member that refuses connections has probably just died, and counts as neither.
-        Several such members suggest a firewall, and count as silent.
+        If exactly one member refuses connections, it has probably just died and is left out of both
+        counts. If several members refuse connections, a firewall is likely and they are counted as
+        silent.
         """
         reachable = 1
         silent = 0
@@ -492,7 +507,7 @@ class Election:
         controller = self.neighbours.get(register.controller)
         if register.controller != self.me.id and (controller is None or controller.has_failed(now)):
             members.pop(register.controller, None)
-        self._vacant_since = -1.0
+        self._controller_vacant_since = -1.0
         self.controller_is_stuck = False
         self._propose(register.next(members, self.me.id, self.incarnation), now)
 

@@ -13,7 +13,7 @@ class InMemoryStore:
     def __init__(self) -> None:
         self.value: VersionedValue | None = None
         self.is_unavailable = False
-        # Nodes in the same process run in separate threads.
+        # The lock is needed because nodes in the same process run in separate threads.
         self.lock = Lock()
 
     def check_available(self) -> None:
@@ -33,11 +33,11 @@ class InMemoryCoordinator(Coordinator):
         self._is_open = True
 
     async def read(self) -> VersionedValue | None:
-        self._check()
+        self._check_usable()
         return self._store.value
 
     async def write(self, data: bytes, version: int) -> bool:
-        self._check()
+        self._check_usable()
         with self._store.lock:
             found = self._store.value
             if version != (1 if found is None else found.version + 1):
@@ -48,7 +48,7 @@ class InMemoryCoordinator(Coordinator):
     async def close(self) -> None:
         self._is_open = False
 
-    def _check(self) -> None:
+    def _check_usable(self) -> None:
         if not self._is_open:
             raise CoordinatorError("the connection is closed")
         self._store.check_available()

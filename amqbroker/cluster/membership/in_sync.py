@@ -1,9 +1,10 @@
 """The in-sync set: the nodes that must store a change before it is committed.
 
-The same rule applies to cluster members, where the register is the authority, and to queue
-replicas, where the controller is. The set consists of the nodes that the authority has recorded,
-plus every node proposed since then. A proposal may take effect even if its response is lost, so
-proposed nodes are dropped only when a newer version arrives.
+The class serves two purposes. For cluster members, the authoritative set is in the membership
+register. For queue replicas, the controller decides the authoritative set. In both uses, commits
+wait for the authoritative set plus every node proposed since that set was recorded. A proposal may
+take effect even if its response is lost, so proposed nodes are dropped only when a newer version
+arrives.
 """
 
 from __future__ import annotations
@@ -13,7 +14,9 @@ from typing import final
 
 @final
 class InSyncSet:
-    """The nodes recorded as in sync, and the nodes proposed since."""
+    """The nodes recorded as in sync, plus the nodes whose addition has been proposed but not yet
+    recorded.
+    """
 
     __slots__ = ("proposed", "recorded", "version")
 
@@ -23,11 +26,13 @@ class InSyncSet:
         self.proposed: frozenset[str] = frozenset()
 
     def propose(self, members: frozenset[str]) -> None:
-        """Add nodes that are about to be proposed to the authority."""
+        """Record `members` as proposed in-sync nodes. Call this before sending the proposal."""
         self.proposed |= members
 
     def update(self, version: int, recorded: frozenset[str]) -> bool:
-        """Adopt the authority's set if its version is newer, and return whether it was."""
+        """Replace the in-sync set with `recorded` if `version` is newer. Return whether the set was
+        replaced.
+        """
         if version <= self.version:
             return False
         self.version = version

@@ -18,7 +18,7 @@ class Nodes:
         self.election = election
         self.own_id = election.me.id
         self.links: dict[str, Link] = {}
-        # The id and epoch of the controller that this node follows.
+        # The id of the controller that this node follows.
         self.followed_controller = ""
         self.epoch = 0
         self.is_controller = False
@@ -55,8 +55,8 @@ class Nodes:
         self.election.leaving[node] = True
 
     def controller(self) -> str:
-        """Return the controller's id, or an empty string if it is unreachable or has restarted
-        since its election.
+        """Return the controller's id, or an empty string if the controller is unreachable or has
+        restarted since its election.
         """
         register = self.election.register
         if (
@@ -103,7 +103,8 @@ class Nodes:
     def member_named(self, name: str, *, is_running: bool) -> str:
         """Return the id of the node with this name or id, or an empty string if there is none.
 
-        After a disk replacement, two nodes share a name. `is_running` selects between them.
+        After a disk replacement, two nodes share a name. The running node is preferred if
+        `is_running` is true, and the stopped node otherwise.
         """
         register = self.election.register
         known = [] if register is None else register.known_nodes()
@@ -123,14 +124,18 @@ class Nodes:
         return node == self.own_id or self.link_to(node) is not None
 
     def incarnation_of(self, node: str) -> int:
-        """Return the incarnation number of `node`, or 0 if it is unreachable."""
+        """Return the number that identifies the current process of `node`, or 0 if the node is
+        unreachable.
+        """
         if node == self.own_id:
             return self.election.incarnation
         found = self.election.neighbours.get(node)
         return found.incarnation if found is not None and self.link_to(node) is not None else 0
 
     def send(self, node: str, kind: int, packer: Packer) -> None:
-        """Send a message at the end of the turn. It is dropped if there is no link to `node`."""
+        """Send a message at the end of the turn, or drop the message if there is no link to
+        `node`.
+        """
         link = self.links.get(node)
         if link is not None:
             link.send(kind, packer.take())

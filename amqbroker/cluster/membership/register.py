@@ -1,11 +1,11 @@
 """The register: the cluster's only state in ZooKeeper, which lists the members and the controller.
 
-It is updated only by compare-and-set, so `version` increases by one with each write. `count` does
-too, but unlike `version` it continues when a lost register is recreated.
+The register is updated only by compare-and-set. Both `version` and `count` increase by one with
+each write. When a lost register is recreated, `version` restarts at 1 but `count` keeps increasing.
 
 A member is identified by the id in its data directory, not by its name, so a node with a new disk
-is a new member. The controller is one specific incarnation of a member, and each election starts a
-new epoch.
+is a new member. The controller is one specific incarnation (process run) of a member, and each
+election starts a new epoch.
 """
 
 from __future__ import annotations
@@ -15,10 +15,11 @@ from collections.abc import Container
 from typing import Final, final
 
 FORMAT: Final = 1
-# How many epochs to skip when an operator forces a node to continue, so that no epoch is reused.
-# The first applies if the node may have missed register updates, the second if it may also have
-# missed definition changes.
+# The number of epochs skipped when an operator restores the register from a node that may have
+# missed register updates. Skipping ensures that no epoch is reused.
 RESTORE_EPOCH_SKIP: Final = 1 << 10
+# The number of epochs skipped when an operator forces a node to become the controller although it
+# may have missed definition changes.
 TAKEOVER_EPOCH_SKIP: Final = 1 << 16
 
 
@@ -28,10 +29,10 @@ class RegisterError(ValueError):
 
 @final
 class Member:
-    """A node as listed in the register.
+    """A node as listed in the membership register.
 
-    `address` is where peers connect to it. `number` distinguishes the node in connection ids and is
-    never reused. It is 0 for a node whose disk is lost.
+    `address` is where peers connect to the node. `number` identifies the node in connection ids and
+    is never reused. A node whose disk is lost has the number 0.
     """
 
     def __init__(self, member_id: str, name: str, address: str, number: int) -> None:
@@ -113,7 +114,9 @@ class Register:
         )
 
     def skip_epochs(self, epochs: int) -> None:
-        """Skip ahead, past any epochs and counts that other nodes may have used meanwhile."""
+        """Advance `epoch` and `count` by `epochs`, past any values that other nodes may have
+        used.
+        """
         self.epoch += epochs
         self.count += epochs
 
@@ -123,10 +126,10 @@ class Register:
 
     def known_nodes(self) -> list[Member]:
         """Return the current and absent members, sorted by name."""
-        return sorted([*self.members.values(), *self.absent.values()], key=_name)
+        return sorted([*self.members.values(), *self.absent.values()], key=_member_name)
 
 
-def _name(member: Member) -> str:
+def _member_name(member: Member) -> str:
     return member.name
 
 

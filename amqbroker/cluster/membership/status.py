@@ -1,6 +1,6 @@
 """The status that each node broadcasts: alarms, connection counts, drain state and queue counts.
 
-Nodes exchange it directly, without the controller, to enforce alarms and limits cluster-wide.
+Nodes exchange statuses directly, without the controller, to enforce alarms and limits cluster-wide.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
 from amqbroker.queues.placement import REMOTE_LEADER
 
-# The interval for recounting queues, which takes about a microsecond per queue.
+# The interval between recounts of the queues that this node leads. Counting takes about a
+# microsecond per queue.
 RECOUNT_INTERVAL_S: Final = 1.0
 
 
@@ -29,13 +30,14 @@ class Status:
         self.memory_is_low = False
         self.disk_is_low = False
         self.is_draining = False
-        # Whether its disk has not completed a write for several seconds.
+        # Whether the node's disk has not completed a write for several seconds.
         self.disk_hangs = False
         self.leader_count = 0
-        # The number of queues that it leads and that are under-replicated.
+        # The number of under-replicated queues that the node leads.
         self.under_replicated_count = 0
-        # Connection counts by virtual host, and (connection, channel) counts by user.
+        # The connection count of each virtual host.
         self.vhosts: dict[str, int] = {}
+        # The (connection count, channel count) of each user.
         self.users: dict[str, tuple[int, int]] = {}
 
     def pack(self) -> bytes:
@@ -98,7 +100,8 @@ def apply_statuses(
 ) -> None:
     """Apply the alarms and connection counts of other nodes to the local broker.
 
-    The alarms of `non_members` block no publishers, but clients may be waiting for these nodes.
+    Alarms on `non_members` block no publishers. Their disk alarms are recorded separately, because
+    clients may be waiting for those nodes to rejoin.
     """
     alarms = broker.alarms
     alarms.nodes_low_on_memory = [name for name, status in by_name.items() if status.memory_is_low]
@@ -124,22 +127,25 @@ class StatusExchange:
     def __init__(self, broker: Broker, nodes: Nodes) -> None:
         self._broker = broker
         self._nodes = nodes
-        self._by_node: dict[str, Status] = {}
-        self._last_sent = b""
-        # The last observed synced journal position, and when the disk last made progress.
-        self._synced_before: i64 = 0
-        self._synced_at = broker.now
-        # Cached counts of locally led and under-replicated queues, and when they were taken.
+        self._statuses_by_node: dict[str, Status] = {}
+        self._last_sent_status = b""
+        # The journal's synced position at the last check for a hung disk.
+        self._last_synced_position: i64 = 0
+        self._disk_progress_at = broker.now
+        # The queue counts are cached, and refreshed every `RECOUNT_INTERVAL_S`.
         self._leader_count = 0
         self._under_replicated_count = 0
         self._counted_at = broker.now
 
     def of(self, node: str) -> Status:
         """Return a node's last reported status, or an empty status if there is none."""
-        return self._by_node.get(node) or Status()
+        return self._statuses_by_node.get(node) or Status()
 
     def broadcast(self, *, is_draining: bool, under_replicated: int) -> None:
-        """Broadcast the local status if it has changed. `under_replicated` counts queues."""
+        """Broadcast the local status if it has changed.
+
+        `under_replicated` is the number of under-replicated queues that this node leads.
+        """
         status = local_status(self._broker, is_draining)
         status.disk_hangs = self._disk_hangs()
         if self._broker.now - self._counted_at >= RECOUNT_INTERVAL_S:
@@ -149,37 +155,37 @@ class StatusExchange:
             self._under_replicated_count = under_replicated
         status.leader_count = self._leader_count
         status.under_replicated_count = self._under_replicated_count
-        self._by_node[self._nodes.own_id] = status
+        self._statuses_by_node[self._nodes.own_id] = status
         encoded = status.pack()
-        if encoded != self._last_sent:
-            self._last_sent = encoded
+        if encoded != self._last_sent_status:
+            self._last_sent_status = encoded
             for link in self._nodes.links.values():
                 link.send(protocol.STATUS, encoded)
 
     def send_to(self, link: Link) -> None:
         """Send the local status to a newly connected peer."""
-        if self._last_sent:
-            link.send(protocol.STATUS, self._last_sent)
+        if self._last_sent_status:
+            link.send(protocol.STATUS, self._last_sent_status)
 
     def _disk_hangs(self) -> bool:
-        """Return whether a write has been stalled, or out of space, for long enough to fail this
-        node.
+        """Return whether the local disk has been stalled or full for so long that this node is
+        considered failed.
         """
         journal, now = self._broker.journal, self._broker.now
         is_idle = journal.is_idle() and not journal.is_disk_full()
-        if is_idle or journal.synced_position != self._synced_before:
-            self._synced_before = journal.synced_position
-            self._synced_at = now
-        hangs = now - self._synced_at > FAILURE_TIMEOUT_S
+        if is_idle or journal.synced_position != self._last_synced_position:
+            self._last_synced_position = journal.synced_position
+            self._disk_progress_at = now
+        hangs = now - self._disk_progress_at > FAILURE_TIMEOUT_S
         self._nodes.election.disk_hangs = hangs
         return hangs
 
     def update(self, node: str, status: Status | None) -> None:
         """Record a peer's status, or forget it if `status` is None."""
         if status is None:
-            self._by_node.pop(node, None)
+            self._statuses_by_node.pop(node, None)
         else:
-            self._by_node[node] = status
+            self._statuses_by_node[node] = status
         self._nodes.election.set_disk_hangs(node, status is not None and status.disk_hangs)
         self.apply()
 
@@ -188,7 +194,7 @@ class StatusExchange:
         nodes = self._nodes
         members: dict[str, Status] = {}
         non_members: dict[str, Status] = {}
-        for node, status in self._by_node.items():
+        for node, status in self._statuses_by_node.items():
             if node != nodes.own_id:
                 (members if nodes.is_member(node) else non_members)[nodes.name_of(node)] = status
         apply_statuses(self._broker, members, non_members)

@@ -47,7 +47,7 @@ AVOID_S: Final = 5.0
 # The name of the child znode that protects the register from deletion.
 GUARD: Final = "guard"
 
-# Errors that report the state of the znode. Any other error may be resolved by a new session.
+# Errors that report the state of the znode. Any other error may go away in a new session.
 _ZNODE_ERRORS: Final = (NoNodeError, NoAuthError, BadVersionError, NodeExistsError)
 # Errors that indicate a broken session and say nothing about the znode.
 _SESSION_ERRORS: Final = (
@@ -98,14 +98,14 @@ class ZooKeeper(Coordinator):
     def __init__(self, settings: ZooKeeperSettings) -> None:
         self._settings = settings
         self._path = settings.path
-        self._parent = settings.path.rpartition("/")[0]
+        self._parent_path = settings.path.rpartition("/")[0]
         self._is_open = False
         self._session: Session | None = None
         self._server: _Server | None = None
-        # Servers that timed out, each with the time until which it is skipped.
+        # Maps each server that timed out to the time at which it may be tried again.
         self._skip_until: dict[_Server, float] = {}
         # Whether this node has written the register and has yet to restrict its ACL.
-        self._must_protect = False
+        self._must_restrict_acl = False
 
     async def open(self) -> None:
         """Allow requests. The first request opens the connection."""
@@ -126,14 +126,14 @@ class ZooKeeper(Coordinator):
             return None
         except NoAuthError:
             raise self._access_error() from None
-        await self._protect()
+        await self._restrict_acl_if_needed()
         return found
 
     async def write(self, data: bytes, version: int) -> bool:
 
         async def write(session: Session) -> None:
             if version == 1:
-                await self._create(session, data)
+                await self._create_znode(session, data)
             else:
                 set_async = session.client.set_async(self._path, data, version - 2)
                 await session.wait_for(set_async)
@@ -144,8 +144,8 @@ class ZooKeeper(Coordinator):
             return False
         except NoAuthError:
             raise (self._access_error() if version > 1 else self._create_error()) from None
-        self._must_protect = bool(self._settings.login)
-        await self._protect()
+        self._must_restrict_acl = bool(self._settings.login)
+        await self._restrict_acl_if_needed()
         return True
 
     async def close(self) -> None:
@@ -175,7 +175,7 @@ class ZooKeeper(Coordinator):
             self._session = None
             session.abort()
             if isinstance(error, _SESSION_ERRORS):
-                self._avoid(error)
+                self._avoid_server_on_timeout(error)
                 raise self._unreachable_error() from None
             if isinstance(error, KazooException):
                 raise CoordinatorError(
@@ -196,7 +196,7 @@ class ZooKeeper(Coordinator):
                     await session.connect(self._settings.login)
             except BaseException as error:
                 session.abort()
-                self._avoid(error)
+                self._avoid_server_on_timeout(error)
                 if isinstance(error, TlsError):
                     reasons.append(f"cluster.zookeeper.{error}")
                 elif isinstance(error, ssl.SSLError):
@@ -209,11 +209,12 @@ class ZooKeeper(Coordinator):
                     raise
             else:
                 return session
-        # Always report the same reason, because every change of reason is logged.
+        # Pick the reason deterministically, because the error is logged again whenever its text
+        # changes.
         raise CoordinatorError(min(reasons)) if reasons else self._unreachable_error()
 
     async def _servers(self) -> list[_Server]:
-        """Return the servers to try, starting after the one used last."""
+        """Return the servers to try, starting after the most recently used server."""
         loop = asyncio.get_running_loop()
         found: set[_Server] = set()
         for each in self._settings.hosts.split(","):
@@ -233,8 +234,10 @@ class ZooKeeper(Coordinator):
         self._skip_until = {each: until for each, until in self._skip_until.items() if until > now}
         return [each for each in servers if each not in self._skip_until] or servers
 
-    def _avoid(self, error: BaseException) -> None:
-        """Skip the current server for a while if it timed out, as each attempt costs a second."""
+    def _avoid_server_on_timeout(self, error: BaseException) -> None:
+        """Skip the current server for `AVOID_S` seconds if `error` is a timeout, because every
+        attempt to reach an unresponsive server is slow.
+        """
         if isinstance(error, TimeoutError) and self._server is not None:
             self._skip_until[self._server] = asyncio.get_running_loop().time() + AVOID_S
 
@@ -253,33 +256,34 @@ class ZooKeeper(Coordinator):
 
     def _create_error(self) -> CoordinatorError:
         return CoordinatorError(
-            f"{self._parent} in ZooKeeper belongs to the user of another cluster, so "
+            f"{self._parent_path} in ZooKeeper belongs to the user of another cluster, so "
             f"{self._path} cannot be created: restart the nodes of that cluster with this "
             "version, or see docs/CLUSTER.md"
         )
 
     # Access control.
 
-    async def _create(self, session: Session, data: bytes) -> None:
+    async def _create_znode(self, session: Session, data: bytes) -> None:
         """Create the register's znode, and its parent if this is the first cluster."""
         client, acl = session.client, self._settings.acl
         with suppress(NoNodeError):
             await session.wait_for(client.create_async(self._path, data, acl))
             return
         with suppress(NodeExistsError):
-            await session.wait_for(client.create_async(self._parent, b"", self._parent_acl()))
+            await session.wait_for(client.create_async(self._parent_path, b"", self._parent_acl()))
         await session.wait_for(client.create_async(self._path, data, acl))
 
     def _parent_acl(self) -> list[ACL]:
         return [_SHARED_ACL, *self._settings.acl] if self._settings.login else OPEN_ACL_UNSAFE
 
-    async def _protect(self) -> None:
-        """Restrict the register to the configured user after this node has written it.
+    async def _restrict_acl_if_needed(self) -> None:
+        """Restrict access to the register's znode to the configured user, if this node has just
+        written the znode.
 
-        The register stays open until a node with a user becomes the controller, so credentials can
-        be rolled out one node at a time.
+        The znode stays world-writable until a node with credentials becomes the controller, so
+        credentials can be rolled out one node at a time.
         """
-        if not self._must_protect:
+        if not self._must_restrict_acl:
             return
         try:
             await self._request(self._restrict_acl)
@@ -291,7 +295,7 @@ class ZooKeeper(Coordinator):
                 self._path,
                 type(error).__name__,
             )
-        self._must_protect = False
+        self._must_restrict_acl = False
 
     async def _restrict_acl(self, session: Session) -> None:
         client, acl = session.client, self._settings.acl
@@ -300,7 +304,7 @@ class ZooKeeper(Coordinator):
             await session.wait_for(client.set_acls_async(self._path, acl))
         with suppress(NodeExistsError):
             await session.wait_for(client.create_async(f"{self._path}/{GUARD}", b"", acl))
-        found, _ = await session.wait_for(client.get_acls_async(self._parent))
+        found, _ = await session.wait_for(client.get_acls_async(self._parent_path))
         if found == acl:
             # Early releases made the parent private, which locked out the clusters of other users.
-            await session.wait_for(client.set_acls_async(self._parent, self._parent_acl()))
+            await session.wait_for(client.set_acls_async(self._parent_path, self._parent_acl()))

@@ -22,7 +22,7 @@ from kazoo.interfaces import IAsyncResult
 from kazoo.retry import KazooRetry
 
 CONNECT_TIMEOUT_S: Final = 1.0
-# The session timeout. The register is polled more often than this, which keeps the session alive.
+# The session timeout. Regular reads of the membership register keep the session alive.
 SESSION_TIMEOUT_S: Final = 6.0
 
 
@@ -91,7 +91,7 @@ class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
         return super().spawn(run)
 
     def abort(self) -> None:
-        """Shut down the connection, or make it fail if it is still being established."""
+        """Shut down the socket. A connection attempt that is still in progress will fail."""
         self._is_aborted = True
         if self._socket is not None:
             with suppress(OSError):
@@ -123,8 +123,8 @@ class Session:
         self.client.add_listener(notify)
 
     async def connect(self, login: str) -> None:
-        """Connect, and authenticate if `login` (`user:password`) is set. Raises the cause of a
-        failure.
+        """Connect, and authenticate if `login` (`user:password`) is set. On failure, raise the
+        exception that ended the connection.
         """
         self.client.start_async()
         await self._connect_done

@@ -20,7 +20,7 @@ from amqbroker.message import Message
 
 PERSISTENT: Final = 1
 FIXED_BYTES: Final = 57
-# The message is part of a catch-up, not a new publish.
+# Flag: the message is an older one that the mirror is missing, not a new publish.
 CATCH_UP: Final = 2
 
 

@@ -1,10 +1,10 @@
 """Sends a mirror its missing messages while the queue stays in service.
 
 New changes are replicated to the mirror immediately. The catch-up adds the older messages in index
-order, from memory or from segments. It buffers no messages: it skips those that are settled before
-it reaches them, and reads paged-out ones from their segments. At most a few MiB are in flight to
-one node. A long queue therefore needs no extra memory on either node, and clients get most of each
-turn.
+order, from memory or from segments. The catch-up buffers nothing: it skips messages that are
+settled in the meantime, and reads paged-out messages from their segments. At most a few MiB are in
+flight to one node. A long queue therefore needs no extra memory on either node, and most CPU time
+remains available for clients.
 """
 
 from __future__ import annotations
@@ -36,8 +36,9 @@ if TYPE_CHECKING:
 
 # The limit on catch-up bytes that a node has been sent but has not stored yet.
 IN_FLIGHT_BYTES_MAX: Final = 4 * 1024 * 1024
-# Limits on the bytes sent and the indexes examined by one catch-up in one turn.
+# The maximum number of bytes that one catch-up sends per turn.
 STEP_BYTES: Final = 256 * 1024
+# The maximum number of message indexes that one catch-up examines per turn.
 STEP_INDEXES: Final = 4096
 
 
@@ -56,12 +57,14 @@ class CatchUpTarget:
         raise NotImplementedError
 
     def origin_of(self, line: Line, index: i64) -> tuple[int, int]:
-        """Return a message's (source, publish number), or zeros if its publish cannot be resent."""
+        """Return the (source id, publish number) of the publish that created a message, or zeros if
+        that publish cannot be resent.
+        """
         raise NotImplementedError
 
     def send_catch_up_limit(self, line: Line, missing_until: i64) -> None:
-        """Tell the mirror that messages before `missing_until` will follow, or that none will if it
-        is 0.
+        """Notify the mirror that its missing messages below index `missing_until` will be sent. 0
+        means that no messages are missing.
         """
         raise NotImplementedError
 
@@ -73,12 +76,12 @@ class CatchUpTarget:
 def send_withdrawn(
     mirror: CatchUpTarget, queue: Queue, mirror_ranges: dict[int, list[tuple[int, int]]]
 ) -> None:
-    """Tell a mirror to withdraw messages of earlier terms that the leader has no record of.
+    """Make a mirror drop the messages from earlier terms that the leader has no record of.
 
-    `mirror_ranges` holds the mirror's index ranges by line. If the leader has neither a message nor
-    its deduplication id, the publisher will resend it, and the mirror must not drop it as a
-    duplicate if it has become the leader by then. All other ids are kept, because their messages
-    were consumed.
+    `mirror_ranges` holds the mirror's index ranges by line id. If the leader has neither a message
+    nor its deduplication id, the publisher will resend the message. The mirror must therefore drop
+    the id too, or it could later, as the leader, discard the resent message as a duplicate. The
+    mirror keeps all other ids, because their messages were consumed.
     """
     cache, placement = queue.deduplication, queue.placement
     if cache is None or placement is None:
@@ -86,7 +89,7 @@ def send_withdrawn(
     own = {int(line.id): attach(line, queue.replicator).indexes() for line in queue.lines()}
     for line_id, ranges in mirror_ranges.items():
         priority = line_id - queue.id
-        # A leader has seen every message of its own term.
+        # Consider only earlier terms, because the leader has seen every message of its own term.
         earlier = split(ranges, placement.term << TERM_BITS)[0]
         extra = difference(earlier, own.get(line_id, []))
         unknown = cache.ranges_without_ids(priority, extra) if extra else extra
@@ -107,7 +110,9 @@ class Transfer(ReadHandler):
         raise NotImplementedError
 
     def step(self) -> i64:
-        """Send the next part, and return the number of bytes sent since the previous step."""
+        """Send the next chunk of data, and return the number of bytes sent since the previous
+        call.
+        """
         raise NotImplementedError
 
     def end(self) -> None:
@@ -116,9 +121,9 @@ class Transfer(ReadHandler):
 
 @final
 class IdTransfer(Transfer):
-    """Sends a queue's deduplication ids (queues/deduplication.py).
+    """Sends a queue's deduplication ids to a mirror (queues/deduplication.py).
 
-    This runs after all messages are sent, because an id without its message would cause a resent
+    The ids are sent after all messages, because an id without its message would cause a resent
     publish to be dropped.
     """
 
@@ -145,10 +150,10 @@ class IdTransfer(Transfer):
 
 @final
 class MissingMessages:
-    """What a mirror is missing from one line.
+    """The messages that a mirror is missing from one line (priority subqueue).
 
-    `ranges` holds the missing indexes. `requeued` lists messages that the mirror has, but that may
-    have been requeued while it was disconnected.
+    `ranges` holds the missing indexes. `requeued` lists the messages that the mirror has, but whose
+    delivery counts may have changed while the mirror was disconnected.
     """
 
     __slots__ = ("ranges", "replica", "requeued")
@@ -192,11 +197,11 @@ class CatchUp(Transfer):
 
     __slots__ = (
         "_is_reading",
-        "_missing",
-        "_offset",
+        "_missing_indexes",
+        "_read_offset",
         "_replica",
         "_segment",
-        "_sent",
+        "_sent_bytes",
     )
 
     def __init__(
@@ -204,41 +209,45 @@ class CatchUp(Transfer):
     ) -> None:
         super().__init__(mirror)
         self._replica = replica
-        self._missing = Ranges()
+        self._missing_indexes = Ranges()
         for first, last in missing:
-            self._missing.add(first, last)
+            self._missing_indexes.add(first, last)
         self._is_reading = False
-        # The segment being read, and the offset at which to continue.
+        # The segment that is being read.
         self._segment: Segment | None = None
-        self._offset: i64 = 0
+        self._read_offset: i64 = 0
         # The bytes sent since the previous step.
-        self._sent: i64 = 0
+        self._sent_bytes: i64 = 0
 
     def is_done(self) -> bool:
-        return self._missing.total == 0
+        return self._missing_indexes.total == 0
 
     def step(self) -> i64:
         log = self._replica.line.log
         if not self._is_reading and log is not None:
             log.apply_pending_settlements()
             self._advance(log.backlog)
-        sent, self._sent = self._sent, 0
+        sent, self._sent_bytes = self._sent_bytes, 0
         return sent
 
     def _advance(self, backlog: Backlog) -> None:
         examined: i64 = 0
-        while self._missing.total > 0 and self._sent < STEP_BYTES and examined < STEP_INDEXES:
+        while (
+            self._missing_indexes.total > 0
+            and self._sent_bytes < STEP_BYTES
+            and examined < STEP_INDEXES
+        ):
             examined += 1
-            index = self._missing.first()
+            index = self._missing_indexes.first()
             entry = self._replica.entries.get(index)
             if entry is None:
                 segment = backlog.segment_of(index)
                 if segment is not None and not segment.settled.contains(index):
-                    self._read(segment)
+                    self._read_segment(segment)
                     return
             else:
                 self._send(entry.message, index, entry.expires_at, entry.deliveries)
-            self._missing.remove_through(index)
+            self._missing_indexes.remove_through(index)
 
     def _send(self, message: Message, index: i64, expires_at: i64, deliveries: i64) -> None:
         queue_id = self.mirror.queue_id
@@ -247,27 +256,29 @@ class CatchUp(Transfer):
             write_i64_be(out, number)
         source, number = self.mirror.origin_of(self._replica.line, index)
         end_append(out, message, source, number, CATCH_UP)
-        self._sent += message.cost
+        self._sent_bytes += message.cost
 
     def end(self) -> None:
         self.mirror.send_catch_up_limit(self._replica.line, 0)
 
     # Reading from segments.
 
-    def _read(self, segment: Segment) -> None:
+    def _read_segment(self, segment: Segment) -> None:
         if segment is not self._segment:
             self._segment = segment
-            self._offset = FILE_HEADER_BYTES
+            self._read_offset = FILE_HEADER_BYTES
         memory = self._replica.line.memory
-        length = min(READ_BYTES, segment.readable - self._offset)
+        length = min(READ_BYTES, segment.readable - self._read_offset)
         if length <= 0:
-            # This part of the segment is not on disk yet.
+            # The rest of the segment is not on disk yet.
             return
-        self._request_read(segment, memory.outbox.read_length(segment.name, self._offset, length))
+        self._request_read(
+            segment, memory.outbox.read_length(segment.name, self._read_offset, length)
+        )
 
     def _request_read(self, segment: Segment, length: i64) -> None:
         request = ReadRequest(
-            self._replica.line, SegmentSlice(segment.name, self._offset, length, 0)
+            self._replica.line, SegmentSlice(segment.name, self._read_offset, length, 0)
         )
         request.reader = self
         self._replica.line.memory.reads.append(request)
@@ -290,7 +301,7 @@ class CatchUp(Transfer):
             return
         if data is None:
             # Unreadable messages are lost on the leader, so the mirror skips them too.
-            self._send_journal(segment.last + 1)
+            self._send_from_journal(segment.last + 1)
             return
         log = self._replica.line.log
         if log is None:
@@ -301,39 +312,44 @@ class CatchUp(Transfer):
             return
         reader = SegmentReader(data, request.offset, segment.readable, segment.crc)
         while reader.next_block():
-            if self._missing.overlaps(reader.first, reader.last):
+            if self._missing_indexes.overlaps(reader.first, reader.last):
                 self._send_block(segment, reader, log.counts)
-        is_stuck = reader.offset == self._offset and reader.needed_bytes <= len(data)
-        self._offset = reader.offset
-        if is_stuck or self._offset >= segment.size:
-            self._send_journal(segment.last + 1)
+        is_stuck = reader.offset == self._read_offset and reader.needed_bytes <= len(data)
+        self._read_offset = reader.offset
+        if is_stuck or self._read_offset >= segment.size:
+            self._send_from_journal(segment.last + 1)
         elif reader.needed_bytes > len(data) and reader.offset == request.offset:
-            self._request_read(segment, min(reader.needed_bytes, segment.readable - self._offset))
+            self._request_read(
+                segment, min(reader.needed_bytes, segment.readable - self._read_offset)
+            )
 
     def _send_block(self, segment: Segment, reader: SegmentReader, counts: DeliveryCounts) -> None:
-        """Send a block's missing messages in index order, merged with those from the journal."""
+        """Send the missing messages in a segment block, interleaved in index order with missing
+        messages from the journal.
+        """
         while (message := reader.next_record()) is not None:
             index = reader.index
-            # A message that was paged out and then stored again is also in the journal, which takes
-            # precedence.
-            self._send_journal(index + 1 if index in self._replica.entries else index)
-            if self._missing.total == 0 or self._missing.first() != index:
+            # A message that was paged out and then stored again is also in the journal. The
+            # journal's copy takes precedence.
+            self._send_from_journal(index + 1 if index in self._replica.entries else index)
+            if self._missing_indexes.total == 0 or self._missing_indexes.first() != index:
                 continue
-            self._missing.remove_through(index)
+            self._missing_indexes.remove_through(index)
             if reader.flags & FLAG_DURABLE != 0 and not segment.settled.contains(index):
                 deliveries = counts.current_count(index, reader.deliveries)
                 self._send(message, index, reader.expires_at, deliveries)
 
-    def _send_journal(self, until: i64) -> None:
-        """Send the missing messages before `until` that are in the journal. The others are settled
-        or lost.
+    def _send_from_journal(self, until: i64) -> None:
+        """Send the missing messages below index `until` that are in the journal.
+
+        Any other missing message below `until` is skipped, because it has been settled or lost.
         """
-        while self._missing.total > 0 and self._missing.first() < until:
-            index = self._missing.first()
+        while self._missing_indexes.total > 0 and self._missing_indexes.first() < until:
+            index = self._missing_indexes.first()
             entry = self._replica.entries.get(index)
             if entry is not None:
                 self._send(entry.message, index, entry.expires_at, entry.deliveries)
-            self._missing.remove_through(index)
+            self._missing_indexes.remove_through(index)
 
 
 @final
@@ -342,7 +358,8 @@ class CatchUps:
 
     def __init__(self) -> None:
         self._transfers: list[Transfer] = []
-        # For each peer, (position, size) of the catch-up data that it has not stored yet.
+        # Maps each peer to the (journal position, size) of every catch-up chunk that the peer has
+        # not stored yet.
         self._in_flight: dict[str, deque[tuple[int, int]]] = {}
 
     def begin(self, mirror: CatchUpTarget, missing: list[MissingMessages]) -> None:

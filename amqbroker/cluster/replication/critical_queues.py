@@ -1,4 +1,4 @@
-"""Finds the queues that would be affected if this node stopped, or if it ran alone."""
+"""Finds the queues that would be affected if this node stopped, or if all other nodes stopped."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ def is_unreplicated(queue: Queue) -> bool:
 def endangered_queues(broker: Broker, nodes: Nodes, *, can_change: bool) -> list[Queue]:
     """Return the durable queues that would refuse publishes or be unavailable if this node stopped.
 
-    `can_change` says whether leaders can be re-elected. If not, every queue that is in sync on this
-    node is included.
+    `can_change` is whether new leaders can be elected. If it is false, every queue with an in-sync
+    replica on this node is included.
     """
     found: list[Queue] = []
     for queue in broker.queues_by_id.values():

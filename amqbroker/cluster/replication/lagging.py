@@ -26,7 +26,9 @@ def lagging_queues(broker: Broker, nodes: Nodes) -> list[Queue]:
 
 
 def _needs_replica(broker: Broker, nodes: Nodes, queue: Queue) -> bool:
-    """Return whether the controller has yet to assign a replica that this node could get."""
+    """Return whether the queue's configuration calls for another replica that could be placed on
+    this node.
+    """
     spec, placement = configured_replicas(broker, queue), queue.placement
     if spec is None or placement is None:
         return False

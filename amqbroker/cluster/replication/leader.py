@@ -64,27 +64,36 @@ class ReplicaCountListener:
 class Mirror(CatchUpTarget):
     """The leader's state for one mirror of a queue."""
 
-    __slots__ = ("_queue", "complete_at", "has_ids", "is_complete", "surplus", "sync_position")
+    __slots__ = (
+        "_queue_leader",
+        "complete_at",
+        "has_ids",
+        "is_complete",
+        "surplus",
+        "sync_position",
+    )
 
     def __init__(self, node: str, link: Link, queue: QueueLeader) -> None:
         super().__init__(node, link, queue.queue.id)
-        self._queue = queue
-        # Whether it has been sent all messages.
+        self._queue_leader = queue
+        # Whether the mirror has been sent all messages.
         self.is_complete = False
-        # Whether it has the queue's deduplication ids, or their transfer has started.
+        # Whether the queue's deduplication ids have been sent, are being sent or are not needed.
         self.has_ids = queue.queue.deduplication is None
-        # The position that it must store before it can be proposed as in sync, or 0 if not yet set.
+        # The journal position that the mirror must store before it can be proposed as in sync, or 0
+        # if not yet set.
         self.sync_position: i64 = 0
-        # Index ranges, by line, of messages that a length limit may have dropped. The mirror keeps
-        # them until it has stored everything up to `complete_at`.
+        # The index ranges, by line id, of messages that the mirror has but the leader has removed,
+        # possibly because of a length limit. The mirror keeps them until it has stored all newer
+        # messages.
         self.surplus: dict[int, list[tuple[int, int]]] = {}
         self.complete_at: i64 = 0
 
     def is_following(self) -> bool:
-        return self._queue.mirrors.get(self.node) is self
+        return self._queue_leader.mirrors.get(self.node) is self
 
     def origin_of(self, line: Line, index: i64) -> tuple[int, int]:
-        return self._queue.origins.get((int(line.id), int(index)), (0, 0))
+        return self._queue_leader.origins.get((int(line.id), int(index)), (0, 0))
 
     def send_catch_up_limit(self, line: Line, missing_until: i64) -> None:
         self.link.send_later(
@@ -93,7 +102,7 @@ class Mirror(CatchUpTarget):
         )
 
     def caught_up(self) -> None:
-        self._queue.caught_up(self)
+        self._queue_leader.caught_up(self)
 
 
 @final
@@ -101,13 +110,13 @@ class QueueLeader(Replicator):
     """Replicates the changes of one locally led queue to its mirrors."""
 
     __slots__ = (
-        "_complete_at",
+        "_catch_up_end_position",
         "_in_sync_links",
         "_led_queues",
         "_links",
         "_overflow_drops",
         "_requested_at",
-        "_settled",
+        "_settled_ranges",
         "handover_position",
         "has_lagging_replica",
         "in_sync",
@@ -126,42 +135,44 @@ class QueueLeader(Replicator):
         self.queue = queue
         self.placement = placement
         self.in_sync = InSyncSet(int(placement.version), frozenset(placement.in_sync))
-        # Whether this new leader is still waiting for claims. It accepts publishes but delivers
-        # nothing (new_leader.py).
+        # Whether this node is a new leader that is still waiting for peers to report their clients'
+        # state. Until then the queue accepts publishes but delivers nothing (new_leader.py).
         self.is_starting = False
-        # Derived from the queue's policies: whether confirms ignore the mirrors, and whether
-        # publishes are refused because too few replicas are in sync.
+        # Whether confirms are sent without waiting for the mirrors.
         self.is_async = False
+        # Whether publishes are refused because too few replicas are in sync.
         self.is_below_min_in_sync = False
         # During a handover, the position of the last change sent to the mirrors. Otherwise 0.
         self.handover_position: i64 = 0
         self.mirrors: dict[str, Mirror] = {}
-        # Whether an in-sync replica is missing messages, and the first position that cannot be
-        # confirmed because of that (0 if none).
+        # Whether an in-sync replica is missing messages.
         self.has_lagging_replica = False
+        # The first journal position that a lagging replica prevents from being confirmed, or 0.
         self.missing_since: i64 = 0
-        # The (source, publish number) of each message appended while a replica was lagging, by
-        # (line, index).
+        # Maps (line id, index) to (source id, publish number) for each message appended while a
+        # replica was lagging.
         self.origins: dict[tuple[int, int], tuple[int, int]] = {}
-        # The links to all mirrors, and to the mirrors that confirms wait for.
+        # The links to all mirrors.
         self._links: list[Link] = []
+        # The links to the mirrors that must store a message before it is confirmed.
         self._in_sync_links: list[Link] = []
-        # The position at which the lagging replicas had been sent everything, or 0 while any is
-        # still lagging.
-        self._complete_at: i64 = 0
+        # The journal position at which the lagging replicas were sent their last missing messages,
+        # or 0 while a replica is still catching up.
+        self._catch_up_end_position: i64 = 0
         self._requested_at: dict[str, float] = {}
         # The index ranges settled in this turn, by line.
-        self._settled: dict[int, list[tuple[int, int]]] = {}
-        # (position, line, first, last) of messages dropped to make space for new ones. Mirrors are
-        # told only after they have stored that position, because a full disk could otherwise reject
-        # the new messages and still drop the old ones.
+        self._settled_ranges: dict[int, list[tuple[int, int]]] = {}
+        # (position, line id, first index, last index) of messages dropped to make space for new
+        # messages. Mirrors are notified only after they have stored that position. Otherwise a
+        # mirror with a full disk could fail to store the new messages and still drop the old
+        # messages.
         self._overflow_drops: list[tuple[int, int, int, int]] = []
 
     # Queue events.
 
     def line_created(self, line: Line) -> None:
-        """Start replicating the line of a new priority, which an earlier leader may have used
-        already.
+        """Start replicating a newly created priority line. Mirrors may already have messages of
+        this priority from an earlier leader.
         """
         attach(line, self).begin_term(self.placement.term)
 
@@ -208,16 +219,16 @@ class QueueLeader(Replicator):
         """Record settled messages, to be sent to the mirrors at the end of the turn."""
         if not self._links:
             return
-        if not self._settled and not self._overflow_drops:
+        if not self._settled_ranges and not self._overflow_drops:
             self._led_queues.settling[self.queue.id] = self
         log = line.log
         if log is not None and log.journal.is_replacing:
             position = int(self._led_queues.position())
             self._overflow_drops.append((position, int(line.id), int(first), int(last)))
             return
-        ranges = self._settled.get(line.id)
+        ranges = self._settled_ranges.get(line.id)
         if ranges is None:
-            self._settled[line.id] = [(int(first), int(last))]
+            self._settled_ranges[line.id] = [(int(first), int(last))]
         elif ranges[-1][1] + 1 == first:
             ranges[-1] = (ranges[-1][0], int(last))
         else:
@@ -231,8 +242,10 @@ class QueueLeader(Replicator):
             link.send(protocol.DELIVERY_COUNT, data)
 
     def send_settlements(self) -> None:
-        """Send the mirrors this turn's settlements, and any delayed ones that are now due."""
-        settled, self._settled = self._settled, {}
+        """Send the mirrors this turn's settlements, and any delayed settlements that are now
+        due.
+        """
+        settled, self._settled_ranges = self._settled_ranges, {}
         for line_id, ranges in settled.items():
             self._send_settled(self._links, line_id, ranges)
         if self._overflow_drops:
@@ -293,7 +306,9 @@ class QueueLeader(Replicator):
         self.refresh()
 
     def refresh(self) -> None:
-        """Recompute which mirrors confirms wait for, after a change of mirrors or policies."""
+        """Recompute the set of mirrors that must store a message before it is confirmed. Called
+        when mirrors or policies change.
+        """
         had_too_few = self.has_too_few_replicas()
         self.is_async = is_async(self.queue) and self.handover_position == 0
         self.is_below_min_in_sync = len(self.in_sync.recorded) < required_in_sync(self.queue)
@@ -310,12 +325,12 @@ class QueueLeader(Replicator):
         ]
         self.has_lagging_replica = False
         for node in in_sync:
-            if node != self._led_queues.own_id and not self._is_complete(node):
+            if node != self._led_queues.own_id and not self._has_all_messages(node):
                 self.has_lagging_replica = True
-        self._complete_at = 0
+        self._catch_up_end_position = 0
         if self.missing_since != 0 and not self.has_lagging_replica:
-            # The replicas are complete once they have stored this turn's output.
-            self._complete_at = self._led_queues.position()
+            # The lagging replicas will have all messages once they have stored this turn's output.
+            self._catch_up_end_position = self._led_queues.position()
             for link in self._in_sync_links:
                 self._request_storage_ack(link)
         if self.is_fully_replicated():
@@ -334,13 +349,13 @@ class QueueLeader(Replicator):
         """Release held-back confirms once the lagging replicas have stored their missing
         messages.
         """
-        if self._complete_at != 0 and all(
-            link.peer_stored >= self._complete_at for link in self._in_sync_links
+        if self._catch_up_end_position != 0 and all(
+            link.peer_stored >= self._catch_up_end_position for link in self._in_sync_links
         ):
             assert not self.has_lagging_replica, "an in-sync replica is missing messages"
             self.missing_since = 0
             self.origins = {}
-            self._complete_at = 0
+            self._catch_up_end_position = 0
             del self._led_queues.incomplete[self.queue.id]
 
     def _request_storage_ack(self, link: Link) -> None:
@@ -348,19 +363,19 @@ class QueueLeader(Replicator):
         link.send(protocol.STORAGE_ACK_REQUEST, b"")
         link.required_position = self._led_queues.position()
 
-    def _is_complete(self, node: str) -> bool:
+    def _has_all_messages(self, node: str) -> bool:
         mirror = self.mirrors.get(node)
         return mirror is not None and mirror.is_complete
 
     def waits_for(self, node: str) -> bool:
-        """Return whether confirms wait for `node`."""
+        """Return whether `node` must store a message before the publish is confirmed."""
         return not self.is_async and node in self.in_sync.all()
 
     def remove_mirror(self, node: str) -> None:
-        """Remove a mirror that has stopped following.
+        """Remove a mirror that has stopped following this leader.
 
-        It may be missing everything that it has not reported as stored, including this turn's
-        messages.
+        The mirror may be missing every message that it has not reported as stored, including this
+        turn's messages.
         """
         mirror = self.mirrors.pop(node, None)
         if mirror is None:
@@ -388,7 +403,7 @@ class QueueLeader(Replicator):
         self.mirrors = {}
         self._links = []
         self._in_sync_links = []
-        self._settled = {}
+        self._settled_ranges = {}
         self._overflow_drops = []
         if self.missing_since != 0:
             self.missing_since = 0
@@ -397,20 +412,22 @@ class QueueLeader(Replicator):
     # Bringing mirrors into sync.
 
     def is_fully_replicated(self) -> bool:
-        """Return whether all assigned replicas are complete and recorded as in sync."""
+        """Return whether all assigned replicas have been sent all messages and are recorded as in
+        sync.
+        """
         return len(self.in_sync.recorded) == len(self.placement.replicas) and all(
-            node == self._led_queues.own_id or self._is_complete(node)
+            node == self._led_queues.own_id or self._has_all_messages(node)
             for node in self.placement.replicas
         )
 
     def tick(self, now: float) -> None:
-        """Contact assigned replicas that are not following, and propose complete ones as in
-        sync.
+        """Send FOLLOW to assigned replicas that are not mirroring yet, and propose caught-up
+        mirrors as in sync.
         """
         nodes = self._led_queues.nodes
         if not all(nodes.is_member(node) for node in self.in_sync.proposed):
-            # A proposed node has left. Only a new placement version rules out that the proposal
-            # still succeeds.
+            # A node proposed as in sync has left the cluster, but the proposal could still succeed.
+            # Request a new placement version to invalidate the proposal.
             self._propose_in_sync(now, self.placement.in_sync)
         for node in self.placement.replicas:
             if node == nodes.own_id:
@@ -439,7 +456,8 @@ class QueueLeader(Replicator):
             return False
         request = pack_integers(self.queue.id, self.placement.term)
         if self.placement.term == 0 and self.missing_since == 0:
-            # The replicas of a new queue are not needed before its first publish.
+            # The request can be deferred, because a new queue needs no mirrors until its first
+            # publish.
             link.send_later(protocol.FOLLOW, request)
         else:
             link.send(protocol.FOLLOW, request)
@@ -454,28 +472,28 @@ class QueueLeader(Replicator):
     def add_mirror(
         self, node: str, link: Link, mirror_ranges: dict[int, list[tuple[int, int]]]
     ) -> None:
-        """Start synchronizing a mirror, given its index ranges by line.
+        """Start synchronizing a mirror, given the index ranges that it has in each line.
 
-        The mirror receives its missing messages and drops those that are no longer in the queue. If
-        it was asked twice, only the first reply is valid.
+        The mirror receives its missing messages and drops messages that are no longer in the queue.
+        If the mirror replies to FOLLOW twice, the second reply is ignored.
         """
         if node in self.mirrors:
             return
         mirror = Mirror(node, link, self)
         self.mirrors[node] = mirror
         send_withdrawn(mirror, self.queue, mirror_ranges)
-        missing = self._compare(mirror, mirror_ranges)
+        missing = self._compare_ranges(mirror, mirror_ranges)
         if missing:
             self._led_queues.catch_ups.begin(mirror, missing)
             self.refresh()
         else:
             self.caught_up(mirror)
 
-    def _compare(
+    def _compare_ranges(
         self, mirror: Mirror, mirror_ranges: dict[int, list[tuple[int, int]]]
     ) -> list[MissingMessages]:
-        """Return what a mirror is missing, and tell it to drop messages that the leader does not
-        have.
+        """Return the messages that a mirror is missing, and make the mirror drop messages that the
+        leader does not have.
         """
         link = mirror.link
         missing: list[MissingMessages] = []
@@ -486,7 +504,7 @@ class QueueLeader(Replicator):
             theirs = mirror_ranges.pop(int(line.id), [])
             extra = difference(theirs, own)
             if extra:
-                self._drop(mirror, line.id, extra)
+                self._drop_from_mirror(mirror, line.id, extra)
                 newest = theirs[-1][1]
                 is_stray = extra[-1][1] == newest and replica.may_have_missed(newest)
                 has_strays = has_strays or is_stray or bool(replica.missed_ranges(extra))
@@ -497,19 +515,21 @@ class QueueLeader(Replicator):
             mirror.send_catch_up_limit(line, line.next_index if missing_ranges else 0)
         for line_id, ranges in mirror_ranges.items():
             if ranges:
-                self._drop(mirror, line_id, ranges)
+                self._drop_from_mirror(mirror, line_id, ranges)
                 has_strays = True
         if has_strays:
-            # The mirror has publishes that reached no other node. Reset its publish numbers, since
-            # they will be resent.
+            # The mirror has publishes that reached no other node. These publishes will be resent,
+            # so reset the mirror's publish numbers to keep it from treating them as duplicates.
             link.send(protocol.PUBLISH_NUMBERS, pack_integers(self.queue.id, 0))
         return missing
 
-    def _drop(self, mirror: Mirror, line_id: i64, ranges: list[tuple[int, int]]) -> None:
-        """Tell a mirror to drop messages that are no longer in the queue.
+    def _drop_from_mirror(
+        self, mirror: Mirror, line_id: i64, ranges: list[tuple[int, int]]
+    ) -> None:
+        """Make a mirror drop messages that are no longer in the queue.
 
-        With a length limit, this is delayed until the mirror has stored the newer messages. A full
-        disk could otherwise reject those and still drop the old ones.
+        If the queue has a length limit, the drop is delayed until the mirror has stored the newer
+        messages. Otherwise a mirror with a full disk could lose both the old and the new messages.
         """
         if not self.queue.rules.has_length_limit():
             self._send_settled([mirror.link], line_id, ranges)
@@ -517,8 +537,11 @@ class QueueLeader(Replicator):
             mirror.surplus[int(line_id)] = ranges
 
     def caught_up(self, mirror: Mirror) -> None:
-        """Mark a mirror as complete and send it the publish numbers, after first sending any
-        deduplication ids.
+        """Finish a mirror's catch-up: mark the mirror as complete and send it the last publish
+        numbers.
+
+        If deduplication ids must be sent first, start that transfer instead. This method is called
+        again when the transfer ends.
         """
         if not mirror.has_ids:
             mirror.has_ids = True
@@ -545,9 +568,10 @@ class QueueLeader(Replicator):
     # Takeover by a new leader.
 
     def commit_inherited(self) -> None:
-        """Hold back messages from earlier terms until all in-sync replicas have them.
+        """Delay the delivery of messages from earlier leader terms until all in-sync replicas have
+        them.
 
-        The most recent ones may have reached only this node.
+        The most recent of these messages may have reached only this node.
         """
         watermark = self.queue.watermark
         if watermark is not None and self.queue.ready_count() > 0:
@@ -555,7 +579,9 @@ class QueueLeader(Replicator):
             watermark.hold_all(self._led_queues.covering_position())
 
     def store(self, message: Message) -> i64:
-        """Store a publish before the queue is being served, and return the position to wait for."""
+        """Store a publish that arrives before this new leader serves the queue. Return the journal
+        position to wait for.
+        """
         queue = self.queue
         line = queue.line_for(message)
         replica = attach(line, self)
@@ -568,7 +594,7 @@ class QueueLeader(Replicator):
 class QueueLeaders:
     """All replicated queues that this node leads."""
 
-    # Set by `ClusterGateway`, which creates it after this object.
+    # Set by `ClusterGateway`, because the listener is created after this object.
     publishers: ReplicaCountListener
 
     def __init__(
@@ -587,10 +613,12 @@ class QueueLeaders:
         self.incomplete: dict[int, QueueLeader] = {}
         # The queues with settlements to send at the end of the turn.
         self.settling: dict[int, QueueLeader] = {}
-        # Whether the set of nodes that confirms wait for may have changed.
+        # Whether the set of nodes that must store a message before its confirm may have changed.
         self.has_changed = False
-        # The source and number of the publish that is currently being added to a queue.
+        # The source id (originating process) of the publish that is currently being added to a
+        # queue.
         self.source: i64 = 0
+        # The number that the source assigned to the publish being added.
         self.number: i64 = 0
 
     def confirmed_up_to(self) -> i64:
@@ -610,7 +638,8 @@ class QueueLeaders:
             if limit < 0 or queue.missing_since - 1 < limit:
                 limit = queue.missing_since - 1
         for link in self.nodes.links.values():
-            # All other mirrors receive messages immediately, so their stored position is the limit.
+            # A mirror that is not lagging receives messages immediately, so confirms are limited by
+            # the position that it has stored.
             if link.peer_stored < link.required_position and (
                 limit < 0 or link.peer_stored < limit
             ):
@@ -622,11 +651,13 @@ class QueueLeaders:
         return self._broker.journal.position
 
     def covering_position(self) -> i64:
-        """Return the position that covers all writes so far."""
+        """Return the journal position that must be stored for all writes so far to be durable."""
         return self._broker.journal.barrier_position()
 
     def await_turn(self) -> None:
-        """Make this turn's replies wait for the data that it sends to mirrors."""
+        """Make this turn's replies wait until the mirrors have stored the data sent in this
+        turn.
+        """
         self._broker.journal.await_turn()
 
     def check_stored(self) -> None:
@@ -644,23 +675,24 @@ class QueueLeaders:
         return any(len(led.in_sync.recorded) > 1 for led in self.queues.values())
 
     def tick(self, now: float) -> None:
-        """Work on bringing under-replicated queues into sync."""
+        """Continue synchronizing the mirrors of under-replicated queues."""
         for led in list(self.under_replicated.values()):
             led.tick(now)
 
     def end_turn(self) -> None:
         """Send this turn's settlements and catch-up data."""
-        # A queue adds itself again if it has settlements that must wait for its mirrors' disks.
+        # A queue is added to `settling` again if some of its settlements must wait for its mirrors'
+        # disks.
         settling, self.settling = self.settling, {}
         for led in settling.values():
             led.send_settlements()
         self.catch_ups.advance(self.position())
         if self.has_changed:
             self.has_changed = False
-            self._stop_waiting()
+            self._stop_waiting_for_former_mirrors()
 
-    def _stop_waiting(self) -> None:
-        """Stop waiting for peers that are no longer in sync for any queue."""
+    def _stop_waiting_for_former_mirrors(self) -> None:
+        """Stop delaying confirms for peers that are no longer in sync for any queue."""
         for link in self.nodes.links.values():
             if link.required_position > link.peer_stored and not any(
                 led.waits_for(link.id) for led in self.queues.values()

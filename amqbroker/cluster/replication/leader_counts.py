@@ -30,8 +30,9 @@ class LeaderCounts:
         return {member: self._counts.get(member, 0) for member in members}
 
     def leader_changed(self, before: str, leader: str) -> None:
-        """Record a change of leader. `before` is empty for a new queue, and `leader` for a deleted
-        one.
+        """Record that a queue's leader changed from node `before` to node `leader`.
+
+        `before` is empty if the queue is new, and `leader` is empty if the queue was deleted.
         """
         if self._is_counted and before != leader:
             self._counts[before] = self._counts.get(before, 0) - 1

@@ -1,8 +1,8 @@
 """The mirror's side of queue replication.
 
-A mirror follows the leader named in its newest definitions, including pending ones. It stops
-following as soon as another leader is named, and replies with `NOT_FOLLOWING` to any change that it
-ignores. The leader then asks again which messages it has.
+A mirror follows the leader named in its newest definitions, including pending definitions. The
+mirror stops following as soon as another leader is named, and replies with `NOT_FOLLOWING` to any
+change that it ignores. The leader then asks again which messages the mirror has.
 """
 
 from __future__ import annotations
@@ -45,16 +45,16 @@ class MirroredQueues:
         self._broker = broker
         self._nodes = nodes
         self._placements = placements
-        self._numbers = numbers
-        self._led = led
+        self._publish_numbers = numbers
+        self._queue_leaders = led
         # The leader that this node follows, by queue id.
-        self._follows: dict[int, str] = {}
-        # The newest term in the pending definitions, by queue id.
+        self._followed_leaders: dict[int, str] = {}
+        # The newest leader term found in uncommitted definition changes, by queue id.
         self._pending_terms: dict[int, int] = {}
         # FOLLOW requests that cannot be answered yet, as (leader, term, arrival time) by queue id.
         self._deferred_follows: dict[int, tuple[str, int, float]] = {}
         # The queues whose local replica has been lost.
-        self._lost: dict[int, Queue] = {}
+        self._lost_replicas: dict[int, Queue] = {}
         # Readers for the queues whose segments must be scanned before FOLLOW can be answered.
         self._readers: dict[int, HoleReader] = {}
 
@@ -69,18 +69,18 @@ class MirroredQueues:
     # Following a leader.
 
     def note_pending_term(self, queue_id: i64, term: i64) -> None:
-        """Stop following if a pending definition starts a newer term, even though it may never be
-        committed.
+        """Stop following a queue's leader if a pending definition starts a newer term, even though
+        that definition may never be committed.
         """
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else queue.placement
         if placement is not None and term > placement.term:
             self._pending_terms[queue_id] = int(term)
-            self._follows.pop(queue_id, None)
+            self._followed_leaders.pop(queue_id, None)
 
     def forget_pending(self) -> None:
-        """Discard the pending terms, which were abandoned, and prompt the current leaders to resend
-        FOLLOW.
+        """Discard the leader terms of abandoned definition changes, and prompt the current leaders
+        to resend FOLLOW.
         """
         for queue_id in self._pending_terms:
             queue = self._broker.queues_by_id.get(queue_id)
@@ -94,11 +94,9 @@ class MirroredQueues:
         self._nodes.send(node, protocol.NOT_FOLLOWING, packer)
 
     def placement_changed(self, queue: Queue, *, is_new_term: bool) -> None:
-        """Adopt a queue's new placement, and answer its leader's FOLLOW if that has already
-        arrived.
-        """
+        """Adopt a queue's new placement, and answer any deferred FOLLOW request for the queue."""
         if is_new_term:
-            self._follows.pop(queue.id, None)
+            self._followed_leaders.pop(queue.id, None)
         placement = queue.placement
         if placement is not None and self._pending_terms.get(queue.id, 0) <= placement.term:
             self._pending_terms.pop(queue.id, None)
@@ -120,13 +118,14 @@ class MirroredQueues:
         if not self._may_follow(node, queue_id, term, placement):
             return
         if self._must_scan_segments(queue) or _is_settling(queue):
-            # Wait, so that resent messages are written after the removal of their old copies.
+            # Defer the reply until the segments are scanned and pending removals are written, so
+            # that a resent message is written after the removal of its old copy.
             self._deferred_follows[queue_id] = (node, int(term), since)
             return
-        # The leader uses only one reply, so drop any earlier request.
+        # The leader uses only one reply, so drop any deferred FOLLOW request.
         self._deferred_follows.pop(queue_id, None)
-        self._follows[queue_id] = node
-        self._numbers.begin_catch_up(queue_id)
+        self._followed_leaders[queue_id] = node
+        self._publish_numbers.begin_catch_up(queue_id)
         if queue.deduplication is not None:
             queue.deduplication.begin_sync()
         packer = Packer()
@@ -160,48 +159,49 @@ class MirroredQueues:
             and placement.term == term
             and queue_id not in self._pending_terms
             and self._nodes.own_id in placement.replicas
-            and queue_id not in self._led.queues
+            and queue_id not in self._queue_leaders.queues
         )
 
     def link_lost(self, node: str) -> None:
         """Stop following a disconnected leader."""
-        for queue_id, leader in list(self._follows.items()):
+        for queue_id, leader in list(self._followed_leaders.items()):
             if leader == node:
-                del self._follows[queue_id]
+                del self._followed_leaders[queue_id]
         for queue_id, (leader, _, _) in list(self._deferred_follows.items()):
             if leader == node:
                 del self._deferred_follows[queue_id]
 
     def forget(self, queue_id: i64) -> None:
-        """Forget a deleted queue."""
-        self._numbers.forget(queue_id)
+        """Discard the mirror state of a deleted queue."""
+        self._publish_numbers.forget(queue_id)
         self._pending_terms.pop(queue_id, None)
-        self._follows.pop(queue_id, None)
+        self._followed_leaders.pop(queue_id, None)
         self._deferred_follows.pop(queue_id, None)
-        self._lost.pop(queue_id, None)
+        self._lost_replicas.pop(queue_id, None)
         self._readers.pop(queue_id, None)
 
     # Changes from the leader.
 
-    def _replica(self, node: str, queue_id: i64, priority: i64) -> Replica | None:
-        """Return the replica of a line. If this node is not following `node`, notify it and return
-        None.
+    def _followed_replica(self, node: str, queue_id: i64, priority: i64) -> Replica | None:
+        """Return the local replica of a queue's priority line.
+
+        If this node is not following `node` for the queue, send NOT_FOLLOWING and return None.
         """
         queue = self._broker.queues_by_id.get(queue_id)
-        if queue is None or self._follows.get(queue_id) != node:
+        if queue is None or self._followed_leaders.get(queue_id) != node:
             self._send_not_following(node, queue_id)
             return None
-        return attach(_line(queue, priority), None)
+        return attach(_line_for_priority(queue, priority), None)
 
     def on_append(self, node: str, body: bytes) -> None:
         """Store a replicated message. Raises PacketError."""
         append = Append(body)
-        replica = self._replica(node, append.queue_id, append.priority)
+        replica = self._followed_replica(node, append.queue_id, append.priority)
         if replica is None:
             return
         if append.is_catch_up:
             replica.caught_up_to = append.index
-        self._numbers.record_replicated(
+        self._publish_numbers.record_replicated(
             append.queue_id, append.source, append.number, is_catch_up=append.is_catch_up
         )
         replica.put(append.message, append.index, append.expires_at, append.deliveries)
@@ -216,16 +216,22 @@ class MirroredQueues:
             cache.add_records(unpacker.blob())
 
     def _deduplication_cache(self, node: str, queue_id: i64) -> DeduplicationCache | None:
-        """Return a queue's deduplication ids, or None if it has none or `node` is not the leader
-        being followed.
+        """Return a queue's deduplication cache, or None if the queue has no cache or this node is
+        not following `node`.
         """
         queue = self._broker.queues_by_id.get(queue_id)
-        return None if queue is None or self._follows.get(queue_id) != node else queue.deduplication
+        return (
+            None
+            if queue is None or self._followed_leaders.get(queue_id) != node
+            else queue.deduplication
+        )
 
     def on_withdrawn(self, node: str, unpacker: Unpacker) -> None:
-        """Drop messages that the leader may never have had, together with their ids."""
+        """Drop messages that the leader may never have had, together with their deduplication
+        ids.
+        """
         queue_id = unpacker.number()
-        replica = self._replica(node, queue_id, unpacker.number())
+        replica = self._followed_replica(node, queue_id, unpacker.number())
         cache = self._deduplication_cache(node, queue_id)
         if replica is None or cache is None:
             return
@@ -233,7 +239,8 @@ class MirroredQueues:
         while unpacker.has_more():
             first = unpacker.number()
             ranges.append((first, unpacker.number()))
-        # The leader has not sent its ids yet.
+        # Suspend the synchronization of deduplication ids during the removal. The leader has not
+        # sent its ids yet, so no progress is lost.
         cache.abort_sync()
         replica.withdraw(ranges)
         cache.begin_sync()
@@ -241,7 +248,7 @@ class MirroredQueues:
     def on_settled(self, node: str, unpacker: Unpacker) -> None:
         """Drop settled messages."""
         queue_id = unpacker.number()
-        replica = self._replica(node, queue_id, unpacker.number())
+        replica = self._followed_replica(node, queue_id, unpacker.number())
         if replica is not None:
             while unpacker.has_more():
                 first = unpacker.number()
@@ -250,26 +257,26 @@ class MirroredQueues:
     def on_delivery_count(self, node: str, unpacker: Unpacker) -> None:
         """Update a message's delivery count."""
         queue_id = unpacker.number()
-        replica = self._replica(node, queue_id, unpacker.number())
+        replica = self._followed_replica(node, queue_id, unpacker.number())
         if replica is not None:
             index = unpacker.number()
             replica.set_delivery_count(index, unpacker.number())
 
     def on_catch_up_limit(self, node: str, unpacker: Unpacker) -> None:
-        """Record the index below which catch-up messages will follow, or that the catch-up is
-        complete.
+        """Record the index below which the leader will send missing messages. An index of 0 ends
+        the catch-up.
         """
         queue_id = unpacker.number()
-        replica = self._replica(node, queue_id, unpacker.number())
+        replica = self._followed_replica(node, queue_id, unpacker.number())
         if replica is not None:
             replica.missing_until = unpacker.number()
             replica.caught_up_to = -1
             replica.gap_at = NO_INDEX
 
     def on_publish_numbers(self, node: str, unpacker: Unpacker) -> None:
-        """Adopt the leader's publish numbers for a queue."""
+        """Adopt the leader's record of the last publish that a queue received from each node."""
         queue_id = unpacker.number()
-        if self._follows.get(queue_id) == node:
+        if self._followed_leaders.get(queue_id) == node:
             is_complete = unpacker.number() != 0
             cache = self._deduplication_cache(node, queue_id)
             if is_complete and cache is not None:
@@ -278,39 +285,42 @@ class MirroredQueues:
             while unpacker.has_more():
                 source = unpacker.number()
                 numbers[source] = unpacker.number()
-            self._numbers.replace(queue_id, numbers, is_complete=is_complete)
+            self._publish_numbers.replace(queue_id, numbers, is_complete=is_complete)
 
     # Lost replicas.
 
     def mark_replica_lost(self, queue: Queue) -> None:
         """Record that this node is listed as in sync for a queue but has none of its messages."""
-        self._lost[queue.id] = queue
+        self._lost_replicas[queue.id] = queue
 
     def has_lost_replica(self, queue: Queue) -> bool:
         """Return whether this node must not lead a queue because it has lost its replica.
 
-        If no other replica is in sync, the queue was about to be deleted, and it restarts empty.
+        Return False if no other replica is in sync. Such a queue was about to be deleted, and this
+        node restarts it empty.
         """
         placement = queue.placement
-        return queue.id in self._lost and placement is not None and len(placement.in_sync) > 1
+        return (
+            queue.id in self._lost_replicas and placement is not None and len(placement.in_sync) > 1
+        )
 
     def report_lost_replicas(self) -> None:
-        """Keep reporting lost replicas until the controller removes this node from their in-sync
-        sets.
+        """Report each lost replica to the controller, until this node is removed from that queue's
+        in-sync set.
         """
-        for queue in list(self._lost.values()):
+        for queue in list(self._lost_replicas.values()):
             placement = queue.placement
             if (
                 queue.role != REMOTE_LEADER
                 or placement is None
                 or self._nodes.own_id not in placement.in_sync
             ):
-                del self._lost[queue.id]
+                del self._lost_replicas[queue.id]
             else:
                 self._placements.report_lost_replica(queue)
 
 
-def _line(queue: Queue, priority: i64) -> Line:
+def _line_for_priority(queue: Queue, priority: i64) -> Line:
     """Return the queue's line for a priority."""
     return queue.line if priority == 0 else queue.line_for_priority(priority)
 

@@ -35,14 +35,17 @@ from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.settings import Settings
 
-# A replica on an absent node is moved to another node after this time, if one is available.
+# A replica whose node has been absent for this long is moved to another node, if a spare node is
+# available.
 REPLACE_AFTER_S: Final = 60.0
 NEVER: Final = float("inf")
 
 
 @final
 class Placements:
-    """Decides the placements of all queues while this node is the controller."""
+    """Decides the leader, replicas and in-sync set of every queue while this node is the
+    controller.
+    """
 
     def __init__(
         self,
@@ -56,36 +59,36 @@ class Placements:
         self._nodes = nodes
         self._commits = commits
         self._statuses = statuses
-        self._loads = loads
+        self._leader_counts = loads
         # Placements that are decided but not applied yet, by queue id.
-        self._decided: dict[int, Placement] = {}
+        self._decided_placements: dict[int, Placement] = {}
         # The newest queue settings that this controller has decided, by queue id.
         self._settings: dict[int, Settings] = {}
         # The queues to re-evaluate because their rules changed.
-        self._changed: dict[int, Queue] = {}
-        self._uncommitted: dict[int, Placement] = {}
-        self._check_all = True
+        self._queues_to_check: dict[int, Queue] = {}
+        self._uncommitted_placements: dict[int, Placement] = {}
+        self._must_check_all_queues = True
         self._absent_since: dict[str, float] = {}
-        # When the next absent node is due to have its replicas moved.
-        self._replace_at = NEVER
+        # The earliest time at which the replicas of an absent node must be moved to other nodes.
+        self._next_replacement_at = NEVER
 
     def nodes_changed(self) -> None:
         """Schedule all queues for re-evaluation, because a node joined, left or restarted."""
-        self._check_all = True
+        self._must_check_all_queues = True
 
     def rules_changed(self, queue: Queue) -> None:
         """Schedule a queue for re-evaluation, because its policies changed."""
-        self._changed[queue.id] = queue
+        self._queues_to_check[queue.id] = queue
 
     def became_controller(self) -> None:
         """Start deciding placements in a new epoch.
 
         This node's decisions from earlier epochs have been either applied or abandoned.
         """
-        self._decided = {}
+        self._decided_placements = {}
         self._settings = {}
-        self._check_all = True
-        uncommitted, self._uncommitted = self._uncommitted, {}
+        self._must_check_all_queues = True
+        uncommitted, self._uncommitted_placements = self._uncommitted_placements, {}
         changes: list[Change] = []
         was_forced = self._commits.log.was_forced
         era = self._nodes.election.epoch() // TAKEOVER_EPOCH_SKIP
@@ -95,63 +98,64 @@ class Placements:
                 known = placement or queue.placement
                 placement = None if known is None else known.after_forced_recovery(era)
             if placement is not None:
-                changes.append(self._decide(queue, placement))
+                changes.append(self._record_decision(queue, placement))
         if changes:
             self._commits.propose(changes)
 
     def propose_again(self, queue: Queue, placement: Placement) -> None:
-        """Remember a possibly uncommitted placement from the previous controller, to propose it
-        again.
+        """Remember a placement that the previous controller may not have committed, so that this
+        controller proposes it again.
         """
-        self._uncommitted[queue.id] = placement
+        self._uncommitted_placements[queue.id] = placement
 
     def forget(self, queue: Queue) -> None:
-        """Forget a deleted queue."""
-        self._decided.pop(queue.id, None)
+        """Discard the pending decisions for a deleted queue."""
+        self._decided_placements.pop(queue.id, None)
         self._settings.pop(queue.id, None)
-        self._changed.pop(queue.id, None)
+        self._queues_to_check.pop(queue.id, None)
 
     def latest(self, queue: Queue) -> Placement | None:
         """Return a queue's newest placement, even if it is not applied yet."""
-        found = self._decided.get(queue.id)
+        found = self._decided_placements.get(queue.id)
         applied = queue.placement
         if found is not None and applied is not None and applied.version >= found.version:
-            del self._decided[queue.id]
+            del self._decided_placements[queue.id]
             return applied
         return found if found is not None else applied
 
     def tick(self, now: float) -> None:
         """Re-evaluate the scheduled queues and replicate any new placements."""
-        if now >= self._replace_at:
-            self._replace_at = NEVER
-            self._check_all = True
-        if not self._check_all and not self._changed:
+        if now >= self._next_replacement_at:
+            self._next_replacement_at = NEVER
+            self._must_check_all_queues = True
+        if not self._must_check_all_queues and not self._queues_to_check:
             return
         members = self._nodes.members()
         for node in members:
             self._absent_since.pop(node, None)
-        if self._check_all:
+        if self._must_check_all_queues:
             self._create_delay_queues()
-        queues = list(self._changed.values())
-        if self._check_all:
+        queues = list(self._queues_to_check.values())
+        if self._must_check_all_queues:
             queues = list(self._broker.queues_by_id.values())
         replacements = Replacements(self._nodes)
-        if self._check_all:
-            # The loop below replaces the lost nodes in every queue.
+        if self._must_check_all_queues:
+            # The lost nodes can be removed now, because the loop below replaces them in every
+            # queue's placement.
             replacements.retire_lost_nodes(self._broker)
-        self._changed = {}
-        self._check_all = False
-        loads = self._loads.of(members)
+        self._queues_to_check = {}
+        self._must_check_all_queues = False
+        loads = self._leader_counts.of(members)
         changes: list[Change] = []
         for queue in queues:
             if queue.deleted or not queue.durable:
                 continue
             replaced = replacements.updated_placement(queue, self.latest(queue))
             if replaced is not None:
-                changes.append(self._decide(queue, replaced))
+                changes.append(self._record_decision(queue, replaced))
             placement = self._next_placement(queue, members, loads, now)
             if placement is not None:
-                changes.append(self._decide(queue, placement))
+                changes.append(self._record_decision(queue, placement))
         if changes:
             self._commits.propose(changes)
 
@@ -165,13 +169,15 @@ class Placements:
                 node for node in eligible if self._nodes.is_named(node, spec.names)
             ] or eligible
         return (
-            first_leader(queue, client_node, eligible, lambda: self._loads.of(members))
+            first_leader(queue, client_node, eligible, lambda: self._leader_counts.of(members))
             if eligible
             else client_node
         )
 
     def _create_delay_queues(self) -> None:
-        """Create the delay queues of exchanges that predate the cluster."""
+        """Create the delay queues of exchanges that were declared before this broker became a
+        cluster.
+        """
         for vhost in self._broker.vhosts.values():
             for exchange in vhost.exchanges.values():
                 create_shared(self._broker, vhost, exchange)
@@ -182,7 +188,9 @@ class Placements:
         if not queue.durable or spec is None or self._nodes.incarnation_of(leader) == 0:
             return None
         members = self._nodes.members()
-        nodes = self._choose_replicas(spec, leader, [leader], members, self._loads.of(members))
+        nodes = self._choose_replicas(
+            spec, leader, [leader], members, self._leader_counts.of(members)
+        )
         nodes = self._fill_with_absent(spec, nodes, [])
         # The queue is empty, so all reachable replicas are in sync.
         in_sync = [node for node in nodes if self._nodes.incarnation_of(node) != 0]
@@ -214,8 +222,10 @@ class Placements:
             self._decide_in_sync(node, queue_id, version, in_sync)
 
     def _decide_in_sync(self, node: str, queue_id: i64, version: i64, in_sync: list[str]) -> None:
-        """Update the in-sync set. Always write a new version, which tells the leader that its
-        proposal is resolved.
+        """Update a queue's in-sync set as its leader proposed.
+
+        A new placement version is written even if the set is unchanged, so that the leader learns
+        that its proposal is resolved.
         """
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else self.latest(queue)
@@ -229,13 +239,14 @@ class Placements:
         ]
         if node == placement.leader:
             self.propose(queue, placement.next(agreed, placement.replicas))
-            # A surplus replica may have been kept only until the others were in sync.
+            # Re-evaluate the queue, because an extra replica may have been kept only until the new
+            # replicas were in sync.
             self.rules_changed(queue)
 
     def report_lost_replica(self, queue: Queue) -> None:
         """Report to the controller that this node has lost its replica of a queue."""
         if self._nodes.is_controller:
-            self._decide_lost(self._nodes.own_id, queue.id)
+            self._handle_lost_replica(self._nodes.own_id, queue.id)
             return
         packer = Packer()
         packer.number(queue.id)
@@ -244,9 +255,9 @@ class Placements:
     def on_replica_lost(self, node: str, unpacker: Unpacker) -> None:
         """Remove a node that has lost its replica from the queue's in-sync set."""
         if self._nodes.is_controller:
-            self._decide_lost(node, unpacker.number())
+            self._handle_lost_replica(node, unpacker.number())
 
-    def _decide_lost(self, node: str, queue_id: i64) -> None:
+    def _handle_lost_replica(self, node: str, queue_id: i64) -> None:
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else self.latest(queue)
         if queue is None or placement is None or node not in placement.in_sync:
@@ -257,7 +268,8 @@ class Placements:
             self.propose(queue, placement.next(remaining, placement.replicas))
             self.rules_changed(queue)
         elif placement is queue.placement and incarnation != 0:
-            # No other replica is in sync, so the node leads with whatever it has.
+            # No other replica is in sync, so make this node the leader even though it has lost
+            # messages.
             self.propose(queue, placement.next([node], placement.replicas, node, incarnation))
 
     # Operator commands.
@@ -278,8 +290,8 @@ class Placements:
         return found
 
     def force_lead_all(self, node: str) -> int:
-        """Force `node` to lead the leaderless queues that it has replicas of, and return their
-        number.
+        """Force `node` to lead every leaderless queue that has a replica on `node`. Return the
+        number of such queues.
 
         These queues may lose messages.
         """
@@ -289,8 +301,8 @@ class Placements:
         return len(waiting)
 
     def queues_lost_with(self, node: str) -> list[Queue]:
-        """Return the queues whose only in-sync replica that is or may become available is on
-        `node`.
+        """Return the queues that would lose their last in-sync replica if `node` were removed
+        permanently.
         """
         nodes = self._nodes
         found: list[Queue] = []
@@ -305,8 +317,8 @@ class Placements:
         return found
 
     def force_leader(self, queue: Queue, leader: str) -> bool:
-        """Force a node to lead a queue even if it lacks messages. Return False if it is
-        unreachable.
+        """Force a node to lead a queue even if its replica is incomplete. Return False if the node
+        is unreachable.
         """
         placement = self.latest(queue)
         incarnation = self._nodes.incarnation_of(leader)
@@ -324,7 +336,7 @@ class Placements:
 
     def propose(self, queue: Queue, placement: Placement) -> None:
         """Replicate a new placement to all nodes."""
-        self._commits.propose([self._decide(queue, placement)])
+        self._commits.propose([self._record_decision(queue, placement)])
 
     def decided_settings(self, queue: Queue) -> Settings:
         """Return a queue's newest settings, even if they are not applied yet."""
@@ -333,17 +345,17 @@ class Placements:
     def change_settings(self, queue: Queue, settings: Settings) -> None:
         """Replicate new settings for a queue, without changing its placement."""
         self._settings[queue.id] = settings
-        self._commits.propose([self._change(queue, self.latest(queue))])
+        self._commits.propose([self._definition_change(queue, self.latest(queue))])
 
-    def _decide(self, queue: Queue, placement: Placement) -> Change:
+    def _record_decision(self, queue: Queue, placement: Placement) -> Change:
         # Only in-sync replicas may lead, so there must always be at least one.
         assert placement.in_sync, "no node is in sync"
         assert placement.leader in placement.replicas, placement.leader
         assert all(node in placement.replicas for node in placement.in_sync), placement.in_sync
-        self._decided[queue.id] = placement
-        return self._change(queue, placement)
+        self._decided_placements[queue.id] = placement
+        return self._definition_change(queue, placement)
 
-    def _change(self, queue: Queue, placement: Placement | None) -> Change:
+    def _definition_change(self, queue: Queue, placement: Placement | None) -> Change:
         assert queue.vhost is not None, queue.name
         key = definitions.queue_key(queue.vhost.name, queue.name)
         value = definitions.queue_value(queue, placement, self.decided_settings(queue))
@@ -363,7 +375,8 @@ class Placements:
         if placement is None:
             if spec is None or incarnation_of(queue.leader) == 0:
                 return None
-            # The current node remains the leader, and the new mirrors catch up from it.
+            # The queue is becoming replicated. Its current host remains the leader, and the new
+            # mirrors catch up from that node.
             nodes = self._choose_replicas(spec, queue.leader, [queue.leader], members, loads)
             leader = queue.leader
             return Placement(
@@ -392,7 +405,7 @@ class Placements:
         nodes = self._choose_replicas(spec or ReplicaSpec(1), leader, present, members, loads)
         nodes = self._fill_with_absent(spec or ReplicaSpec(1), nodes, placement.replicas)
         if not all(node in placement.in_sync for node in nodes):
-            # Keep the old in-sync replicas until the new ones have caught up.
+            # Keep the old in-sync replicas until the new replicas have caught up.
             nodes += [each for each in placement.in_sync if each in present and each not in nodes]
         in_sync = [node for node in in_sync if node in nodes]
         if not has_leader:
@@ -420,15 +433,15 @@ class Placements:
         replace_at = self._absent_since.setdefault(node, now) + REPLACE_AFTER_S
         if now >= replace_at or not self._nodes.may_rejoin(node):
             return False
-        self._replace_at = min(self._replace_at, replace_at)
+        self._next_replacement_at = min(self._next_replacement_at, replace_at)
         return True
 
     def _is_named_and_may_rejoin(self, node: str, names: list[str]) -> bool:
-        """Return whether an absent node keeps its replica because a policy names it and it may
-        rejoin.
+        """Return whether an absent node is listed in a policy's `names` and may rejoin. Such a node
+        keeps its replica.
         """
         nodes = self._nodes
-        # A controller that has never seen the node does not know its name, and assumes a match.
+        # If this controller does not know the node's name, assume that the policy lists the node.
         is_named = nodes.name_of(node) == node or nodes.is_named(node, names)
         return bool(names) and is_named and nodes.may_rejoin(node)
 
@@ -459,8 +472,8 @@ class Placements:
     def _fill_with_absent(
         self, spec: ReplicaSpec, chosen: list[str], before: list[str]
     ) -> list[str]:
-        """Add absent nodes to `chosen` until the replica count is reached, preferring those in
-        `before`.
+        """Return `chosen` extended with absent nodes up to the configured replica count. Nodes in
+        `before` are preferred.
         """
         if 0 < spec.count <= len(chosen):
             return chosen
@@ -470,7 +483,8 @@ class Placements:
         for node in [*[each for each in before if each in absent], *absent]:
             if spec.names and not nodes.is_named(node, spec.names):
                 continue
-            # A node whose disk was replaced is listed twice under the same name.
+            # Skip duplicate names, because a node whose disk was replaced has two ids with the same
+            # name.
             if all(nodes.name_of(node) != nodes.name_of(each) for each in filled):
                 filled.append(node)
         return filled[: spec.count] if spec.count > 0 else filled

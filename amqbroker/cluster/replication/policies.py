@@ -48,7 +48,8 @@ def configured_replicas(broker: Broker, queue: Queue) -> ReplicaSpec | None:
     if not queue.durable or queue.owner != 0:
         return None
     if queue.is_delay_queue:
-        # A delay queue holds messages for queues of every type, so it is as safe as a quorum queue.
+        # A delay queue holds messages for queues of every type, so it gets as many replicas as a
+        # quorum queue.
         return ReplicaSpec(QUORUM_REPLICAS)
     count = queue.type.replica_count(queue.arguments)
     if count is not None:
@@ -68,8 +69,8 @@ def configured_replicas(broker: Broker, queue: Queue) -> ReplicaSpec | None:
 def required_in_sync(queue: Queue) -> int:
     """Return the number of in-sync replicas that a queue needs to accept publishes.
 
-    The result is capped at the most that the queue has ever had, so that adding mirrors does not
-    block publishes while they catch up.
+    The result is capped at the largest in-sync set that the queue has ever had, so that newly added
+    mirrors do not block publishes while they catch up.
     """
     placement = queue.placement
     if placement is None:

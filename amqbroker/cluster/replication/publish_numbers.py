@@ -14,61 +14,64 @@ from mypy_extensions import i64
 from amqbroker.store.checksum import crc32
 from amqbroker.store.journal import Journal
 
-# A source id is a hash of the node id, with the incarnation number in this many low bits.
+# The number of low bits of a source id that hold the node's incarnation number. The high bits are a
+# hash of the node id.
 INCARNATION_BITS: Final = 31
 INCARNATION_MASK: Final = (1 << INCARNATION_BITS) - 1
 
 
 def source_id(node: str, incarnation: int) -> int:
-    """Return the source id for one incarnation of a node."""
+    """Return the id that identifies one run of a node's process as the source of publishes."""
     return crc32(node.encode()) << INCARNATION_BITS | (incarnation & INCARNATION_MASK)
 
 
 @final
 class PublishNumbers:
-    """The last publish number from each source, for each queue on this node."""
+    """The number of the last publish that each local queue received from each source (a node's
+    process).
+    """
 
     def __init__(self, journal: Journal, numbers: dict[int, dict[int, int]]) -> None:
         """Initialize with the `numbers` recovered from disk."""
         self._journal = journal
         self._numbers = numbers
-        # Consecutive publishes usually share a queue and source, so the latest number is cached
-        # here and reaches the dict only when it is flushed.
-        self._last_queue: i64 = 0
+        # Consecutive publishes usually share a queue and source, so the latest publish number is
+        # cached in the following fields. `flush` copies it to `_numbers`.
+        self._last_queue_id: i64 = 0
         self._last_source: i64 = 0
         self._last_number: i64 = 0
         self._is_dirty = False
-        # For each mirror that is still catching up, the individual (source, number) pairs that it
-        # has received.
-        self._partial: dict[int, dict[tuple[int, int], bool]] = {}
+        # For each queue whose local mirror is still catching up, the (source, publish number) pairs
+        # received so far.
+        self._catch_up_publishes: dict[int, dict[tuple[int, int], bool]] = {}
 
     def has(self, queue_id: i64, source: i64, number: i64) -> bool:
         """Return whether a queue has already received this publish."""
-        if queue_id == self._last_queue and source == self._last_source:
+        if queue_id == self._last_queue_id and source == self._last_source:
             last = self._last_number
         else:
             last = self._numbers.get(queue_id, {}).get(source, 0)
-        if number <= last or not self._partial:
+        if number <= last or not self._catch_up_publishes:
             return number <= last
-        partial = self._partial.get(queue_id)
+        partial = self._catch_up_publishes.get(queue_id)
         return partial is not None and (int(source), int(number)) in partial
 
     def record(self, queue_id: i64, source: i64, number: i64) -> None:
         """Record that a queue has received all publishes from `source` up to `number`."""
-        if queue_id != self._last_queue or source != self._last_source:
+        if queue_id != self._last_queue_id or source != self._last_source:
             self.flush()
-            self._last_queue = queue_id
+            self._last_queue_id = queue_id
             self._last_source = source
         self._last_number = number
         self._is_dirty = True
 
     def flush(self) -> None:
-        """Flush the cached number to the journal. Called before each batch, so that it is stored
-        with its messages.
+        """Write the cached publish number to the journal. Called before each journal batch, so that
+        the number is stored together with its messages.
         """
         if self._is_dirty:
             self._is_dirty = False
-            queue_id, source = int(self._last_queue), int(self._last_source)
+            queue_id, source = int(self._last_queue_id), int(self._last_source)
             number = int(self._last_number)
             self._numbers.setdefault(queue_id, {})[source] = number
             self._journal.numbers.advance(queue_id, source, number)
@@ -81,14 +84,16 @@ class PublishNumbers:
     # Mirror side.
 
     def begin_catch_up(self, queue_id: i64) -> None:
-        """Start tracking individual publishes, because this mirror may have gaps."""
-        self._partial.setdefault(int(queue_id), {})
+        """Start tracking a queue's publishes individually, because the local mirror may have
+        gaps.
+        """
+        self._catch_up_publishes.setdefault(int(queue_id), {})
 
     def record_replicated(
         self, queue_id: i64, source: i64, number: i64, *, is_catch_up: bool
     ) -> None:
         """Record a publish that the leader has replicated to this mirror."""
-        partial = self._partial.get(queue_id)
+        partial = self._catch_up_publishes.get(queue_id)
         if partial is None:
             if number != 0:
                 self.record(queue_id, source, number)
@@ -98,16 +103,16 @@ class PublishNumbers:
     def replace(self, queue_id: int, numbers: dict[int, int], *, is_complete: bool) -> None:
         """Adopt the leader's publish numbers. `is_complete` means that the mirror has caught up."""
         self.flush()
-        self._last_queue = 0
-        self._partial.pop(queue_id, None)
+        self._last_queue_id = 0
+        self._catch_up_publishes.pop(queue_id, None)
         if not is_complete:
-            self._partial[queue_id] = {}
+            self._catch_up_publishes[queue_id] = {}
         self._journal.numbers.replace(queue_id, self._numbers.get(queue_id, {}), numbers)
         self._numbers[queue_id] = numbers
 
     def forget(self, queue_id: i64) -> None:
-        """Forget a deleted queue."""
+        """Discard the publish numbers of a deleted queue."""
         self.flush()
-        self._last_queue = 0
+        self._last_queue_id = 0
         self._numbers.pop(queue_id, None)
-        self._partial.pop(queue_id, None)
+        self._catch_up_publishes.pop(queue_id, None)

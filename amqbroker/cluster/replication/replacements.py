@@ -1,10 +1,10 @@
-"""Lets a node that has inherited another node's data take its place.
+"""Lets a node that has inherited another node's data take that node's place.
 
 A node inherits data when it is restored from a backup, or when it finds corruption on its disk at
-startup. It joins as a new member, because the cluster relies on the full contents of the old disk,
-but it remembers its former ids. If the old disks are lost, it replaces those nodes, since it has
-the only remaining messages. All disks count as lost when the whole cluster is restored. For a
-single node, an operator must declare the loss.
+startup. The node joins as a new member, because the cluster relies on the full contents of the old
+disk, but it remembers its former ids. If the original disk is lost, the new member replaces the
+former node, since it has the only remaining messages. When the whole cluster is restored, all
+original disks are assumed to be lost. For a single node, an operator must declare the loss.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ IDS_RECORD: Final = "cluster.ids"
 def former_ids(
     definitions: Definitions, records: dict[str, bytes], me: Member, saved_register: Register | None
 ) -> list[str]:
-    """Return the former ids of this node's data, newest first, and add the current id to the record
-    on disk.
+    """Return the node ids that this data directory previously had, newest first. Also add the
+    current id to the list on disk.
     """
     ids: list[str] = []
     if IDS_RECORD in records:
@@ -62,7 +62,7 @@ class Replacements:
                         self.by_lost_node.setdefault(former, node)
 
     def retire_lost_nodes(self, broker: Broker) -> None:
-        """Remove the lost nodes permanently, and log their replacements."""
+        """Remove the lost nodes permanently, and log which node replaces each of them."""
         name_of = self._nodes.name_of
         for lost, new in self.by_lost_node.items():
             if self._nodes.may_rejoin(lost):
@@ -89,7 +89,7 @@ class Replacements:
             placement.version + 1,
             placement.term,
             leader,
-            # A replacement has not started leading yet.
+            # Use incarnation 0 for a replacement leader, because it has not started leading yet.
             placement.incarnation if leader == placement.leader else 0,
             in_sync,
             replicas,

@@ -1,7 +1,7 @@
 """Logs warnings about under-replicated queues that this node leads.
 
-One line reports how many queues are affected, and another reports the recovery. A replica can be
-out of sync for a few seconds, as after a node restart, before it is reported.
+One log line reports how many queues are affected, and another reports the recovery. A replica that
+is out of sync for only a few seconds, as after a node restart, is not reported.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ class ReplicationReports:
     def __init__(self, broker: Broker, nodes: Nodes, led: QueueLeaders) -> None:
         self._broker = broker
         self._nodes = nodes
-        self._led = led
+        self._queue_leaders = led
         self._checked_at = broker.now
-        # What has been logged: whether queues refuse publishes, and which nodes are lagging.
-        self._refusing = False
-        self._lagging: dict[str, bool] = {}
+        # Whether the last report said that some queues refuse publishes.
+        self._has_reported_refusals = False
+        self._reported_lagging_nodes: dict[str, bool] = {}
         self._out_of_sync_since: dict[str, float] = {}
 
     def tick(self, now: float) -> None:
@@ -39,7 +39,7 @@ class ReplicationReports:
         self._checked_at = now
         refusing = 0
         out_of_sync: dict[str, int] = {}
-        for led in self._led.queues.values():
+        for led in self._queue_leaders.queues.values():
             if led.is_below_min_in_sync:
                 refusing += 1
             for node in led.placement.replicas:
@@ -49,9 +49,9 @@ class ReplicationReports:
         self._report_lagging(out_of_sync, now)
 
     def _report_refusing(self, count: int) -> None:
-        if (count > 0) == self._refusing:
+        if (count > 0) == self._has_reported_refusals:
             return
-        self._refusing = count > 0
+        self._has_reported_refusals = count > 0
         if count > 0:
             self._broker.log(
                 log.WARNING,
@@ -69,8 +69,8 @@ class ReplicationReports:
     def _report_lagging(self, out_of_sync: dict[str, int], now: float) -> None:
         for node, count in out_of_sync.items():
             since = self._out_of_sync_since.setdefault(node, now)
-            if now - since >= LAG_WARNING_S and node not in self._lagging:
-                self._lagging[node] = True
+            if now - since >= LAG_WARNING_S and node not in self._reported_lagging_nodes:
+                self._reported_lagging_nodes[node] = True
                 verb = "has" if count == 1 else "have"
                 self._broker.log(
                     log.WARNING,
@@ -81,7 +81,7 @@ class ReplicationReports:
         for node in list(self._out_of_sync_since):
             if node not in out_of_sync:
                 del self._out_of_sync_since[node]
-                if self._lagging.pop(node, False):
+                if self._reported_lagging_nodes.pop(node, False):
                     self._broker.log(
                         log.INFO,
                         "all queues led by this node are in sync on node "

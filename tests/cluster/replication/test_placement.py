@@ -87,7 +87,7 @@ def test_the_last_node_in_sync_leads_what_is_left_if_it_has_lost_messages():
     assert placement.in_sync == ["b"]
     for _ in range(2):
         # It says so until it hears of the decision.
-        placements._decide_lost("b", queue(cluster, "a").id)
+        placements._handle_lost_replica("b", queue(cluster, "a").id)
     cluster.advance(1.0)
     assert queue(cluster, "a").placement.term == placement.term + 1
     channel(cluster, "c").fill("q", b"m")
